@@ -59,6 +59,14 @@ SMALL_CHARACTERS_MAX = 256
 _HAS_EMPTY_GROUPS = pickle.dumps(dict.fromkeys(range(1000)), 5).endswith(b"(u.")
 """Whether this Python pickles an empty group of items after a dictionary's last full one."""
 
+_RAW_BYTES_MAX = 63
+_RAW_HEADS = [
+    zstandard.FRAME_HEADER + struct.pack("<BBHx", 0x20, size, size << 3 | 1)
+    for size in range(_RAW_BYTES_MAX + 1)
+]
+"""By size, the head of a zstd frame with one raw block (RFC 8878), for what is too short to
+compress."""
+
 _TEXTS = frozenset([str, bytes])
 _SIMPLE = _TEXTS | {int, float, bool, NoneType}
 _FRAME = struct.Struct("<B3xIIQ")
@@ -117,26 +125,32 @@ class BatchEncoder:
                 else _slice(batch, start, start + self._step)
             )
             data = dumps_columns(part)
-            if len(data) > 4 * BATCH_BYTES_TARGET and len(part.keys) > 1:
+            length, rows = len(data), len(part.keys)
+            if length > 4 * BATCH_BYTES_TARGET and rows > 1:
                 self._step = max(1, self._step // 4)
                 continue
-            if len(data) < BATCH_BYTES_TARGET // 2:
+            if self._step < _STEP_MAX and length < BATCH_BYTES_TARGET // 2:
                 self._step = min(_STEP_MAX, self._step * 2)
-            start += len(part.keys)
-            _check_size(data)
-            yield framed(_BATCH, self._compressor.compress(data), part.records)
+            start += rows
+            if length <= _RAW_BYTES_MAX:
+                stored = _RAW_HEADS[length] + data
+            else:
+                _check_size(data)
+                stored = self._compressor.compress(data)
+            yield framed(_BATCH, stored, part.records)
 
 
 def framed(kind: int, stored: bytes, records: int) -> Framed:
     """A frame as it is written. Raises BadRecord for one that is too large."""
     _check_size(stored)
-    return Framed(_frame(kind, stored, records) + stored, records)
+    head = _FRAME.pack(kind, _checksum(kind, stored, records), len(stored), records)
+    return Framed(head + stored, records)
 
 
 @lru_cache(maxsize=256)
 def end_mark(records: int) -> bytes:
     """The last bytes of a stream with this number of records."""
-    return _frame(_END, b"", records)
+    return framed(_END, b"", records).data
 
 
 def _check_size(data: bytes) -> None:
@@ -270,8 +284,8 @@ def joined_batches(streams: Iterable[bytes]) -> Iterator[Batch]:
 
 def dumps_columns(batch: Batch) -> bytes:
     """Pickle columns; classes of the user's own program travel by value. Raises BadRecord."""
-    columns = (batch.keys, batch.values, batch.counts)
-    is_small = _is_small(batch.keys) and _is_small(batch.values)
+    columns = batch[:]
+    is_small = _is_small(columns[0]) and _is_small(columns[1])
     loops = native.loops
     if loops is not None and (data := loops.dumps(columns, not is_small, _HAS_EMPTY_GROUPS)):
         return data
@@ -343,10 +357,6 @@ def _named(module: str) -> bytes:
 def _slice(batch: Batch, start: int, stop: int) -> Batch:
     counts = None if batch.counts is None else batch.counts[start:stop]
     return Batch(batch.keys[start:stop], batch.values[start:stop], counts)
-
-
-def _frame(kind: int, stored: bytes, records: int) -> bytes:
-    return _FRAME.pack(kind, _checksum(kind, stored, records), len(stored), records)
 
 
 def _checksum(kind: int, stored: bytes, records: int) -> int:

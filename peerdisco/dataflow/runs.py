@@ -68,7 +68,7 @@ class RunLengths:
         """
         repeats = self._added >= REPETITIONS_MIN * self.entries
         self._added = 0
-        return starmap(_in_order if repeats else Batch, self._counts.drain())
+        return starmap(_in_order if repeats else _unsorted, self._counts.drain())
 
 
 def sorted_runs(counts: native.Counts) -> Iterator[Batch]:
@@ -149,6 +149,11 @@ def _in_order(keys: list[Any], values: list[Any], counts: list[int]) -> Batch:
     with suppress(TypeError):
         keys, values, counts = sorted_columns(keys, values, counts)
     return Batch(keys, values, counts)
+
+
+def _unsorted(keys: list[Any], values: list[Any], counts: list[int]) -> Batch:
+    """Make a batch, without counts if no record repeats: it is then cheaper to write and read."""
+    return Batch(keys, values, None if counts.count(1) == len(counts) else counts)
 
 
 def bare(records: list[Any]) -> Batch:

@@ -8,11 +8,14 @@ Next: `collect.py`, which decides when to spill.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, nullcontext
 from functools import partial
 from itertools import chain, repeat
 from typing import BinaryIO, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.record_stream import MAGIC, Batch, BatchEncoder, Framed, end_mark
@@ -28,7 +31,7 @@ OPEN_SPILLS_MAX = 64
 _COPY_BYTES = 1 << 20
 
 
-class Segment(NamedTuple):
+class Segment(msgspec.Struct, frozen=True, gc=False):
     """One finished record stream: its label, path, size in bytes and number of records.
 
     With `by_url` the worker has named it by a URL. An `opaque` segment is in the job's own format.
@@ -66,7 +69,7 @@ class SegmentWriter:
         self._open_spills: dict[str, BinaryIO] = {}
         self._directory = directory
         self._extents: dict[int, list[_Extent]] = {}
-        self._labels: dict[int, None] = {}
+        self._labels: set[int] = set()
         self.spills = 0
         self.magic = MAGIC
         self._encoder = BatchEncoder()
@@ -129,16 +132,15 @@ class SegmentWriter:
         self._admit(batches)
         held, self._held, self.held_bytes = self._held, {}, 0
         return {
-            label: chain(held.get(label, ()), batches.get(label, ())) for label in (*held, *batches)
+            **batches,
+            **{label: chain(frames, batches.get(label, ())) for label, frames in held.items()},
         }
 
-    def _admit(self, labels: Iterable[int]) -> None:
+    def _admit(self, labels: Collection[int]) -> None:
         """Check the limits on labels before any file is created. Raises OverLimit."""
-        for label in labels:
-            if label not in self._labels:
-                self._labels[label] = None
-                check_label(label)
-                check_outputs(len(self._labels))
+        self._labels.update(labels)
+        check_label(max(labels, key=abs, default=0))
+        check_outputs(len(self._labels))
 
     def _note(self, label: int, extent: _Extent) -> None:
         extents = self._extents.setdefault(label, [])
@@ -190,16 +192,17 @@ class _DataFile:
         self._path = f"{directory}/{DATA}"
         self._file = stack.enter_context(files.open_write(self._path))
         self._size = 0
+        self._checksum = Checksum()
 
     def add(self, label: int, pieces: Iterable[tuple[bytes, int]]) -> Segment:
-        offset, checksum, total = self._size, Checksum(), 0
+        offset, checksum, size, total = self._size, self._checksum, 0, 0
         for data, records in pieces:
             self._file.write(data)
             checksum.add(data)
-            self._size += len(data)
+            size += len(data)
             total += records
-        size = self._size - offset
-        return Segment(label, self._path, size, total, False, False, offset, checksum.value)
+        self._size += size
+        return Segment(label, self._path, size, total, False, False, offset, checksum.take())
 
 
 def in_one_file(files: Files, directory: str, segments: Sequence[Segment]) -> list[Segment]:
@@ -216,5 +219,5 @@ def in_one_file(files: Files, directory: str, segments: Sequence[Segment]) -> li
             if copy.size != one.size:
                 raise OSError(f"{one.path} has {copy.size} bytes instead of {one.size}")
             files.remove(one.path)
-            moved.append(one._replace(path=copy.path, offset=copy.offset, checksum=copy.checksum))
+            moved.append(replace(one, path=copy.path, offset=copy.offset, checksum=copy.checksum))
     return moved

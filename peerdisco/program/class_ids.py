@@ -32,6 +32,7 @@ NAME_CHARACTERS = 16
 CLAIM = "+"
 """Ends the id of a class that a job with `cache` or `resume` has sent."""
 
+_BY_VALUE = internals.MODULE.encode()
 _FIELDS = ("_fields", "__match_args__", "__slots__")
 
 
@@ -101,7 +102,7 @@ def _supersede(name: str, kind: type) -> None:
 
 def loads(data: bytes) -> Any:
     """`pickle.loads`, with the classes that this process has."""
-    if internals.MODULE.encode() not in data:
+    if data.find(_BY_VALUE) < 0:  # `in` takes twice as long for short pickles
         return pickle.loads(data)  # noqa: S301 - the caller trusts it
     return RecordUnpickler(data).load()
 

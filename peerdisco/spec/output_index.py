@@ -14,6 +14,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
+from operator import itemgetter
 from typing import NamedTuple
 
 from blake3 import blake3
@@ -55,6 +56,12 @@ class Checksum:
     def value(self) -> bytes:
         return self._hash.digest(CHECKSUM_BYTES)
 
+    def take(self) -> bytes:
+        """Return the value and start anew, which is cheaper than a new object."""
+        value = self._hash.digest(CHECKSUM_BYTES)
+        self._hash.reset()
+        return value
+
 
 def checksum_of(data: bytes) -> bytes:
     """The checksum of an output."""
@@ -73,7 +80,10 @@ def label_of(key: bytes) -> int:
 
 def encode_index(entries: Iterable[tuple[int, int, int, int, bytes, bool]]) -> bytes:
     """Encode entries, which must be in label order, as an index."""
-    return b"".join([ENTRY.pack(key_of(entry[0]), *entry[1:]) for entry in entries])
+    return b"".join(
+        ENTRY.pack(key_of(label), offset, size, records, checksum, by_url)
+        for label, offset, size, records, checksum, by_url in entries
+    )
 
 
 def digest_of(index: bytes) -> str:
@@ -100,7 +110,7 @@ def outputs_of(index: bytes, directory: str, listed_max: int = 0) -> tuple[Outpu
     """List the outputs of an index; more than `listed_max` are summarised as one."""
     entries = list(ENTRY.iter_unpack(index))
     if 0 < listed_max < len(entries):
-        size, records = (sum(entry[field] for entry in entries) for field in (2, 3))
+        size, records = (sum(map(itemgetter(field), entries)) for field in (2, 3))
         label = label_of(entries[0][0])
         return (Output(label, f"{directory}/0", size, records, count=len(entries)),)
     return tuple(

@@ -54,7 +54,7 @@ class Stream(Message, frozen=True, array_like=True):
     block_bytes: int = 0
 
 
-class LocalInput(Message, frozen=True, array_like=True):
+class LocalInput(Message, frozen=True, array_like=True, gc=False):
     """An input that the worker can open by itself.
 
     Attributes:

@@ -75,7 +75,7 @@ class InputStreams:
                 offset += size
         bundled.sort(key=itemgetter(0))
         every = (*inputs, *map(itemgetter(1), bundled))
-        self._inputs.update((local.path, local) for local in every if local.stream)
+        self._inputs |= {local.path: local for local in every if local.stream}
         return every
 
     def wait_for_all(self) -> Generator[ExtentWanted, Extent, None]:
@@ -86,10 +86,11 @@ class InputStreams:
     def open_read(self, path: str) -> BinaryIO:
         if (local := self._inputs.get(path)) is None:
             return self._files.open_read(path)
-        if (stream := self._streams[local.stream].stream).block_bytes and self._ask is not None:
-            return open_ranged(_FileSource(stream, self._files, self._ask), local.url)
+        reader = self._streams[local.stream]
+        if reader.stream.block_bytes and self._ask is not None:
+            return open_ranged(_FileSource(reader.stream, self._files, self._ask), local.url)
         if local.size <= HELD_BYTES_MAX:
-            data = self.read(local, 0, local.size)
+            data = reader.held(local.offset, local.size) or self.read(local, 0, local.size)
             if local.checksum and checksum_of(data) != local.checksum:
                 self._fail(local, OSError("it is damaged"))
             return io.BytesIO(data)
@@ -141,10 +142,14 @@ class _StreamReader:
             self._extents.append(extent)
             self._starts.append(self._starts[-1] + extent.size)
 
-    def read(self, offset: int, size: int) -> bytes:
+    def held(self, offset: int, size: int) -> bytes:
+        """A range that was read ahead; empty unless all of it was."""
         start = offset - self._held_at
-        if not size or 0 <= start <= len(self._held) - size:
-            return self._held[start : start + size]
+        return self._held[start : start + size] if 0 <= start <= len(self._held) - size else b""
+
+    def read(self, offset: int, size: int) -> bytes:
+        if data := self.held(offset, size):
+            return data
         pieces, left = [], size
         while left:
             piece = self._read_some(offset, left)

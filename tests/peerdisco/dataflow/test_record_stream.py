@@ -52,6 +52,12 @@ def test_records_come_out_as_they_went_in(records):
     assert repr(records) == repr(out)
 
 
+def test_zstd_reads_short_batches_whether_they_are_compressed_or_not():
+    keys = [b"k" * size for size in range(300)]
+    data = stream_of(*(Batch([key], [1], None) for key in keys))
+    assert [(key, 1) for key in keys] == records_of(data)
+
+
 def test_counted_records_are_expanded():
     data = stream_of(Batch(["a", "b"], [1, 2], [3, 1]))
     assert [("a", 1)] * 3 + [("b", 2)] == records_of(data)

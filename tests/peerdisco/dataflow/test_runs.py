@@ -40,6 +40,12 @@ def test_types_that_compare_equal_are_never_confused(chunks):
     assert exactly(list(chain.from_iterable(chunks))) == exactly(counted + refused)
 
 
+@pytest.mark.parametrize(("keys", "counts"), [("ab", None), ("abb", [1, 2])])
+def test_a_batch_has_counts_only_if_a_record_repeats(keys, counts):
+    runs, _ = count([(key, 1) for key in keys])
+    assert [(["a", "b"], [1, 1], counts)] == list(runs.drain())
+
+
 def test_records_that_repeat_often_become_one_entry_each_in_sorted_order():
     runs, refused = count([("b", 1), ("a", 1), ("b", 1)], [("b", 1)] * 5)
     [batch] = runs.drain()
