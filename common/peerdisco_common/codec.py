@@ -27,6 +27,12 @@ def encode(message: object) -> bytes:
     return cbor2.dumps(msgspec.to_builtins(message, builtin_types=(bytes,)))
 
 
+def array_head(items: int) -> bytes:
+    """What precedes the encoded items of a list, or fields of a message, to encode it in pieces."""
+    length = cbor2.dumps(items)
+    return bytes([length[0] | 0x80]) + length[1:]  # major type 4 instead of 0 (RFC 8949, 3.1)
+
+
 def decode(data: bytes | IO[bytes], kind: type[T]) -> T:
     """Decode CBOR as a message of the given kind. Raises BadMessage."""
     return convert(load(data), kind)

@@ -41,6 +41,7 @@ class RaftConfig:
         snapshot_entries: A snapshot is taken after this many applied entries, once they are also
             as many bytes as the last snapshot.
         trailing_entries: Entries kept before a snapshot, for followers that lag slightly.
+        snapshot_step_bytes: How much of a snapshot is made between two turns of the event loop.
         snapshot_chunk_bytes: Size of one piece of a snapshot on the wire.
         snapshot_bytes_max: A larger snapshot is neither taken nor accepted.
         frame_bytes_max: A frame is closed when it has grown to about this size.
@@ -67,6 +68,7 @@ class RaftConfig:
     apply_bytes_max: int = 4 << 20
     snapshot_entries: int = 2000
     trailing_entries: int = 500
+    snapshot_step_bytes: int = 64 << 10
     snapshot_chunk_bytes: int = 512 << 10
     snapshot_bytes_max: int = 256 << 20
     frame_bytes_max: int = 1 << 20

@@ -221,14 +221,19 @@ class Core:
             self.role.audible(peer, now)
         return self.finish(now)
 
-    def compact(self, data: bytes, now: float) -> list[Effect]:
-        """Compact the log into a snapshot of the state machine, taken after all Apply effects."""
+    def snapshot_head(self) -> Snapshot:
+        """A snapshot that lacks only its data: the state machine after all Apply effects."""
         index = self.log.committed
         term = self.log.term(index)
         assert term is not None
-        self.snapshot = Snapshot(index, term, self.configuration, data)
+        return Snapshot(index, term, self.configuration, b"")
+
+    def compact(self, head: Snapshot, data: bytes, now: float) -> list[Effect]:
+        """Compact the log into a snapshot; more may have been applied since `snapshot_head`."""
+        assert head.index >= self.snapshot_index
+        self.snapshot = Snapshot(head.index, head.term, head.configuration, data)
         self._fresh_snapshot = self.snapshot
-        cut = index - self.config.trailing_entries
+        cut = head.index - self.config.trailing_entries
         if cut >= self.log.first:
             self.log.compact(cut)
         return self.finish(now)

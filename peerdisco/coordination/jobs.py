@@ -29,7 +29,7 @@ from peerdisco.coordination.errors import (
     NoSuchJob,
 )
 from peerdisco.coordination.finished_work import FinishedWork
-from peerdisco.coordination.inputs.resolving import Unresolvable, check_limits, named_inputs
+from peerdisco.coordination.inputs.resolving import Unresolvable, check_limits
 from peerdisco.coordination.job_groups import JobGroups
 from peerdisco.coordination.leader_client import LeaderClient, Route
 from peerdisco.coordination.output_folders import OutputFolders
@@ -108,7 +108,7 @@ class Jobs:
         """
         try:
             spec = await self._ports.read_spec(pack)
-            check_limits(named_inputs(spec))
+            check_limits(spec.inputs, spec.input_names)
         except (ValueError, Unresolvable) as error:
             raise JobRefused(str(error)) from None
         if spec.reuse is not None and spec.reuse.resumed_stages:

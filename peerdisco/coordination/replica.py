@@ -11,7 +11,7 @@ that they skip.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -99,14 +99,14 @@ class JobReplica:
             apply(self.state, event)
         self._on_change()
 
-    def snapshot(self) -> bytes:
+    def snapshot(self) -> Iterable[bytes]:
         state = self.state
         if not self._restarted_on or state.spec is None:
-            return state.snapshot()
+            return state.snapshot_pieces()
         dead = JobState()
         apply(dead, JobSubmitted(state.spec, state.pack, state.submitted_at, self._restarted_on))
         apply(dead, _died(state.submitted_at))
-        return encode(replace(decode(dead.snapshot(), JobSnapshot), newer=state.snapshot()))
+        return [encode(replace(decode(dead.snapshot(), JobSnapshot), newer=state.snapshot()))]
 
     def restore(self, data: bytes) -> None:
         image, self._restarted_on = decode(data, JobSnapshot), 0

@@ -188,6 +188,54 @@ async def test_7_snapshots_are_taken_when_the_log_has_outgrown_the_last_one(
         assert groups["a"].status().core.snapshot > 40
 
 
+def delay_snapshots(machine):
+    """Let a machine's snapshots end only when the event is set; zeros follow their CBOR."""
+    whole, may_end = machine.snapshot, asyncio.Event()
+    machine.snapshot = lambda: itertools.chain(
+        [whole()], (b"\0" for _ in iter(may_end.is_set, True))
+    )
+    return may_end
+
+
+async def test_7_entries_that_are_applied_while_a_snapshot_is_made_stay_in_the_log(make_net):
+    net = make_net(snapshot_entries=5, trailing_entries=0, snapshot_step_bytes=1)
+    words = [b"%d" % number for number in range(8)]
+    async with net.running("a"):
+        group = (await net.form("a"))["a"]
+        may_end = delay_snapshots(net.machines["a", "g"])
+        for word in words[:-1]:
+            await group.propose(word, timeout=9)
+        assert 0 == group.core.snapshot_index
+        may_end.set()
+        await net.until(lambda: group.core.snapshot_index)
+        await group.propose(words[-1], timeout=9)
+        net.kill("a")
+        machine = net.machine("a")
+        group = net.start("a").open("g", machine)
+        await net.until(lambda: words[-1] in machine.words)
+        assert (5, words) == (group.core.snapshot_index, machine.words)
+
+
+async def test_7_the_leaders_snapshot_replaces_one_that_is_being_made(make_net):
+    net = make_net(snapshot_entries=5, trailing_entries=0, snapshot_step_bytes=1)
+    async with net.running("abc"):
+        groups = await net.form("abc")
+        leader = await net.leader(groups)
+        name = next(name for name in groups if groups[name] is not leader)
+        machine = net.machines[name, "g"]
+        may_end = delay_snapshots(machine)
+        await asyncio.gather(*(leader.propose(b"early", timeout=9) for _ in range(5)))
+        await net.until(lambda: len(machine.words) == 5)
+        net.blocked = {(other, name): None for other in groups}
+        await asyncio.gather(*(leader.propose(b"late", timeout=9) for _ in range(50)))
+        net.blocked = {}
+        await net.until(lambda: len(machine.words) == 55)
+        may_end.set()
+        await leader.propose(b"last", timeout=9)
+        await net.until(lambda: len(machine.words) == 56)
+        assert 56 == groups[name].core.snapshot_index
+
+
 async def test_7_a_snapshot_that_followers_would_refuse_is_not_taken(make_net):
     """The log stays as it is; it is not tried for every entry again."""
     net = make_net(snapshot_entries=5, snapshot_bytes_max=60)

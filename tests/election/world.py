@@ -177,7 +177,8 @@ class Member:
                 case _:
                     pass
         if self.position - self.core.snapshot_index >= cluster.snapshot_entries:
-            self.perform(self.core.compact(encode(self.applied), cluster.now), before)
+            head = self.core.snapshot_head()
+            self.perform(self.core.compact(head, encode(self.applied), cluster.now), before)
 
     def _write(self):
         persist, writes = self.unsynced.popleft()

@@ -10,7 +10,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from io import BytesIO
 from typing import Protocol
 
 from peerdisco_election.core import Core
@@ -72,6 +74,15 @@ class Hub(Protocol):
         """Note that this node's role in the group may have changed."""
 
 
+@dataclass(frozen=True, slots=True)
+class _Compaction:
+    """A snapshot that is being made."""
+
+    head: Snapshot
+    pieces: Iterator[bytes]
+    made: BytesIO = field(default_factory=BytesIO)
+
+
 class Group:
     """A member of one Raft group. Made by `Groups.create` and `Groups.open` only."""
 
@@ -89,6 +100,7 @@ class Group:
         self._machine = machine
         self._applied = 0
         self._applied_bytes = 0
+        self._compaction: _Compaction | None = None
         self._durable = 0
         self._recovered_elsewhere = False
         self._held: deque[Send] = deque()
@@ -336,6 +348,8 @@ class Group:
             except NotLeader as error:
                 self._reading.pop()
                 fail(readers, error)
+        if self._compaction is not None:
+            self._continue(self._compaction)
         return len(queued)
 
     def close(self, reason: str) -> None:
@@ -384,16 +398,27 @@ class Group:
     def _compact(self) -> None:
         """Compact the log when it has outgrown the last snapshot in bytes, too (section 7).
 
-        So the work on snapshots, which are made in one piece, stays in proportion to what was
-        applied, however large the state is.
+        So the work on snapshots stays in proportion to what was applied, however large the state.
         """
-        core = self.core
-        if self._applied_bytes < (len(core.snapshot.data) if core.snapshot else 0):
+        last = self.core.snapshot
+        if self._compaction is not None or self._applied_bytes < (len(last.data) if last else 0):
             return
-        data = self._machine.snapshot()
-        self._applied_bytes = 0
+        state = self._machine.snapshot()
+        pieces = iter([state] if isinstance(state, bytes) else state)
+        self._compaction, self._applied_bytes = _Compaction(self.core.snapshot_head(), pieces), 0
+        self._continue(self._compaction)
+
+    def _continue(self, compaction: _Compaction) -> None:
+        """Make a part of a snapshot, and compact the log after the last one."""
+        core, size = self.core, 0
+        for piece in compaction.pieces:
+            size += compaction.made.write(piece)
+            if size >= core.config.snapshot_step_bytes:
+                self._hub.wake(self)
+                return
+        data, self._compaction = compaction.made.getvalue(), None
         if len(data) <= core.config.snapshot_bytes_max:
-            self._perform(core.compact(data, self._hub.now()))
+            self._perform(core.compact(compaction.head, data, self._hub.now()))
             return
         # Followers would refuse so large a snapshot: keep the log until the state has shrunk.
         logger.warning("event=snapshot_too_large group=%s bytes=%d", self.name, len(data))
@@ -441,6 +466,7 @@ class Group:
 
     def _restore(self, snapshot: Snapshot) -> None:
         self._machine.restore(snapshot.data)
+        self._compaction = None
         self._applied = snapshot.index
         self._applied_bytes = 0
         self._hub.leadership_changed(self)

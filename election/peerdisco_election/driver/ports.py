@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -18,8 +18,8 @@ class StateMachine(Protocol):
     def apply(self, index: int, command: bytes) -> object:
         """Apply a committed command; the proposer gets the result."""
 
-    def snapshot(self) -> bytes:
-        """Serialise the whole state."""
+    def snapshot(self) -> bytes | Iterable[bytes]:
+        """Serialise the whole state as it is now. Pieces are taken while more is applied."""
 
     def restore(self, data: bytes) -> None:
         """Replace the whole state by an earlier `snapshot`."""

@@ -105,7 +105,7 @@ def _listed(urls: Sequence[str], tag: str, name: str) -> Input:
 def in_one_entry(inputs: Sequence[Input]) -> list[Input]:
     """Check that inputs fit into one log entry, as wire version 1 needs. Raises Unresolvable."""
     limited = _within_size_limit(list(inputs))
-    check_limits(limited)
+    check_limits([one.urls for one in inputs], [one.name for one in inputs])
     return limited
 
 
@@ -113,16 +113,16 @@ def _within_size_limit(inputs: list[Input]) -> list[Input]:
     """Drop the inputs' origins if the list is too large with them; they are only for display."""
     return (
         inputs
-        if _size(inputs) <= INPUTS_BYTES_MAX
+        if _size(one.origin + one.name + "".join(one.urls) for one in inputs) <= INPUTS_BYTES_MAX
         else [Input(one.urls, one.label, name=one.name) for one in inputs]
     )
 
 
-def check_limits(inputs: Sequence[Input]) -> None:
-    """Raise Unresolvable when there are more inputs than a job can have."""
+def check_limits(inputs: Sequence[Sequence[str]], names: Sequence[str] = ()) -> None:
+    """Raise Unresolvable if inputs with these URLs and names are more than a job can have."""
     if len(inputs) > INPUTS_MAX:
         raise _unresolvable(f"too many inputs: a job can have at most {INPUTS_MAX}", "")
-    size = _size(inputs)
+    size = _size(chain(chain.from_iterable(inputs), names[: len(inputs)]))
     if size > INPUTS_BYTES_MAX:
         raise _unresolvable(
             f"the URLs of the {len(inputs)} inputs take {size / 2**20:.1f} MiB, and the limit "
@@ -131,9 +131,8 @@ def check_limits(inputs: Sequence[Input]) -> None:
         )
 
 
-def _size(inputs: Sequence[Input]) -> int:
-    names = chain.from_iterable((one.origin, one.name, *one.urls) for one in inputs)
-    return sum(len(name.encode()) for name in names)
+def _size(texts: Iterable[str]) -> int:
+    return sum(map(len, map(str.encode, texts)))
 
 
 async def _read(urls: Sequence[str], get_tag: GetTag) -> _Contents:

@@ -468,6 +468,9 @@ class Coordinator:
         """Run turns until the end. Calls are still served while an ended job is archived."""
         closing: asyncio.Future[None] | None = None
         while not self._over.is_set():
+            if core.prepare():
+                await asyncio.sleep(0)
+                continue
             self._work.clear()
             again_at = await self._turn(core, spawn)
             if again_at == FAILED:

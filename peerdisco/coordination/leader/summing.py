@@ -13,7 +13,7 @@ from operator import add
 
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.scheduling.config import CoordinationConfig
-from peerdisco.coordination.state.bundles import Placed, by_holder, members_of
+from peerdisco.coordination.state.bundles import Holding, Placed, group_by_holder, members_of
 from peerdisco.coordination.state.tasks import StageState
 from peerdisco.execution.shuffle.client import decode_summed
 from peerdisco.messages import Sums
@@ -40,8 +40,11 @@ class Summing:
 
     async def run(self, stage: StageState) -> Sums:
         """Collect the sums of a finished stage; they are incomplete if any task is lost."""
+        held: dict[Holding, list[Placed]] = {}
+        for _ in group_by_holder(stage, held):
+            await asyncio.sleep(0)
         async with asyncio.TaskGroup() as group:
-            for (node, _), tasks in by_holder(stage).items():
+            for (node, _), tasks in held.items():
                 group.create_task(self._ask(node, tasks))
         self._add_to_others(self._common)
         return Sums.of(self._others)

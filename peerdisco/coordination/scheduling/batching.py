@@ -30,6 +30,8 @@ from peerdisco.spec.wire_versions import Feature, supports
 AHEAD_MAX = 16
 """Only attempts up to this number run ahead. They may never be committed, so later coordinators
 skip these numbers: otherwise the report of one could be mistaken for that of another task."""
+GATHERED_MAX = 128
+"""This many events wait for no more, since voters apply a commit without a pause."""
 
 
 class CommitBatcher:
@@ -68,7 +70,7 @@ class CommitBatcher:
         return events
 
     def _wait_s(self) -> float:
-        if self._draft.complete:
+        if self._draft.complete or len(self.events) >= GATHERED_MAX:
             return 0.0
         if self.is_first and self._runs_ahead():
             return self._config.run_ahead_s

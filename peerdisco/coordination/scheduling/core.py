@@ -372,6 +372,10 @@ class CoordinatorCore:
 
     # The turn.
 
+    def prepare(self) -> bool:
+        """Take a step of what would make the next turn long; return whether more are left."""
+        return self._draft.prepare_bundles()
+
     def turn(
         self, alive: Sequence[str], now: float, wall: float, fitness: Fitness = ALL_FIT
     ) -> Turn:

@@ -11,10 +11,11 @@ from __future__ import annotations
 
 from array import array
 from bisect import insort
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from operator import attrgetter, itemgetter
 
 from blake3 import blake3
+from msgspec.structs import replace
 
 from peerdisco.coordination.state.tasks import JobTask, StageState
 from peerdisco.messages import Bundle, BundleContents, Member
@@ -25,6 +26,8 @@ OUTPUTS_LISTED_MAX = 16
 TASKS_LISTED_MAX = 256
 """The outputs of more tasks are bundled, however few each has."""
 ID_BYTES = 12
+STEP_TASKS = 8192
+"""How many tasks are grouped or hashed between two turns of the event loop."""
 
 _version, _digest = attrgetter("finished_version"), attrgetter("digest")
 
@@ -38,14 +41,16 @@ def _holding(task: JobTask, since: int) -> Holding:
     return task.holder, task.finished_version > since
 
 
-def by_holder(stage: StageState, since: int = 0) -> dict[Holding, list[Placed]]:
-    """Group the tasks that have outputs by their `Holding`, in the stage's order."""
-    held: dict[Holding, list[Placed]] = {}
+def group_by_holder(
+    stage: StageState, into: dict[Holding, list[Placed]], since: int = 0
+) -> Iterator[None]:
+    """Group the tasks that have outputs by their `Holding`, in the stage's order, with pauses."""
     tasks = stage.tasks
     for place, number in enumerate(stage.numbers):
+        if place and not place % STEP_TASKS:
+            yield
         if (task := tasks[number]).outputs:
-            held.setdefault(_holding(task, since), []).append((place, number, task))
-    return held
+            into.setdefault(_holding(task, since), []).append((place, number, task))
 
 
 def members_of(tasks: list[Placed]) -> tuple[Member, ...]:
@@ -56,7 +61,7 @@ def members_of(tasks: list[Placed]) -> tuple[Member, ...]:
 
 
 class Bundles:
-    """The bundles of a stage, for the one after it.
+    """The bundles of a stage, for the one after it. They can be used once `build` returns False.
 
     Attributes:
         encoded: The bundles as an Assignment carries them.
@@ -69,7 +74,22 @@ class Bundles:
         self._known = list(before.tasks)
         self._ids: dict[Holding, str] = {}
         self._tasks: dict[str, list[Placed]] = {}
-        self._put(by_holder(before, self._since))
+        self._steps = self._building(replace(before, tasks=self._known))
+
+    def build(self) -> bool:
+        """Take a step of finding the bundles; return whether more are left."""
+        return next(self._steps, False) is None
+
+    def _building(self, before: StageState) -> Iterator[None]:
+        held: dict[Holding, list[Placed]] = {}
+        yield from group_by_holder(before, held, self._since)
+        hashed = 0
+        for key, tasks in held.items():
+            self._put(key, tasks)
+            if (hashed := hashed + len(tasks)) >= STEP_TASKS:
+                hashed = 0
+                yield
+        self._encode()
 
     def renew(self, before: StageState, finished: Collection[int]) -> None:
         """Update the bundles that had or get the outputs of tasks which have run again."""
@@ -84,17 +104,20 @@ class Bundles:
                 placed = places.get(number, number), number, task
                 insort(changed[_holding(task, self._since)], placed, key=itemgetter(0))
         self._known = list(before.tasks)
-        self._put(changed)
-
-    def _put(self, changed: dict[Holding, list[Placed]]) -> None:
         for key, tasks in changed.items():
-            self._tasks.pop(self._ids.pop(key, ""), None)
-            if tasks:
-                places, _, held = zip(*tasks, strict=True)
-                numbers = array("q", (*places, *map(_version, held))).tobytes()
-                names = key[0] + "".join(map(_digest, held))
-                bundle = blake3(self._readers + numbers + names.encode()).hexdigest(ID_BYTES)
-                self._ids[key], self._tasks[bundle] = bundle, tasks
+            self._put(key, tasks)
+        self._encode()
+
+    def _put(self, key: Holding, tasks: list[Placed]) -> None:
+        self._tasks.pop(self._ids.pop(key, ""), None)
+        if tasks:
+            places, _, held = zip(*tasks, strict=True)
+            numbers = array("q", (*places, *map(_version, held))).tobytes()
+            names = key[0] + "".join(map(_digest, held))
+            bundle = blake3(self._readers + numbers + names.encode()).hexdigest(ID_BYTES)
+            self._ids[key], self._tasks[bundle] = bundle, tasks
+
+    def _encode(self) -> None:
         self.encoded = encode([Bundle(key[0], bundle) for key, bundle in self._ids.items()])
 
     def contents(self, bundle: str) -> BundleContents:

@@ -6,7 +6,7 @@ which is ahead of the log. A snapshot omits what can be derived.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from copy import copy
 from typing import Self
 
@@ -57,7 +57,7 @@ from peerdisco.spec.resources import memory_limit, resources_of
 from peerdisco.spec.sampling import STAGE_NAMES, keys_per_task
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import MANIFEST, commit_inputs, is_commit, is_writing
-from peerdisco_common.codec import decode, encode
+from peerdisco_common.codec import array_head, decode, encode
 
 LOGGING_TASKS_MAX = 16
 """A stage with more tasks keeps its results out of the log: one coordinator would be too slow."""
@@ -376,9 +376,22 @@ class JobState:
     def reads_bundles(self, stage: int) -> bool:
         return 0 < stage < len(self.stages) and self.stages[stage - 1].is_bundled
 
-    def bundles(self, stage: int) -> Bundles:
+    def prepare_bundles(self) -> bool:
+        """Take a step of building the bundles that waiting tasks read; False if none is left."""
+        return any(
+            self._build_bundles(stage)
+            for stage, idle in enumerate(self.idle)
+            if idle and self.reads_bundles(stage) and self.stages[stage - 1].complete
+        )
+
+    def _build_bundles(self, stage: int) -> bool:
         if stage not in self._bundles:
             self._bundles[stage] = Bundles(self.stages[stage - 1], self.stages[stage]), {}
+        return self._bundles[stage][0].build()
+
+    def bundles(self, stage: int) -> Bundles:
+        while self._build_bundles(stage):
+            pass
         bundles, finished = self._bundles[stage]
         if finished:
             bundles.renew(self.stages[stage - 1], finished)
@@ -670,17 +683,18 @@ class JobState:
 
     def snapshot(self) -> bytes:
         """The whole state; equal states give equal bytes."""
-        values = {name: getattr(self, name) for name in COPIED}
-        values |= {name: getattr(self.history, name) for name in HISTORY}
-        if isinstance(self.inputs, InputList):
-            blocks = [
-                self.blocks.encode(number, stage.tasks, of_inputs=number == 0 and self.grows)
-                for number, stage in enumerate(self.stages)
-            ]
-            stages = [msgspec.structs.replace(stage, tasks=[]) for stage in self.stages]
-            listed = self.inputs.pieces
-            values |= {"inputs": None, "listed": listed, "stages": stages, "blocks": blocks}
-        return encode(JobSnapshot(**values))
+        return b"".join(self.snapshot_pieces())
+
+    def snapshot_pieces(self) -> Iterator[bytes]:
+        """The snapshot of the state as it is now; each piece is encoded when it is asked for."""
+        state = self.draft()
+        values = {name: getattr(state, name) for name in COPIED}
+        for name in HISTORY:
+            values[name] = msgspec.to_builtins(getattr(self.history, name), builtin_types=(bytes,))
+        if isinstance(state.inputs, InputList):
+            stages = [msgspec.structs.replace(stage, tasks=[]) for stage in state.stages]
+            values |= {"inputs": None, "listed": state.inputs.pieces, "stages": stages}
+        return _pieces(JobSnapshot(**values), state)
 
     @classmethod
     def restored(cls, data: bytes) -> Self:
@@ -711,6 +725,19 @@ class JobState:
             held = (task.holder for task in stage.tasks if task.available and holds_segments(task))
             state.segments_on.update(dict.fromkeys(held))
         return state
+
+
+def _pieces(image: JobSnapshot, state: JobState) -> Iterator[bytes]:
+    """Encode a snapshot field by field, with the blocks of a state's tasks."""
+    yield array_head(len(image.__struct_fields__))
+    for name in image.__struct_fields__:
+        if name != "blocks" or image.listed is None:
+            yield encode(getattr(image, name))
+            continue
+        yield array_head(len(state.stages))
+        for number, stage in enumerate(state.stages):
+            of_inputs = number == 0 and state.grows
+            yield from state.blocks.encode(number, stage.tasks, of_inputs=of_inputs)
 
 
 def _outputs_of(stage: StageState, numbers: Sequence[int]) -> tuple[KeptOutput, ...]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from peerdisco.coordination.state.tasks import JobTask, input_task
-from peerdisco_common.codec import decode, encode
+from peerdisco_common.codec import array_head, decode, encode
 
 BLOCK_TASKS = 100
 
@@ -45,22 +45,16 @@ class TaskBlocks:
         if all(one.done for one in reversed(tasks[start : start + BLOCK_TASKS])):
             self._blocks[stage, block] = _encoded(tasks, start)
 
-    def encode(self, stage: int, tasks: Sequence[JobTask], *, of_inputs: bool) -> list[bytes]:
-        """Encode all blocks of a stage.
+    def encode(self, stage: int, tasks: Sequence[JobTask], *, of_inputs: bool) -> Iterator[bytes]:
+        """Encode the array of a stage's blocks, a piece for each.
 
         With `of_inputs` its tasks follow from the inputs: a block that never changed is empty.
         """
-        blocks = []
-        for start in range(0, len(tasks), BLOCK_TASKS):
-            key = stage, start // BLOCK_TASKS
-            if of_inputs and key not in self._blocks:
-                blocks.append(b"")
-                continue
-            block = self._blocks.get(key)
-            if block is None:
-                block = self._blocks[key] = _encoded(tasks, start)
-            blocks.append(block)
-        return blocks
+        starts = range(0, len(tasks), BLOCK_TASKS)
+        yield array_head(len(starts))
+        for start in starts:
+            block = self._blocks.get((stage, start // BLOCK_TASKS), b"" if of_inputs else None)
+            yield encode(_encoded(tasks, start) if block is None else block)
 
     def decode(self, stage: int, blocks: Sequence[bytes], inputs: int) -> Iterator[JobTask]:
         """The tasks of a stage; `inputs` is how many the job has. Raises BadMessage."""

@@ -287,7 +287,8 @@ class Idle:
         return len(self.untried) + len(self.again) + len(self.pausing)
 
     def __iter__(self) -> Iterator[int]:
-        return chain(self.untried, self.again, self.pausing)
+        # Iterating over an emptied dictionary would visit the places of all its former items.
+        return chain(*filter(None, (self.untried, self.again, self.pausing)))
 
     def take(self, number: int) -> None:
         """Remove a task that now runs or is done."""

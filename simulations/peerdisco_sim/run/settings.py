@@ -56,6 +56,7 @@ RANGES: Mapping[str, Range] = {
     "raft.apply_bytes_max": Range(1024, 4 << 20),
     "raft.snapshot_entries": Range(5, 2000),
     "raft.trailing_entries": Range(1, 500),
+    "raft.snapshot_step_bytes": Range(64, 64 << 10),
     "raft.snapshot_chunk_bytes": Range(256, 512 << 10),
     "raft.frame_bytes_max": Range(4096, 4 << 20),
     "raft.inbox_frames_max": Range(16, 4096),

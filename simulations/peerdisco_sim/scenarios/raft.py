@@ -81,6 +81,7 @@ class RaftRun:
             notice_delay=draws.choice([0.0, 0.005, 0.05]),
             snapshot_entries=draws.choice([8, 40, 100_000]),
             trailing_entries=draws.choice([0, 5]),
+            snapshot_step_bytes=64,
             snapshot_chunk_bytes=draws.choice([64, 512 << 10]),
         )
 

@@ -134,9 +134,9 @@ async def test_a_voter_of_an_older_release_finds_a_restarted_job_dead(world, pac
     by_log, by_snapshot, upgraded = JobReplica(wire=1), JobReplica(wire=1), JobReplica()
     for index, entry in enumerate(world.log(), 1):
         by_log.apply(index, entry)
-    by_snapshot.restore(leader.snapshot())
-    upgraded.restore(leader.snapshot())
-    assert leader.snapshot() == upgraded.snapshot()
+    by_snapshot.restore(b"".join(leader.snapshot()))
+    upgraded.restore(b"".join(leader.snapshot()))
+    assert b"".join(leader.snapshot()) == b"".join(upgraded.snapshot())
     assert (JobPhase.ACTIVE, WIRE) == (upgraded.state.phase, upgraded.state.wire)
     for old in (by_log, by_snapshot):
         assert JobPhase.DEAD is old.state.phase

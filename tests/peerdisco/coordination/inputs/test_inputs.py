@@ -111,7 +111,7 @@ def test_the_names_of_inputs_have_a_limit_too():
     """A job with more of them was accepted, and its log could never take them."""
     url = "http://x/" + "y" * 10_000
     with pytest.raises(Unresolvable, match=r"1300 inputs take 12.4 MiB, and the limit is 12 MiB"):
-        check_limits([Input((url,))] * 1300)
+        check_limits([(url,)] * 1300)
 
 
 def test_an_input_lies_at_its_homes_and_counts_as_lying_at_one_of_them():

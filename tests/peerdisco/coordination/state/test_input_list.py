@@ -74,7 +74,7 @@ def test_a_new_coordinator_lists_the_inputs_anew_and_forgets_what_ran():
     (old,) = commit(first, replica, Heartbeat("j", "s", 1, slots=1, wire=2))
 
     restored = JobReplica()
-    restored.restore(replica.snapshot())
+    restored.restore(b"".join(replica.snapshot()))
     second = lead(restored)
     assert second.wants_inputs is not None
     second.listed(INPUTS[4:], (), 100.0, is_last=True)

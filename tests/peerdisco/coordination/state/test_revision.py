@@ -56,6 +56,13 @@ pipelines = st.lists(st.sampled_from(LATER), min_size=1, max_size=3).map(
 )
 
 
+@pytest.fixture(autouse=True, scope="module")
+def bundles_are_built_while_events_arrive():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("peerdisco.coordination.state.bundles.STEP_TASKS", 1)
+        yield
+
+
 class Job:
     """A state, and workers that give each record a label by `choose(attempt, record)`.
 
@@ -88,6 +95,7 @@ class Job:
     def tell(self, event):
         self.log.append(event)
         apply(self.state, event)
+        self.state.prepare_bundles()
         if (stage := self.state.next_stage) is not None:
             self.tell(StageOpened(stage, 2.0))
 

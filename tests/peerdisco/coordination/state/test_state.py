@@ -27,7 +27,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.messages import InputsRequest
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import LOSSES_MAX, STARVED_MAX, Attempt
+from peerdisco.coordination.state.tasks import LOSSES_MAX, STARVED_MAX, Attempt, JobSnapshot
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import (
     YIELDED,
@@ -306,14 +306,17 @@ def test_replay_and_snapshots_give_the_same_state(seed, cut):
     replayed = JobReplica()
     for index, event in enumerate(play.log):
         replayed.apply(index + 1, command([event]))
-    assert replayed.snapshot() == play.state.snapshot()
+    assert b"".join(replayed.snapshot()) == play.state.snapshot()
 
     middle = int(cut * len(play.log))
     first, second = JobReplica(), JobReplica()
     first.apply(1, command(play.log[:middle]))
-    second.restore(first.snapshot())
+    whole, pieces = first.state.snapshot(), first.snapshot()
+    first.apply(2, command(play.log[middle:]))
+    assert whole == b"".join(pieces) == encode(decode(whole, JobSnapshot))
+    second.restore(whole)
     second.apply(2, command(play.log[middle:]))
-    assert second.snapshot() == play.state.snapshot()
+    assert b"".join(second.snapshot()) == play.state.snapshot()
     assert [sorted(idle) for idle in second.state.idle] == [
         sorted(idle) for idle in play.state.idle
     ]

@@ -15,9 +15,10 @@ from peerdisco.coordination.state.log_events import (
     StageOpened,
 )
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.tasks import JobSnapshot
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import Finished, Grouping, Input, JobSpec, Output, StageSpec
-from peerdisco_common.codec import encode
+from peerdisco_common.codec import decode, encode
 
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 
@@ -47,6 +48,7 @@ def test_a_restored_job_is_the_job_whatever_ran_while_its_inputs_came(seed):
     rng = random.Random(seed)
     state = begun([rng.randrange(1, 250)])
     apply(state, StageOpened(0, 0.0))
+    begun_snapshots = []
     for _ in range(rng.randrange(300)):
         what = rng.random()
         if what < 0.9:
@@ -56,7 +58,9 @@ def test_a_restored_job_is_the_job_whatever_ran_while_its_inputs_came(seed):
         elif what < 0.97:
             apply(state, NodeLost(rng.choice("ab"), 0.0))
         else:
-            state.snapshot()
+            begun_snapshots.append((state.snapshot(), state.snapshot_pieces()))
+    for whole, pieces in begun_snapshots:
+        assert whole == b"".join(pieces) == encode(decode(whole, JobSnapshot))
     restored = JobState.restored(state.snapshot())
     assert restored.stages == state.stages
     assert list(restored.inputs) == list(state.inputs)
@@ -70,7 +74,8 @@ def test_a_snapshot_encodes_no_task_that_never_ran_or_finished_with_its_block(mo
     for task in range(250):
         run(state, task)
     encoded = []
-    original = subject.encode
-    monkeypatch.setattr(subject, "encode", lambda tasks: encoded.append(tasks) or original(tasks))
-    state.snapshot()
-    assert [len(tasks) for tasks in encoded] == [100], "those of the block in use"
+    monkeypatch.setattr(subject, "_encoded", lambda _, start: encoded.append(start) or b"")
+    pieces = state.snapshot_pieces()
+    assert [] == encoded
+    list(pieces)
+    assert [200] == encoded, "the block in use"
