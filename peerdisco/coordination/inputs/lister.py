@@ -27,7 +27,7 @@ from peerdisco.spec.wire_versions import Feature, supports
 
 logger = logging.getLogger(__name__)
 
-PIECES_AT_A_TIME = 20
+PIECES_AT_A_TIME = 40
 """How many pieces of a job's input list may wait for their commit while more are encoded."""
 
 

@@ -14,9 +14,9 @@ from peerdisco.messages import Input
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import decode
 
-PIECE_INPUTS = 1000
+PIECE_INPUTS = 500
 """Inputs in one piece at most: encoding or decoding it takes a few milliseconds."""
-DECODED_MAX = 32
+DECODED_MAX = 64
 """How many pieces of an input list stay decoded."""
 
 

@@ -32,8 +32,10 @@ def reopen_lost(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> N
             readers = state.stages[number + 1].tasks
             needed = _needed_by(readers, state.grouping(number + 1), stage.tasks)
         reopened = 0
-        for index in (*needed, *(task for of, task in wanted if of == number)):
-            if stage.tasks[index].done and not stage.tasks[index].available:
+        tasks = stage.tasks
+        lost = [index for index in needed if not tasks[index].available]
+        for index in (*lost, *(task for of, task in wanted if of == number)):
+            if tasks[index].done and not tasks[index].available:
                 state.reopen(number, index)
                 reopened += 1
         if reopened:

@@ -1,7 +1,7 @@
 """`TaskBlocks`: the encoded tasks of a job, a hundred at a time.
 
-A snapshot of 100,000 tasks would block the event loop for seconds if it encoded all of them. So a
-block is encoded when its last task has finished, and a snapshot encodes only those that are in use.
+Encoding 100,000 tasks takes seconds. So a block is encoded when its last task has finished, and a
+snapshot encodes only those that are in use or have changed since.
 """
 
 from __future__ import annotations

@@ -418,17 +418,17 @@ def _complete(
     changes |= {"digest": digest, "side_results": side_results, "is_outdated": False}
     if side_results != state.task((attempt.stage, attempt.task)).side_results:
         changes["put_version"] = state.version
-    is_new = digest != state.task((attempt.stage, attempt.task)).digest
+    earlier = state.task((attempt.stage, attempt.task))
     _compare(state, (attempt.stage, attempt.task), digest, side_results)
     task = state.change_task(attempt.stage, attempt.task, **changes)
-    if is_new:
+    if digest != earlier.digest:
         _bundle(state, attempt.stage, task)
     _pass_on(state, attempt.stage, attempt.task)
     if holds_segments(task):
         state.segments_on[attempt.node] = None
     state.count_done(attempt.stage, attempt.task)
     stage = state.stages[attempt.stage]
-    if not state.is_draft:
+    if not state.is_draft and not earlier.finished_version:  # reruns may each complete a block
         state.blocks.finished(attempt.stage, attempt.task, stage.tasks)
     if stage.complete:
         _add_complete(state, attempt.stage, at)
