@@ -480,11 +480,11 @@ class LossyPeers(Peers):
         self.handlers = self._handlers.calls
 
     def serve(self, method, handler):
-        if method != "job/join" or self._world.wire(self._me) > 1:  # the first release has none
+        if method != "job/join" or self._world.wire(self.me) > 1:  # the first release has none
             super().serve(method, handler)
 
     async def call(self, peer, method, body, *, timeout):
-        self._world.calls.append((self._me, peer, method))
+        self._world.calls.append((self.me, peer, method))
         loss = self._loss(peer, method, body)
         if loss is None:
             return await super().call(peer, method, body, timeout=timeout)
@@ -500,7 +500,7 @@ class LossyPeers(Peers):
         return self._loss(peer, RAFT, frame) is not None or self.links.send(peer, frame)
 
     def _loss(self, peer, method, body):
-        losses, now = self._world.losses if peer != self._me else (), self._world.now
+        losses, now = self._world.losses if peer != self.me else (), self._world.now
         return next((loss for loss in losses if loss.takes(method, body, now, self._rng)), None)
 
 
