@@ -142,7 +142,7 @@ class Storage:
         self._quarantine = Quarantine(router, site.wall_time, config.quarantine_s)
         Marker(site, router, self._references)
         self.collector = Collector(site, self.registers, self.health.is_low)
-        self.lost_blobs = LostBlobs(site, self.tags, self.collector.is_first)
+        self.lost_blobs = LostBlobs(site, self.tags, self.registers, self.collector.is_first)
         self.kademlia = (
             Kademlia(site.me, datagrams, site.members, site.layouts, site.rng)
             if datagrams is not None

@@ -79,8 +79,9 @@ def plan_voters(
 ) -> tuple[str, ...] | None:
     """The voters that a group should have, or None when no change is needed or possible.
 
-    `missing` are the voters that count as dead. They are only replaced, never just removed. So
-    are some voters of a zone that has the majority, once there are enough nodes in other zones.
+    `missing` are the voters that count as dead. They are replaced, and just removed only from a
+    group that is larger than `size` and than the cluster. Some voters of a zone that has the
+    majority are replaced too, once there are enough nodes in other zones.
     """
     target = _attainable(size, len(alive))
     taken = Counter(zones.get(node, node) for node in voters)
@@ -90,8 +91,9 @@ def plan_voters(
     kept = sorted((node for node in voters if node not in missing), key=lambda node: node != me)
     candidates = [node for node in alive if node not in voters]
     rng.shuffle(candidates)
-    filled = spread_voters(kept, candidates, zones, max(target, len(voters)))
-    if {*filled} == {*kept} or len(filled) < len(voters) or me not in filled:
+    least = size if missing and 1 < size <= len(alive) < len(voters) else len(voters)
+    filled = spread_voters(kept, candidates, zones, max(target, least))
+    if {*filled} == {*voters} or len(filled) < least or me not in filled:
         return None
     if len(filled) % 2 == 0:
         return None

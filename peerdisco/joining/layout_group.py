@@ -27,6 +27,7 @@ from peerdisco.status.facts import (
     name_of,
 )
 from peerdisco_common.addresses import format_address
+from peerdisco_common.background import each
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.display import few
 from peerdisco_dht import (
@@ -49,6 +50,7 @@ from peerdisco_dht import (
     plan,
 )
 from peerdisco_dht import Command as LayoutCommand
+from peerdisco_dht.layout.layout import SetRegisterReplicas
 from peerdisco_election import CorruptLog, Dropped, Group, Groups, NotLeader, Recovery, Unknown
 from peerdisco_gossip import Member, MemberChanged, Membership, MemberState
 
@@ -121,6 +123,8 @@ class LayoutGroup:
         self._has_changes = True
         self._heard = asyncio.Event()
         self._leaderless_since: float | None = None
+        self._mixed_until = -math.inf
+        """An outdated node that comes and goes must not resize all replica sets each time."""
         self._unfit: dict[str, float] = {}
         """Living nodes that cannot keep the log, with the time when each may be asked again."""
         peers.serve("layout/form", self._on_form)
@@ -440,6 +444,8 @@ class LayoutGroup:
         handed_over = bool(layout.previous) and await self._storage.handed_over(layout.since)
         lost = self._lost.recent(now, self._upkeep)
         is_mixed = bool(self._outdated())
+        if is_mixed and (layout.register_replicas or now < self._mixed_until):
+            self._mixed_until = now + self._upkeep.dead_after_s
         command = plan(
             layout,
             members,
@@ -447,10 +453,12 @@ class LayoutGroup:
             self._upkeep,
             lost=lost,
             handed_over=handed_over,
-            is_mixed=is_mixed,
+            is_mixed=is_mixed or now < self._mixed_until,
         )
         if isinstance(command, AddNodes):
             command = await self._within_reach(command.nodes, now)
+        elif isinstance(command, SetRegisterReplicas) and not await self._all_respond(layout):
+            command = None
         if command is not None:
             await self._propose(group, command)
         if layout.has_register_sets and not self._machine.layout.has_register_sets:
@@ -462,6 +470,19 @@ class LayoutGroup:
             await self._change_voters(group, voters)
         if tuple(sorted(group.voters)) != tuple(sorted(self._machine.layout.voters)):
             await self._propose(group, SetVoters(tuple(sorted(group.voters))))
+
+    async def _all_respond(self, layout: Layout) -> bool:
+        """Call all storing nodes before a resize: gossip may not know of a death yet."""
+
+        async def call(node: str) -> None:
+            await self._peers.call(node, "layout/is-out", b"", timeout=CALL_TIMEOUT_S)
+
+        try:
+            await each([one.id for one in layout.placement.candidates()], call)
+        except OSError as error:
+            logger.info("layout_not_resized error=%s", error)
+            return False
+        return True
 
     async def _within_reach(self, nodes: Sequence[StorageNode], now: float) -> AddNodes | None:
         """Build the command that adds the reachable nodes; the others' waiting time restarts.

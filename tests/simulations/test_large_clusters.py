@@ -8,7 +8,7 @@ from peerdisco_common.rest.errors import Conflict
 from peerdisco_common.rest.messages import Level
 from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 from peerdisco_dht.blobs.identity import chunk_list_of
-from peerdisco_dht.layout.layout import Placement
+from peerdisco_dht.layout.layout import Placement, RequestRegisterReplicas
 from peerdisco_sim.measure.big_job import follow
 from peerdisco_sim.measure.small_job import small_pack
 from peerdisco_sim.run.arena import Arena
@@ -165,6 +165,41 @@ def test_the_status_names_a_blob_with_two_copies_and_then_its_loss(world):
     for name in holders:
         large.boot(name)
     large.until(lambda: (large.verdict.level, large.verdict.can_lose) == (Level.GOOD, 2), 60.0)
+
+
+def test_a_lost_blob_is_named_after_the_healing_and_a_restart_of_its_finder(world):
+    large = Large(world, 7)
+    large.until_it_can_lose(2)
+    blob, *holders, _ = put_without_third_copy(large)
+    large.kill(*holders)
+    large.until(lambda: len(large.storage.layout.nodes) == 5, 2 * DEAD_AFTER_S)
+    large.boot(next(name for name in large.up if large.node(name).storage.lost_blobs.found))
+    world.run_for(15.0)
+    assert f"without a copy: {blob} in new" in large.verdict.detail
+    large.do(large.storage.tags.delete("new"))
+    large.until(lambda: large.verdict.level is Level.GOOD, 45.0)
+
+
+def test_replica_sets_do_not_shrink_over_deaths_that_gossip_has_not_noticed(world):
+    large = Large(world, 7)
+    blobs = large.fill()
+    large.until_it_can_lose(2)
+    large.kill(*(name for name in large.up if large.id_of(name) not in large.storage.layout.voters))
+    assert not large.do(large.first.layout_group.change(RequestRegisterReplicas(3)))
+    world.run_for(10.0)
+    assert 5 == large.storage.layout.register_replicas
+    large.check(blobs)
+
+
+def test_a_job_of_five_voters_heals_among_four_nodes(world):
+    large = Large(world, 6)
+    large.request(5)
+    large.waiting_job()
+    large.until_it_can_lose(2)
+    large.kill(*large.job_voters()[-2:])
+    large.until(lambda: len(large.job_voters()) == 3, 2 * DEAD_AFTER_S)
+    large.until_it_can_lose(1)
+    large.finish_job()
 
 
 def test_one_command_turns_it_on_and_off_and_running_jobs_follow(world):

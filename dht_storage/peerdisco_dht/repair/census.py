@@ -33,8 +33,13 @@ class Copies:
     silent: int
 
 
-async def count_copies(site: Site, blobs: Sequence[str], attributes: Mapping[str, str]) -> Copies:
-    """Count the copies of at most BATCH_MAX different blobs of a tag with these attributes."""
+async def count_copies(
+    site: Site, blobs: Sequence[str], attributes: Mapping[str, str], enough: int = 0
+) -> Copies:
+    """Count the copies of at most BATCH_MAX different blobs of a tag with these attributes.
+
+    Further copies of a blob that has `enough`, by default all that it should, may be missed.
+    """
     assert len(blobs) <= BATCH_MAX
     sets, replicas = ReplicaSets(site.layouts), replicas_of(attributes)
     wanted, alive = sets.count(replicas), set(site.members.alive())
@@ -54,7 +59,7 @@ async def count_copies(site: Site, blobs: Sequence[str], attributes: Mapping[str
 
     # Non-replicas are asked only for scarce blobs: they may stand in, or have yet to send a copy.
     for is_home in (True, False):
-        lacking = [blob for blob in blobs if found[blob] < wanted]
+        lacking = [blob for blob in blobs if found[blob] < (enough or wanted)]
         tasks = [
             (node.id, some)
             for node in site.layouts.layout.nodes

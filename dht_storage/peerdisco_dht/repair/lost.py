@@ -1,8 +1,9 @@
 """Finds the blobs that tags name, and that no responding node has. It repairs nothing.
 
 Repair starts from copies, so it cannot know of a blob whose only two copies died before the third
-was made. When several nodes are down at once, the first node of the layout therefore reads all
-tags, and counts the copies of their blobs. What it finds is in its memory only.
+was made. When several nodes are down at once, or one is given up, the first node of the layout
+therefore reads all tags, and counts the copies of their blobs. A register keeps what it has found,
+and whether a search is unfinished, for the next node that is first.
 """
 
 from __future__ import annotations
@@ -13,10 +14,11 @@ from collections.abc import Callable
 
 from peerdisco_common.background import set_within
 from peerdisco_common.backoff import Backoff
-from peerdisco_common.codec import BadMessage
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.blobs.messages import BATCH_MAX
-from peerdisco_dht.errors import StorageError
+from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.ports import NodeId
+from peerdisco_dht.registers.registers import Registers
 from peerdisco_dht.repair.census import count_copies
 from peerdisco_dht.site import Site
 from peerdisco_dht.tags.tags import Tags
@@ -26,11 +28,17 @@ logger = logging.getLogger(__name__)
 INTERVAL_S = 2.0
 RECHECK_S = 30.0
 """The pause before tags with lost blobs are read again: a copy may be back, or the tag changed."""
-TAGS_MAX = 1000
+TAGS_MAX = 100
 """Tags with lost blobs that are remembered; the log names all."""
-SEARCHES_MAX = 5
-"""Searches after one failure, while some tags cannot be read or some nodes do not respond."""
+RETRY_S_MAX = 3600.0
+"""The longest pause between searches, while some tags cannot be read or nodes do not respond."""
 TAGS_AT_A_TIME = 256
+REGISTER = "lost-blobs"
+
+
+class _Findings(Message, frozen=True, array_like=True):
+    found: tuple[tuple[str, str], ...] = ()
+    is_searching: bool = False
 
 
 class LostBlobs:
@@ -40,41 +48,65 @@ class LostBlobs:
         found: For each tag that names lost blobs, the first of them.
     """
 
-    def __init__(self, site: Site, tags: Tags, is_first: Callable[[], bool]) -> None:
+    def __init__(
+        self, site: Site, tags: Tags, registers: Registers, is_first: Callable[[], bool]
+    ) -> None:
         self.found: dict[str, str] = {}
         self._site = site
         self._tags = tags
+        self._registers = registers
         self._is_first = is_first
         self._due = asyncio.Event()
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch_members())
-            group.create_task(self._search_when_due())
+            while True:
+                await asyncio.sleep(INTERVAL_S)
+                if not self._is_first():
+                    self.found = {}
+                    continue
+                try:
+                    await self._while_first()
+                except (StorageError, BadMessage) as error:
+                    logger.debug(f"event=findings_unavailable {error=}")
 
     async def _watch_members(self) -> None:
+        layouts = self._site.layouts
         before: list[NodeId] = []
         while True:
+            given_up = layouts.layout.lost
             await asyncio.sleep(INTERVAL_S)
-            layouts = self._site.layouts
             down = layouts.down(self._site.members.alive()) if self._is_first() else []
             is_news = len(down) > 1 and down != before
             if is_news and layouts.layout.placement.survives(down):  # else tags are unreadable
                 self._due.set()
+            if layouts.layout.lost != given_up and self._is_first():
+                self._due.set()
             before = down
 
-    async def _search_when_due(self) -> None:
-        while True:
-            await set_within(self._due, RECHECK_S)
-            if not self._due.is_set():
-                await self._check(list(self.found))
-                continue
-            backoff = Backoff(INTERVAL_S, RECHECK_S)
-            for _ in range(SEARCHES_MAX):
+    async def _while_first(self) -> None:
+        stored = await self._registers.read(REGISTER)
+        saved = decode(stored.value, _Findings) if stored else _Findings()
+        self.found, backoff = dict(saved.found), Backoff(INTERVAL_S, RETRY_S_MAX)
+        while self._is_first():
+            if is_searching := saved.is_searching or self._due.is_set():
+                saved = await self._save(saved, is_searching=True)
                 self._due.clear()
-                if await self._search():
-                    break
-                await asyncio.sleep(backoff.next())
+                is_searching = not await self._search()
+            else:
+                backoff.reset()
+                await self._check(list(self.found))
+            saved = await self._save(saved, is_searching=is_searching)
+            await set_within(self._due, backoff.next() if is_searching else RECHECK_S)
+
+    async def _save(self, saved: _Findings, *, is_searching: bool) -> _Findings:
+        findings = _Findings(tuple(sorted(self.found.items())), is_searching)
+        if findings != saved:
+            version = stored.version if (stored := await self._registers.read(REGISTER)) else 0
+            if not await self._registers.compare_and_set(REGISTER, version, encode(findings)):
+                raise Unavailable("another node searches for lost blobs, too")
+        return findings
 
     async def _search(self) -> bool:
         """Check all tags; False if some were left out."""
@@ -112,7 +144,7 @@ class LostBlobs:
         lost: list[str] = []
         for start in range(0, len(blobs), BATCH_MAX):
             some = blobs[start : start + BATCH_MAX]
-            copies = await count_copies(self._site, some, {})
+            copies = await count_copies(self._site, some, {}, enough=1)
             lost += [blob for blob, count in zip(some, copies.found, strict=True) if not count]
             if lost and copies.silent:
                 raise ConnectionError("a node that seems alive does not respond")
