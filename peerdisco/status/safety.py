@@ -30,6 +30,7 @@ from peerdisco_gossip import Member, MemberState
 SETTLE_S = 4.0
 """For this time after a node joined or left, some nodes may not have reported the effects."""
 ZONES_MIN = 3
+AFTER_REPLACEMENT = "more follow when silent nodes return or are replaced (`layout.dead_after_s`)"
 UNREPORTED = -1
 """The `since` of a node whose version does not report it."""
 
@@ -39,7 +40,8 @@ def lacking(layout: Layout, living: Sequence[Member], quiet_s: float) -> tuple[L
 
     `quiet_s` is the time since a node last joined or left.
     """
-    lacks = [*_unreported(living), *_unsettled(layout, _loads(living))]
+    down = {one.id for one in layout.placement.candidates()} - {member.id for member in living}
+    lacks = [*_unreported(living), *_unsettled(layout, _loads(living), is_whole=not down)]
     if names := _draining(layout, living, is_done=False):
         lacks.append(Lack(what=f"data is still moving off {few(names)}"))
     if quiet_s < SETTLE_S:
@@ -140,7 +142,7 @@ def _unreported(living: Sequence[Member]) -> Iterator[Lack]:
         )
 
 
-def _unsettled(layout: Layout, loads: Mapping[str, NodeLoad]) -> Iterator[Lack]:
+def _unsettled(layout: Layout, loads: Mapping[str, NodeLoad], *, is_whole: bool) -> Iterator[Lack]:
     if layout.previous:
         what = "tags and jobs are moving to other nodes"
         yield Lack(what=what, seconds=_longest(loads.values()))
@@ -153,7 +155,8 @@ def _unsettled(layout: Layout, loads: Mapping[str, NodeLoad]) -> Iterator[Lack]:
     if rare := [load for load in loads.values() if load.copies]:
         copies = min(load.copies for load in rare)
         nodes = "one node" if copies == 1 else f"{copies} nodes"
-        what = f"some files have copies on {nodes} only; more copies are being made"
+        outlook = "more copies are being made" if is_whole or copies == 1 else AFTER_REPLACEMENT
+        what = f"some files have copies on {nodes} only; {outlook}"
         yield Lack(what=what, can_lose=copies - 1, seconds=_longest(rare))
     for spare in range(layout.failures_tolerated):
         weak = _groups(load for load in loads.values() if load.spare == spare)

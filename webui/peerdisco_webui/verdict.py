@@ -71,7 +71,7 @@ def _of_permanent(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict
         verdict = _with_double_copies(verdict, facts)
     if facts.zones is not None and verdict.level is not Level.DANGER:
         verdict = _with_zones(verdict, facts.zones, silent)
-    verdict = _with_blobs(verdict, facts)
+    verdict = _with_blobs(verdict, facts, silent)
     full = [member.name or member.id[:8] for member in alive if member.space == READ_ONLY]
     return _with_full_disks(verdict, full) if full else verdict
 
@@ -148,9 +148,9 @@ def _with_zones(verdict: Verdict, zones: ZoneFacts, silent: Sequence[MemberView]
     return replace(verdict, can_lose_zone=True)
 
 
-def _with_blobs(verdict: Verdict, facts: ClusterFacts) -> Verdict:
+def _with_blobs(verdict: Verdict, facts: ClusterFacts, silent: Sequence[MemberView]) -> Verdict:
     """Name blobs that have too few copies, and those that have none."""
-    if facts.scarce_blobs:
+    if facts.scarce_blobs and not silent:  # else all blobs of the silent nodes lack a copy
         verdict = _adding(verdict, f"Among the files that lack copies: {few(facts.scarce_blobs)}.")
     if not facts.lost_blobs:
         return verdict

@@ -98,7 +98,8 @@ class Connections:
                 daemon.sendall(REQUEST)
                 response = daemon.recv(RESPONSE_BYTES_MAX)  # it is sent as one TLS record
             if not response.startswith(ACCEPTED):
-                raise ConnectionError(f"the node offers no mover: {response[:40]!r}")
+                status = response.partition(b"\r")[0].decode(errors="replace")
+                raise ConnectionError(f"the node offers no mover: {status or 'no response'}")
             return self._context.wrap_socket(plain, server_hostname=source.name)
 
 
