@@ -58,12 +58,13 @@ class Traffic:
     @contextmanager
     def foreground(self) -> Iterator[None]:
         """Count the block as foreground work."""
+        loop = asyncio.get_running_loop()  # an abandoned generator ends the block outside of it
         self._running += 1
         try:
             yield
         finally:
             self._running -= 1
-            self._ended = asyncio.get_running_loop().time()
+            self._ended = loop.time()
 
     def busy(self, now: float) -> bool:
         """Whether foreground work is under way, or ended a moment ago."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 import tempfile
 from pathlib import Path
@@ -20,8 +21,11 @@ def context_of(protocol: ssl._SSLMethod, chain: bytes, directory: Path | None) -
     """A context with a key and its certificate, which are in a private file while it loads them."""
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    with tempfile.NamedTemporaryFile(prefix="peerdisco-", dir=directory) as file:
-        file.write(chain)
-        file.flush()
-        context.load_cert_chain(file.name)
+    descriptor, name = tempfile.mkstemp(prefix="peerdisco-", dir=directory)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(chain)
+        context.load_cert_chain(name)
+    finally:
+        Path(name).unlink()
     return context

@@ -51,7 +51,8 @@ class Trust:
         """When each copy was written, by machine and blob."""
         self._window_s = 0.0
         """For so long after a put, no status need show that its third copy is missing."""
-        self._arena.observe(self._observe)
+        if self._arena.schedule.trusting:
+            self._arena.observe(self._observe)
 
     def _observe(self, name: str, node: Node) -> None:
         def stored(blob: str) -> None:
