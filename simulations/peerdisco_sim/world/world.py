@@ -95,6 +95,7 @@ class World:
         self._halted = False
         self._entered: NodeLoop | None = None
         self._cancelled_timers = 0
+        self._is_purge_due = False
         self._order, self._order_digest = array("H"), hashlib.blake2b()
         self._wire, self._wire_digest = bytearray(), hashlib.blake2b()
         self._ordered = 0
@@ -180,9 +181,12 @@ class World:
     def timer_cancelled(self) -> None:
         """Keep the heap from filling with cancelled timers, as deadlines leave thousands."""
         self._cancelled_timers += 1
-        if self._cancelled_timers < max(_CANCELLED_TIMERS_MIN, len(self._heap) // 2):
-            return
-        self._cancelled_timers = 0
+        if self._cancelled_timers >= max(_CANCELLED_TIMERS_MIN, len(self._heap) // 2):
+            self._is_purge_due = True
+
+    def _purge_timers(self) -> None:
+        """Drop the cancelled timers of all nodes; between callbacks, so that none pays for it."""
+        self._cancelled_timers, self._is_purge_due = 0, False
         # Filter in place, since the main loop holds a reference. (when, serial) is a total order,
         # so the rebuilt heap pops in exactly the same order.
         self._heap[:] = [e for e in self._heap if e[2] is not None or not e[3]._cancelled]
@@ -288,6 +292,8 @@ class World:
                     run_handle(loop, handle)
                 # An exception's traceback may keep this frame: it must not keep the task in turn.
                 del handle
+                if self._is_purge_due:
+                    self._purge_timers()
             else:
                 if not heap or heap[0][0] > until:
                     return
