@@ -16,7 +16,7 @@ from scale_parts.trivial_jobs import run_job
 from peerdisco import DDFS
 from peerdisco.demo.nodes import DaemonProcess, daemons
 
-ROUNDS = usually(5, trial=1)
+ROUNDS = usually(3, trial=1)
 JOBS = usually(40, trial=5)
 APPENDS = usually(500, trial=5)
 TAGS = 100

@@ -32,6 +32,8 @@ from peerdisco_dht.site import Site
 ACCEPT = Method("dht/register/accept", AcceptorRequests, AcceptorResponses)
 CALLS_MAX = 2
 """Maximum concurrent calls to one acceptor: one that is being synced, and one in transit."""
+MAJORITY_FIRST_FROM = 5
+"""The size of a replica set from which a read saves two calls by asking only a majority."""
 UNANIMITY_S = 1.0
 """How long the last acceptor may delay a round that needs all of them."""
 REFUSED_S = 0.25
@@ -106,13 +108,16 @@ class Acceptors:
         """Collect responses until they show a chosen value, or all have responded or failed.
 
         With `hurry`, a quorum does not wait for dead acceptors: calls to a lost machine only time
-        out.
+        out. Of five or more acceptors, a majority is asked first: it usually agrees.
         """
         held: dict[NodeId, AcceptorResponse] = {}
 
         def collect(node: NodeId, response: AcceptorResponse | None) -> bool:
             if response is not None and response.granted:
                 held[node] = response
+            return is_enough()
+
+        def is_enough() -> bool:
             if quorum.settled(held, sets) is not None:
                 return True
             if not (hurry and quorum.reached(held, sets)):
@@ -120,8 +125,26 @@ class Acceptors:
             alive = self._site.members.alive()
             return all(one in held or one not in alive for one in quorum.acceptors(sets))
 
-        await self._poll(sets, ask, collect)
+        if first := self._majority(sets):
+            epoch = self._site.epochs.epoch
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._site.config.hedge_s):
+                    await self._poll((first,), ask, collect)
+            if is_enough():
+                return held
+            if epoch != self._site.epochs.epoch:
+                raise StaleEpoch
+        rest = tuple(node for node in quorum.acceptors(sets) if node not in held)
+        await self._poll((rest,), ask, collect)
         return held
+
+    def _majority(self, sets: QuorumSets) -> tuple[NodeId, ...]:
+        """The living acceptors to ask first, this node if possible; none if that saves little."""
+        if len(sets) > 1 or len(sets[0]) < MAJORITY_FIRST_FROM:
+            return ()
+        alive, me = self._site.members.alive(), self._site.me
+        living = sorted((node for node in sets[0] if node in alive), key=lambda node: node != me)
+        return tuple(living[: len(sets[0]) // 2 + 1])
 
     def _poll(
         self, sets: QuorumSets, ask: AcceptorRequest, collect: _Collect
