@@ -70,7 +70,7 @@ def show(cluster: Cluster, output: Printer) -> None:
 @click.argument("what", metavar="NODE|NUMBER")
 @client_command
 def plan(action: str, what: str, cluster: Cluster, output: Printer) -> None:
-    """Show what a change of the layout would move, without making it."""
+    """Show what a change would move, without making it."""
     _show_plan(cluster.plan_layout(_request(action, what)), output)
 
 
@@ -98,7 +98,7 @@ def remove(node: str, dry_run: bool, force: bool, cluster: Cluster, output: Prin
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @client_command
 def give_up(node: str, yes: bool, cluster: Cluster, output: Printer) -> None:
-    """Continue without a node that is permanently lost."""
+    """Continue without a permanently lost node."""
     change = _request("give-up", node)
     if not yes:
         plan = cluster.plan_layout(change)
@@ -135,7 +135,9 @@ def replicas(number: int, dry_run: bool, cluster: Cluster, output: Printer) -> N
 @click.argument("number", type=click.Choice(["3", "5", "auto"]))
 @client_command
 def register_replicas(number: str, cluster: Cluster, output: Printer) -> None:
-    """Change the replicas of tags and jobs: with 5, any two nodes may be down at once.
+    """Change the number of replicas of tags and jobs.
+
+    With 5, any two nodes may be down at once.
 
     Blobs keep their copies. The default, auto, means 5 from seven storing nodes on. A number stays
     whatever the cluster's size. The change begins when all nodes that store data are up.

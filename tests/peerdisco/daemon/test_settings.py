@@ -19,6 +19,7 @@ def test_every_component_has_settings_with_defaults():
         "layout",
         "coordination",
         "execution",
+        "movers",
         "environments",
         "reuse",
         "exports",
