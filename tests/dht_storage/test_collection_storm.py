@@ -286,7 +286,7 @@ def forgets_what_appends_named(patch):
 FOUND_BY = {
     names_without_pinning: 0,
     says_yes_without_renewing_the_lease: 1,
-    removes_at_once_although_a_partition_is_missing: 9,
+    removes_at_once_although_a_partition_is_missing: 64,
     takes_the_word_of_one_home: 1,
     ignores_leases_and_touches: 1,
     leaves_the_named_in_the_trash: 0,
@@ -301,6 +301,11 @@ FOUND_BY = {
 def test_a_planted_bug_is_found(world, monkeypatch, plant):
     plant(monkeypatch)
     for number in range(SEEDS):
-        if storm(world, (FOUND_BY[plant] + number) % SEEDS):
+        if storm(world, FOUND_BY[plant] + number):
             return
     pytest.fail(f"{plant.__name__} was not noticed in {SEEDS} storms")
+
+
+@pytest.mark.slow
+def test_the_rare_storm_that_finds_a_missing_partition_is_clean_without_the_bug(world):
+    assert not storm(world, FOUND_BY[removes_at_once_although_a_partition_is_missing])

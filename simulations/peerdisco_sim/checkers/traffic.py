@@ -56,7 +56,10 @@ class TrafficChecker:
         for method in ("_remove", "_forget", "suspect"):
             taps.before(blob_store, method, lambda blob, *_: self.copying.lost(name, blob))
         taps.around_async(sender, "send_small", lambda peer, keep: self._copies(name, peer, keep))
-        taps.around_async(sender, "_push", lambda peer, offer, *_: self._copies(name, peer, offer))
+        for way in ("_let_pull", "_push"):
+            taps.around_async(
+                sender, way, lambda peer, offer, *_, **__: self._copies(name, peer, offer)
+            )
 
     def _happened(self, event: TimedEvent) -> None:
         if event.kind == "fault" and event.data.get("kind") == "disk_loss":

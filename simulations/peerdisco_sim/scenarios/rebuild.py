@@ -69,13 +69,14 @@ def _count_repair(arena: Arena) -> Mapping[str, dict[str, int]]:
     pushed: dict[tuple[str, str], None] = {}
 
     def observe(name: str, node: Node) -> None:
-        def pushes(peer: str, offer: Offer, *_: object) -> None:
+        def pushes(peer: str, offer: Offer, *_: object, **__: object) -> None:
             if name in sent and offer.background and (peer, offer.id) not in pushed:
                 pushed[peer, offer.id] = None
                 sent[name] += offer.size
                 received[arena.name_of(peer)] += offer.size
 
-        before(node.storage._repair._sender, "_push", pushes)
+        for way in ("_let_pull", "_push"):
+            before(node.storage._repair._sender, way, pushes)
 
     arena.observe(observe)
     return {"sent": sent, "received": received}
