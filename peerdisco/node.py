@@ -439,7 +439,7 @@ class Node:
                     watch(me, self.membership, self._machine.own_host, self._on_moved),
                     stop_if_duplicate(self.membership),
                     self._watch_stores(),
-                    self.entrance.run(),
+                    self.entrance.run(lambda: self.storage.layout.epoch > 0),
                 )
             ]
             users: list[asyncio.Task[None]] = []

@@ -37,6 +37,8 @@ MISSING_INTERVAL_S = 300.0
 """How often a connected node retries seeds with no living member: a partition may have outlasted
 its sides' memory of each other. DNS names are retried sooner after the start: when all nodes
 restart at new addresses, DNS learns of them one by one."""
+NO_LAYOUT_INTERVAL_S = 10.0
+"""The same for a node without a layout: it may have met only nodes that are as new as itself."""
 
 AWAY_S = 600.0
 """Nodes that are down for longer are not counted as members, unless they store data."""
@@ -74,13 +76,13 @@ class Entrance:
             await self._disk.write(SEEDS_PATH, encode(Seeds(seeds)))
         self._seeds = tuple(dict.fromkeys([*seeds, *known]))
 
-    async def run(self) -> None:
+    async def run(self, has_layout: Callable[[], bool] = lambda: True) -> None:
         """Reconnect to the cluster, or to the other side of a partition."""
         loop = asyncio.get_running_loop()
         started_at = missed_at = loop.time()
         while True:
             await asyncio.sleep(RETRY_ALONE_S)
-            interval_s = MISSING_INTERVAL_S
+            interval_s = MISSING_INTERVAL_S if has_layout() else NO_LAYOUT_INTERVAL_S
             if any(is_name(host) for host, _ in self._seeds):
                 interval_s = min(interval_s, missed_at - started_at)
             if len(self._membership.alive()) == 1:

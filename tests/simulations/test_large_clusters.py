@@ -11,6 +11,8 @@ from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_dht.layout.layout import Placement, RequestRegisterReplicas
 from peerdisco_sim.measure.big_job import follow
 from peerdisco_sim.measure.small_job import small_pack
+from peerdisco_sim.network.addresses import node_ip
+from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.outage import RULE, check_outage
 from peerdisco_sim.run.schedule import Place, Schedule
@@ -258,3 +260,16 @@ def test_an_outage_finds_registers_that_are_not_spread(world, monkeypatch, is_pl
     large.until(lambda: large.verdict.can_lose_zone)
     check_outage(large, ["n1", "n2", "n3"])
     assert [RULE] * is_planted == [failure.name for failure in world.failures]
+
+
+def test_two_replacements_that_are_each_others_first_seed_find_the_cluster(world):
+    large = Large(world, 3)
+    seeds = large._seeds("n4")
+    ports = [(node_ip(len(world.nodes) + number), seeds[0][1]) for number in (1, 2)]
+    large._seeds = {"n4": (ports[1], *seeds), "n5": (ports[0], *seeds)}.get
+    large.cluster.degrade(Conditions(latency_s_min=0.03, latency_s_max=0.03))
+    large.add_node("n4")
+    large.add_node("n5")
+    world.run_for(5.0)
+    assert 3 == len(large.up), "they have met only each other"
+    large.until(lambda: len(large.up) == 5, 20.0)
