@@ -16,6 +16,7 @@ from pathlib import Path
 
 from peerdisco import jobpack
 from peerdisco.program.modules import OURS
+from peerdisco.spec.wire_versions import Feature
 from peerdisco.worker.process.search_path import site_folders
 from peerdisco.worker.process.template import ENVIRONMENT_NAMES, import_all
 from peerdisco_common.codec import BadMessage, decode
@@ -25,23 +26,35 @@ _OURS = ("columns.parquet", "columns.parts", "writing.parquet")
 _TABLES = (*_ARROW, *(f"peerdisco.dataflow.{name}" for name in _OURS))
 
 MODULES = {
+    "duckdb": ("duckdb",),
     "numpy": ("numpy",),
     "pandas": ("numpy", "pandas"),
     "polars": ("polars",),
     "pyarrow": _TABLES,
     "peerdisco.dataflow.columns": _TABLES,
+    "peerdisco.dataset": (*_TABLES, "duckdb"),
+    "to_polars": (*_TABLES, "polars"),
     **dict.fromkeys(
         ("parquet", "parquet_reader", "arrow_reader", "to_arrow", "to_pandas"), _TABLES
     ),
 }
 """The modules to preload for a job whose pickles contain the name that is the key."""
 
-UNSHARED = ENVIRONMENT_NAMES | {"isolated", "required_files", "runpy", "addsitedir", "exec_module"}
+UNSHARED = ENVIRONMENT_NAMES | {"runpy", "addsitedir", "exec_module"}
 """A job whose pickles contain one of these names does not share preloaded libraries.
 
 It may set a variable that they read on import, such as a number of threads, or run code that is not
-in its pickles, or it has asked for isolation.
+in its pickles.
 """
+
+UNSHARED_OPTIONS = frozenset({"isolated", "required_files"})
+"""Neither does a job with one of these options."""
+
+IMPORTERS = frozenset(
+    {"__import__", "importlib", "pkgutil", "pydoc", "exec", "eval", "pickle", "_pickle"}
+    | {"surroundings"}  # of a job of Disco's library
+)
+"""With one of these names, a job may import a module that only its data names."""
 
 HARMLESS = frozenset(
     {
@@ -49,6 +62,8 @@ HARMLESS = frozenset(
         *OURS,
         *MODULES,
         "__main__",
+        "_duckdb",
+        "attrs",
         "cloudpickle",
         "dateutil",
         "disco",
@@ -57,17 +72,20 @@ HARMLESS = frozenset(
 )
 """Modules whose import is known to change no setting of a shared library."""
 
-SEARCHED_BYTES = 4 << 20
+SEARCHED_BYTES = 128 << 20
 """How much of a job's pickles is searched; most are much smaller."""
 
 _MAPS = Path("/proc/self/maps")
 _HEAD_BYTES = 64
 # A short string in a pickle follows this opcode and its length.
 _NAMES = re.compile(
-    rb"\x8c.(%b)(?!\w)" % "|".join(map(re.escape, [*MODULES, *UNSHARED])).encode(), re.DOTALL
+    rb"\x8c.(%b)(?:\.[\w.]*)?\x94"
+    % "|".join(map(re.escape, [*MODULES, *UNSHARED, *UNSHARED_OPTIONS, *IMPORTERS])).encode(),
+    re.DOTALL,
 )
 
 _WORDS = re.compile(rb"\x8c.([A-Za-z_]\w*)[\w.]*\x94", re.DOTALL)
+_SYS_PATH = b"\x8c\x03sys\x94", b"\x8c\x04path\x94"
 
 Versions = dict[str, tuple[int, ...]]
 """The inode, size and change time of each file or folder, by its path."""
@@ -85,27 +103,53 @@ def libraries_of(pack: Path) -> Libraries:
     """The libraries that a pack names. Nothing is unpickled."""
     try:
         with pack.open("rb") as file:
-            file.seek(jobpack.header_end(file.read(_HEAD_BYTES)))
-            searched = file.read(SEARCHED_BYTES)
+            start = jobpack.header_end(file.read(_HEAD_BYTES))
+            file.seek(0)
+            header = file.read(start + 1) if start <= jobpack.PLAIN_HEADER_BYTES else b""
+            file.seek(start)
+            searched = file.read(min(SEARCHED_BYTES, pack.stat().st_size))
     except OSError:
         return Libraries()
-    names = {name.decode() for name in _NAMES.findall(searched)}
-    modules = sorted({module for name in names for module in MODULES.get(name, ())})
-    may_share = bool(modules) and len(searched) < SEARCHED_BYTES and names.isdisjoint(UNSHARED)
-    return Libraries(tuple(modules), may_share and not _runs_other_code(searched))
+    names = _names(searched)
+    modules = tuple(sorted({module for name in names for module in MODULES.get(name, ())}))
+    if not modules or names & UNSHARED:
+        return Libraries(modules)
+    try:
+        payload = decode(searched, jobpack.Payload)
+    except BadMessage:  # also if it is longer than what was searched
+        return Libraries(modules)
+    if names & UNSHARED_OPTIONS and _names(payload.functions) & UNSHARED_OPTIONS:
+        return Libraries(modules)
+    imports = None if names & IMPORTERS else _declared_imports(header)
+    return Libraries(modules, are_shared=not _runs_other_code(payload, imports))
 
 
-def _runs_other_code(data: bytes) -> bool:
+def _names(pickles: bytes) -> set[str]:
+    return {name.decode() for name in _NAMES.findall(pickles)}
+
+
+def _declared_imports(header: bytes) -> set[str] | None:
+    """The top-level modules that the client saw the job import; None if it may not have looked."""
+    with suppress(jobpack.BadPack):
+        spec = jobpack.parse(header, python=None).spec
+        if spec.libraries or spec.wire >= Feature.ENVIRONMENTS.since:
+            return {one.module.partition(".")[0] for one in spec.libraries}
+    return None
+
+
+def _runs_other_code(payload: jobpack.Payload, imports: set[str] | None) -> bool:
     """Whether a job may import a module that is neither in its pickles nor harmless.
 
-    Any word in the pickles counts as a possible module name: a false alarm only costs time.
+    If its `imports` are unknown, any word in the pickles counts as a possible module name, even
+    that of a column: a false alarm only costs time.
     """
-    try:
-        payload = decode(data, jobpack.Payload)
-    except BadMessage:
-        return True
-    words = {word.decode() for word in _WORDS.findall(payload.functions + payload.params)}
-    if payload.packages or payload.disco_pack or {"sys", "path"} <= words:
+    pickles = payload.functions, payload.params
+    if imports is None:
+        words = {word[1].decode() for one in pickles for word in _WORDS.finditer(one)}
+    else:
+        words = {name for name in imports - HARMLESS if jobpack.is_named(name, pickles)}
+    uses_path = all(any(word in one for one in pickles) for word in _SYS_PATH)
+    if payload.packages or payload.disco_pack or uses_path:
         return True
     words -= HARMLESS | {name.partition(".")[0] for name in payload.modules}
     for folder in sys.path:

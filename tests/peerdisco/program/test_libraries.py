@@ -176,6 +176,41 @@ def test_nodes_load_the_library_of_a_large_item_once_for_all_processes(tmp_path)
     assert Libraries(("numpy",), are_shared=True) == libraries_of(pack)
 
 
+def preloaded(folder, **functions):
+    (folder / "pack").write_bytes(jobpack.build(jobpack.new_spec("a", STAGES, {}), functions))
+    return libraries_of(folder / "pack")
+
+
+@pytest.mark.parametrize("rows", [1, 400_000])
+def test_a_table_does_not_end_the_sharing_whatever_its_columns_are_called(site, rows):
+    frame = pytest.importorskip("pandas").DataFrame({"imaging": range(rows), "bare": 0.5})
+    value = frame, list(frame), "environ > 1"
+    for functions in (
+        {"params": (value, "isolated")},
+        {"map": lambda line, params: value[0].imaging},
+        {"map": partial(print, value)},
+    ):
+        assert preloaded(site.parent, **functions).are_shared
+
+
+def test_other_code_beside_a_table_ends_the_sharing(site):
+    table = pytest.importorskip("numpy").zeros(1 << 20)
+    for functions in (
+        {"params": (table, importlib.import_module("imaging").Thing())},
+        {"params": (table, "bare"), "map": lambda _, params: importlib.import_module(params[1])},
+        {"params": (table, lambda: sys.path.append("lib"))},
+        {"params": table, "required_modules": ("bare",)},
+        {"params": table, "isolated": True},
+    ):
+        assert Libraries(("numpy",), are_shared=False) == preloaded(site.parent, **functions)
+
+
+def test_duckdb_is_shared(tmp_path):
+    duckdb = pytest.importorskip("duckdb")
+    found = preloaded(tmp_path, map=lambda line, params: duckdb.sql(line))
+    assert Libraries(("duckdb",), are_shared=True) == found
+
+
 def test_requirements_are_followed_but_not_extras(site):
     versions = with_requirements([IMAGING(), Library("bare"), Library("absent")])
     assert versions.pop("bare").startswith("crc32:")
