@@ -16,6 +16,7 @@ from peerdisco.dataflow.batches import read_tables
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import RECORD_STREAM, TABLE_STREAM, detect, text_of
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
+from peerdisco.dataflow.row_watcher import at_lines, skipping_watcher
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataflow.texts.streams import peek
 from peerdisco.functions.streams import utf8_lines
@@ -41,23 +42,32 @@ def json_reader(
     name, lines_before = origin_of(url or "a file")
     if isinstance(fd, io.BufferedReader | io.BytesIO):  # an input stream may pass lines
         fd = text_of(fd, name)
-    for number, line in enumerate(utf8_lines(fd), lines_before + 1):
-        if line.isspace():
-            continue
-        try:
-            value = json.loads(line)
-        except UnicodeDecodeError:
-            raise BadRow(
-                f"{name}, line {number}: not valid UTF-8. If the text has another encoding, "
-                "give it to the job, as in encoding='latin-1'"
-            ) from None
-        except ValueError as error:
-            raise BadRow(
-                f"{name}, line {number}: not valid JSON: {error}. json_reader reads JSON lines, "
-                "with a whole value on each line; convert an array of several lines with "
-                "`jq -c '.[]'`, or read whole documents with file_reader"
-            ) from None
-        yield value
+    number, watcher = 0, skipping_watcher()
+    with at_lines(url, lambda: number):
+        for number, line in enumerate(utf8_lines(fd), lines_before + 1):
+            if line.isspace():
+                continue
+            try:
+                value = json.loads(line)
+            except (ValueError, RecursionError) as error:
+                problem, remedy = _json_problem(error)
+            else:
+                yield value
+                continue
+            if watcher is None:
+                raise BadRow(f"{name}, line {number}: {problem}. {remedy}")
+            watcher.set_aside(BadRow(problem), line, file=name, line=number)
+
+
+def _json_problem(error: Exception) -> tuple[str, str]:
+    if isinstance(error, UnicodeDecodeError):
+        return "not valid UTF-8", (
+            "If the text has another encoding, give it to the job, as in encoding='latin-1'"
+        )
+    return f"not valid JSON: {error}", (
+        "json_reader reads JSON lines, with a whole value on each line; convert an array of "
+        "several lines with `jq -c '.[]'`, or read whole documents with file_reader"
+    )
 
 
 def file_reader(

@@ -120,7 +120,7 @@ class Task:
 
     @property
     def records_in(self) -> int:
-        return self.entries.count
+        return self._ticks.records
 
     @property
     def sources(self) -> Iterable[bytes]:

@@ -18,6 +18,7 @@ from typing import Any, BinaryIO
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import ReadOptions, unpacked
 from peerdisco.dataflow.reader_kinds import Header, ReaderKind, has_quoting, reads
+from peerdisco.dataflow.row_watcher import RowWatcher, at_lines, skipping_watcher
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.decoding import lines, origin_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, LinesFile
@@ -109,10 +110,12 @@ def csv_reader(
     else:
         table.begin(skip, delimiter)
     columns = top.columns() if header is True else header
-    if columns is False:
-        yield from table.rows()
-        return None
-    yield from table.records(list(columns))
+    table.watcher = skipping_watcher()  # only now, since a bad header cannot be skipped
+    with at_lines(url, table.line):
+        if columns is False:
+            yield from table.rows()
+            return None
+        yield from table.records(list(columns))
     return Header(tuple(columns)) if any(columns) else None
 
 
@@ -170,6 +173,12 @@ class TableParser:
         self.delimiter = ","
         self.spaced = False
         self.advice = ""  # ends each error message
+        self.watcher: RowWatcher | None = None  # takes the bad rows
+        self._row_lines: list[str] = []  # kept only for a watcher
+
+    def line(self) -> int:
+        """The line of the file on which the current row begins."""
+        return origin_of(self._name)[1] + self._begin + 1
 
     def begin(self, skip: int, delimiter: str | None) -> bool:
         """Go to the first row, and find out what separates the fields. False if there is none."""
@@ -233,9 +242,14 @@ class TableParser:
                 while len(fields) > len(columns) and not fields[-1]:
                     fields.pop()
                 if len(fields) != len(columns):
+                    problem = (
+                        f"the row has {len(fields)} fields, but there are {len(columns)} columns"
+                    )
+                    if self.watcher is not None:
+                        self._set_aside(problem, "".join(self._row_lines))
+                        continue
                     raise self._bad(
-                        f"the row has {len(fields)} fields, but there are {len(columns)} "
-                        "columns; correct the row, or read rows as lists (header=False). "
+                        f"{problem}; correct the row, or read rows as lists (header=False). "
                         "If the header is further down, pass the number of lines above it "
                         "as `skip`"
                     )
@@ -243,17 +257,40 @@ class TableParser:
 
     def rows(self) -> Iterator[list[str]]:
         """The fields of each row that is not blank."""
-        parser = self.parser(self._text, strict=True)
-        above = self.passed
         is_doubtful = self._quoting is None and self.delimiter == "\t"
-        try:
-            for fields in self._watched(parser) if is_doubtful else parser:
-                self._begin, self.passed = self.passed, above + parser.line_num
-                if any(map(str.strip, fields)) or (fields and self._is_output):
-                    yield fields
-        except csv.Error as error:
-            self._begin = self.passed
-            raise self._bad(self._meaning(str(error))) from error
+        again: list[str] = []
+        while True:
+            text = self._text if self.watcher is None else self._remembered(again)
+            parser, above = self.parser(text, strict=True), self.passed
+            try:
+                for fields in self._watched(parser) if is_doubtful else parser:
+                    self._begin, self.passed = self.passed, above + parser.line_num
+                    if any(map(str.strip, fields)) or (fields and self._is_output):
+                        yield fields
+            except csv.Error as error:
+                self._begin, problem = self.passed, self._meaning(str(error))
+                if self.watcher is None:
+                    raise self._bad(problem) from error
+            else:
+                return
+            # A stray quote swallows the good rows after it, so only its own line is bad.
+            self._set_aside(problem, self._row_lines[0])
+            again += reversed(self._row_lines[1:])
+            self.passed += 1
+
+    def _remembered(self, again: list[str]) -> Iterator[str]:
+        """Yield the lines of the stack `again` and of the text; keep those of the current row."""
+        passed = -1
+        while (line := again.pop() if again else next(self._text, None)) is not None:
+            if passed != self.passed:
+                passed, self._row_lines = self.passed, []
+            self._row_lines.append(line)
+            yield line
+
+    def _set_aside(self, problem: str, text: str) -> None:
+        assert self.watcher is not None
+        file = origin_of(self._name)[0]
+        self.watcher.set_aside(BadRow(problem + self.advice), text, file=file, line=self.line())
 
     def _watched(self, parser: Any) -> Iterator[list[str]]:
         """Yield the rows of a tab-separated table, and warn once if a quote joins lines."""

@@ -67,9 +67,9 @@ from peerdisco.worker.inputs.early_ends import watched
 from peerdisco.worker.inputs.gauge import Gauge
 from peerdisco.worker.inputs.key_kinds import KeyKinds
 from peerdisco.worker.inputs.named_inputs import NamedInputs
+from peerdisco.worker.inputs.position import Place, Position
 from peerdisco.worker.inputs.ranged_file import InputError, check_whole, failures_naming
 from peerdisco.worker.inputs.remote_inputs import RemoteInputs
-from peerdisco.worker.inputs.split_rows import SplitRows
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco_common.plural import plural
 from peerdisco_common.range_file import reading_at
@@ -97,10 +97,20 @@ class EntryCounter:
 
     def __init__(self) -> None:
         self._left = repeat(True, COUNT_MAX)
+        self._further_rows = 0
 
     @property
     def count(self) -> int:
         return COUNT_MAX - length_hint(self._left)
+
+    @property
+    def records(self) -> int:
+        """The count, with the rows of each table in its place."""
+        return self.count + self._further_rows
+
+    def note_table(self, rows: int) -> None:
+        """Note that one of the counted items is a table."""
+        self._further_rows += rows - 1
 
     def add(self, count: int) -> None:
         """Count items that passed elsewhere; iterators made earlier stop counting."""
@@ -134,7 +144,7 @@ class Entries:
         key_kinds: KeyKinds | None = None,
     ) -> None:
         self._on_table = key_kinds.add_table if key_kinds else None
-        self._split_rows: SplitRows | None = None
+        self._position = Position("")
         self._named = named or NamedInputs({})
         self._files = files
         self._inputs = inputs
@@ -153,7 +163,7 @@ class Entries:
         self._begun: Iterator[Any] | None = None
         self.gauge: Gauge | None = None
         self._opening = self._opened(self._entries)
-        self.stream = self._counter.through(chain.from_iterable(self._opening))
+        self.stream = self._counter.through(chain.from_iterable(self._followed(self._opening)))
 
     @property
     def count(self) -> int:
@@ -165,9 +175,21 @@ class Entries:
         return self.count - self._input_began - 1 if self.url else -1
 
     @property
+    def place(self) -> Place:
+        """Where the last entry is in its file."""
+        return self._position.of_entry(self.position + 1) if self.url else Place()
+
+    def follow(self, name: str, line: Callable[[], int] | None) -> None:
+        """See `RowWatcher`. A function may use a reader for other files, too."""
+        if name == self._position.name:
+            self._position.line = line
+
+    @property
     def rows(self) -> str:
         """Describe the last entry's rows in a split Parquet file; empty for other inputs."""
-        return self._split_rows.described() if self.url and self._split_rows else ""
+        _, _, row, rows = self.place
+        is_split = any(local.split for local in self._inputs if local.url == self.url)
+        return f"rows {row} to {row + rows - 1}" if row and is_split else ""
 
     @property
     def are_records(self) -> bool:
@@ -224,6 +246,10 @@ class Entries:
     def _reads_row_groups(self) -> bool:
         return kind_of(self._reader) is ReaderKind.ROW_GROUPS
 
+    def _followed(self, opened: Iterator[Iterator[Any]]) -> Iterator[Iterator[Any]]:
+        for entries in opened:
+            yield from self._position.through(entries, self._counter.note_table)
+
     def _joined(self) -> Generator[Iterator[Batch], None, None]:
         """The batches of thousands of tiny outputs, without the cost of opening each."""
         inputs, others = iter(self._inputs), list[LocalInput]()
@@ -253,7 +279,7 @@ class Entries:
         """The contents of each input in turn; each is closed when the next is opened."""
         for local in inputs or self._inputs:
             self._input_began = self.count
-            self.url = local.url
+            self.url, self._position = local.url, Position(_name(local))
             self._reader = self._named.readers.get(local.name, self._reader)
             self._named.enter([local])
             if local.split and local.split.number and not self._reads_row_groups:
@@ -324,7 +350,9 @@ class Entries:
             order=self._order,
         )
         # A segment with a damaged header must fail, not be read as a text.
-        return (RECORD_STREAM if is_shuffled else form).records(file, options)
+        entries = (RECORD_STREAM if is_shuffled else form).records(file, options)
+        self._position.has_lines = isinstance(entries, io.IOBase)
+        return entries
 
     def _read_by_user(
         self, reader: Reader, local: LocalInput, form: FileFormat, file: BinaryIO
@@ -336,9 +364,7 @@ class Entries:
         def read(file: IO[Any], size: int) -> Iterator[Any]:
             returned = call_reader(built(reader), file, size, name, self._params)
             entries = iter(watched("the reader", self.warn, returned))
-            if local.split and kind is ReaderKind.ROW_GROUPS:
-                self._split_rows = SplitRows(file, local.split)
-                entries = self._split_rows.through(entries)
+            self._position.read_by(reader, file)
             if self.gauge is None or kind is not ReaderKind.ROW_GROUPS:
                 return entries
             return self.gauge.follow_rows(file, local.split.count if local.split else 1, entries)

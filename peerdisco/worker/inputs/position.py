@@ -1,0 +1,102 @@
+"""`Position`: the line or the rows of its file that a task is at, for errors and bad records.
+
+It is worked out when it is needed, so only tables cost a Python step each.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import cache
+from typing import IO, Any, NamedTuple
+
+from peerdisco.dataflow.columns import ManyRecords, is_table
+from peerdisco.dataflow.texts.decoding import origin_of
+from peerdisco.functions.readers import arrow_reader, parquet_reader
+
+_TABLES = frozenset({"Table", "RecordBatch", "DataFrame"})
+"""Other classes export Arrow data too: a Series may be one row, and a stream has no length."""
+
+
+class Place(NamedTuple):
+    """A place in a file. Lines and rows count from 1, and are 0 if unknown."""
+
+    file: str = ""
+    line: int = 0
+    row: int = 0
+    rows: int = 1
+
+
+def rows_in(entry: Any) -> int | None:
+    """The number of rows of a table; None for any other entry."""
+    is_sized = is_table(entry) and any(kind.__name__ in _TABLES for kind in type(entry).__mro__)
+    return len(entry) if is_sized or isinstance(entry, ManyRecords) else None
+
+
+class Position:
+    """Follows one input.
+
+    Attributes:
+        name: The input's display name, which for a chunk says where it begins.
+        has_lines: Whether each entry is a line.
+        line: Returns the line of the last entry, if the reader knows it.
+    """
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.has_lines = False
+        self.line: Callable[[], int] | None = None
+        self._has_reader = self._is_streamed = self._has_ended = False
+        self._first_row: Callable[[], int] | None = None
+        self._start = self._end = 0
+
+    def read_by(self, reader: Any, file: IO[Any]) -> None:
+        """Note the reader. Only of those that yield every row is it known which a table has."""
+        self._has_reader = True
+        function, options = getattr(reader, "func", reader), getattr(reader, "keywords", {})
+        if function is arrow_reader:
+            self._first_row = int
+        elif function is parquet_reader and options.get("filters") is None:
+            self._first_row = cache(lambda: _rows_before(file, *options.get("split", (0, 1))))
+
+    def through(
+        self, entries: Iterator[Any], count: Callable[[int], None]
+    ) -> Iterator[Iterator[Any]]:
+        """Pass the entries on, in parts. While they are tables, `count` gets the rows of each."""
+        self._is_streamed = True
+        if self._has_reader:
+            yield self._tables(entries, count)
+        if not self._has_ended:
+            yield entries
+
+    def _tables(self, entries: Iterator[Any], count: Callable[[int], None]) -> Iterator[Any]:
+        for entry in entries:
+            if (rows := rows_in(entry)) is None:
+                yield entry
+                return
+            self._end += rows
+            count(rows)
+            yield entry
+            self._start = self._end
+        self._has_ended = True
+
+    def of_entry(self, number: int) -> Place:
+        """The place of the last entry, which has this number from 1, as far as it is known."""
+        file, before = origin_of(self.name)
+        if self.line is not None and self._is_streamed:
+            return Place(file, line=self.line())
+        if self._first_row is not None and self._start < self._end:
+            with suppress(Exception):  # a failure here must not hide the error being described
+                return Place(file, 0, self._first_row() + self._start + 1, self._end - self._start)
+        if self._is_streamed and number and not self._has_reader:
+            if self.has_lines or (file != self.name and self.name.startswith("lines")):
+                return Place(file, line=before + number)
+            if file != self.name:
+                return Place(file, row=before + number)
+        return Place(self.name)
+
+
+def _rows_before(file: IO[Any], split: int, splits: int) -> int:
+    from peerdisco.dataflow.columns.parquet import first_row
+
+    return first_row(file, split, splits) if split else 0
