@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
     from peerdisco.dataflow.texts.csv_rows import csv_reader
     from peerdisco.functions.commands import Command
+    from peerdisco.functions.counters import increment_counter as increment_counter
     from peerdisco.items.shared import shared as shared
     from peerdisco.program.per_process import per_process
 
@@ -88,7 +89,7 @@ __all__ = [
     "__version__",
 ]
 
-_NOT_STARRED = ["map", "shared"]
+_NOT_STARRED = ["map", "increment_counter", "shared"]
 """Public too, but `import *` must not hide a builtin, or a name that programs have used."""
 
 _HOMES = {
@@ -100,6 +101,7 @@ _HOMES = {
     "Columns": "peerdisco.dataflow.columns.columns",
     "csv_reader": "peerdisco.dataflow.texts.csv_rows",
     "Command": "peerdisco.functions.commands",
+    "increment_counter": "peerdisco.functions.counters",
     "per_process": "peerdisco.program.per_process",
     "shared": "peerdisco.items.shared",
 }

@@ -207,6 +207,7 @@ def build(
     used = {
         Feature.READY_MADE: is_named(READY_MADE_MODULE, pickles),
         Feature.PER_PROCESS: is_named(PER_PROCESS_MODULE, pickles),
+        Feature.COUNTERS: is_named("increment_counter", pickles),
         Feature.TABLES: STAGES in functions and any(map(_TABLE_WRITERS.search, pickles)),
         Feature.ENVIRONMENTS: spec.environment is not None,
     }

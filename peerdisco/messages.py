@@ -12,7 +12,9 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, repeat
 
+from peerdisco.spec.counters import Counters
 from peerdisco.spec.error_groups import ErrorGroup
+from peerdisco.spec.timing import Timing
 from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.codec import Message
 
@@ -84,7 +86,7 @@ class Grouping(enum.StrEnum):
 class StageSpec(Message, frozen=True, array_like=True):
     """One step of a job's pipeline.
 
-    The last four fields are those of `Resources`; None stands for the job's value.
+    The fields from `cpus` to `labels` are those of `Resources`; None stands for the job's value.
 
     Attributes:
         name: Unique within the job.
@@ -99,6 +101,7 @@ class StageSpec(Message, frozen=True, array_like=True):
     memory_bytes: int | None = None
     gpus: int | None = None
     labels: tuple[str, ...] | None = None
+    description: str = ""
 
 
 class RunOptions(Message, frozen=True, array_like=True):
@@ -709,6 +712,8 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
     made_by: str = ""
     failed_items: bytes = b""
     item_errors: tuple[ErrorGroup, ...] = ()
+    counters: Counters = ()
+    timing: Timing | None = None
 
 
 class StoredTask(Message, frozen=True, array_like=True):
@@ -753,6 +758,7 @@ class Failed(Message, frozen=True, array_like=True, tag="failed"):
     error: TaskError
     log: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    timing: Timing | None = None
 
 
 class InputsLost(Message, frozen=True, array_like=True, tag="inputs_lost"):

@@ -314,6 +314,14 @@ class Job(Future):
         urls = self._job_host.stage_outputs(self.name, names.index(stage))
         return ResultUrls([[url] for url in urls], self.cluster)
 
+    def counters(self) -> dict[str, int]:
+        """The sums of what the functions gave `increment_counter`, by name. It does not wait.
+
+        Once the job has ended, each finished task counts exactly once. Until then, running tasks
+        count too. `status().stages` has the sums of each stage.
+        """
+        return dict(self.status().counters)
+
     def oob_list(self) -> list[str]:
         """The keys under which tasks have `put` side results."""
         return list(self._current_side_results().urls)

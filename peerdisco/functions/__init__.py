@@ -7,6 +7,7 @@ Functions of a job find the same names without importing them.
 
 from peerdisco.dataflow import chain_reader, default_partition
 from peerdisco.dataflow.texts.csv_rows import csv_reader
+from peerdisco.functions.counters import increment_counter
 from peerdisco.functions.params import Params
 from peerdisco.functions.readers import (
     arrow_reader,
@@ -84,4 +85,5 @@ __all__ = [
     "this_input_name",
     "put",
     "get",
+    "increment_counter",
 ]

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from peerdisco.dataflow.texts.decoding import origin_of
+from peerdisco.functions.counters import count_into
 
 KEY = re.compile(r"[A-Za-z0-9_\-@:]{1,256}")
 KEYS_MAX = 1000
@@ -35,6 +36,7 @@ class TaskFacts:
         asked: Which of these attributes the functions have used, so that outputs are reused only
             where the answers are the same.
         programs: The command lines of the programs that were told about the task.
+        counts: The counters so far. peerdisco adds its own here (`INTERNAL` in `spec/counters.py`).
     """
 
     jobname: str
@@ -50,6 +52,7 @@ class TaskFacts:
     asked: dict[str, None] = field(default_factory=dict)
     programs: dict[str, None] = field(default_factory=dict)
     warn: Callable[[str], None] = print  # for peerdisco's own readers
+    counts: dict[str, int] = field(default_factory=dict)
 
 
 Pipe = Callable[[str, Iterator[bytes], Sequence[int], Mapping[str, str]], Iterator[bytes]]
@@ -72,6 +75,7 @@ class RunningTask:
     def enter(self, facts: TaskFacts) -> None:
         """Make this the running task."""
         self._facts = facts
+        count_into(facts.counts)
 
     @contextmanager
     def lent(self, ask: Callable[[str], bytes | None], pipe: Pipe) -> Iterator[None]:
@@ -82,6 +86,7 @@ class RunningTask:
             yield
         finally:
             self._facts, self.ask, self.pipe = before
+            count_into(self._facts.counts if self._facts else None)
 
     @property
     def unasked(self) -> TaskFacts | None:

@@ -73,6 +73,10 @@ class Unkeyable(TypeError):
     """A value cannot be fingerprinted. The message says which value, and why."""
 
 
+_STAGES_MODULE = "peerdisco.client.submitting.stages"
+"""A bound method brings its `Stage` along, whose description changes no output."""
+
+
 class Spare(NamedTuple):
     """Attributes of an object and its classes that are hashed only if some code may read them."""
 
@@ -202,6 +206,8 @@ class Fingerprint(ValueHash):
             arguments = (set(value),)  # pickled as a list in hash order
         if value is self._spare.holder and type(state) is dict:
             state = self._without_spare(state)
+        if type(state) is dict and any(one.__module__ == _STAGES_MODULE for one in kind.__mro__):
+            state = {name: one for name, one in state.items() if name != "_description"}
         if has_schema(kind):
             arguments, state = without_addresses((arguments, state), self._refs)
         return "object", make, arguments, state, tuple(items or ()), tuple(pairs or ()), setter

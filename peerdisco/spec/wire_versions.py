@@ -52,6 +52,7 @@ class Feature(enum.Enum):
     REGISTER_SETS = 4, "Registers may have other replicas than blobs: more, or in more zones."
     HOLDERS = 4, "A job that gets no slot says what holds them."
     EVICTIONS = 4, "A node ends a task that spends its memory, and the task's stage reserves more."
+    COUNTERS = 4, "Nodes have `increment_counter`."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

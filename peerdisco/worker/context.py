@@ -17,10 +17,12 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.texts.csv_rows import TASK_WARNINGS
+from peerdisco.functions import counters
 from peerdisco.functions import task as current
 from peerdisco.functions.task import TaskFacts
 from peerdisco.messages import SideResults
 from peerdisco.program.per_process import Objects
+from peerdisco.spec.counters import Counters
 from peerdisco.worker.call_warnings import reported_in
 from peerdisco.worker.failure import note_missing_integer
 from peerdisco.worker.job_files import creating
@@ -49,6 +51,7 @@ class TaskContext:
 
     Attributes:
         side_results: What the task stored with `put`, once it is done.
+        counters: What the task had counted after its last step.
     """
 
     def __init__(
@@ -64,6 +67,7 @@ class TaskContext:
         )
         self._interval = functions.options.status_interval
         self.side_results: SideResults | None = None
+        self.counters: Counters = ()
         task = request.assignment
         self._facts = TaskFacts(
             jobname=task.job,
@@ -165,6 +169,7 @@ class TaskContext:
                 next(steps)
         finally:
             TASK_WARNINGS.reset(before)
+            self.counters = counters.reported(self._facts.counts)
 
     def _write_required_files(self) -> None:
         for path, content in self._required_files.items():

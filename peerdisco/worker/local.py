@@ -26,6 +26,7 @@ from peerdisco.messages import WIRE, Assignment, Input, JobSpec
 from peerdisco.program.per_process import Objects
 from peerdisco.program.pickling import shared_generators
 from peerdisco.spec.column_orders import order_warnings
+from peerdisco.spec.counters import summed
 from peerdisco.spec.sampling import keys_per_task, sampled
 from peerdisco.spec.written_output import is_writing
 from peerdisco.worker.context import TaskContext
@@ -57,6 +58,7 @@ class LocalRunner:
 
     Attributes:
         side_results: What the tasks have `put`.
+        counters: The sums of each stage, by its number.
     """
 
     def __init__(
@@ -83,6 +85,7 @@ class LocalRunner:
         self._sample_keys, self._ranges = 0, ""
         self._column_orders: dict[str, int] = {}
         self.side_results: dict[str, bytes] = {}
+        self.counters: dict[int, dict[str, int]] = {}
 
     def sample(self, inputs: Sequence[Input]) -> None:
         """Sample the inputs to find the key ranges, if the job needs them. Call before its maps."""
@@ -93,6 +96,7 @@ class LocalRunner:
         samples = [made for at, one in enumerate(chosen) for made in self.run(0, at, 0, [one])]
         self.run(1, 0, 0, samples)
         self._sample_keys = 0
+        self.counters.clear()
 
     def use_ranges(self, url: str) -> None:
         """In place of `sample`, take the ranges that a cluster has found."""
@@ -163,6 +167,8 @@ class LocalRunner:
         reordered = order_warnings(self._column_orders, task.column_orders)
         for warning in (*task.entries.warnings, *reordered):
             self._warn(warning)
+        stage = request.assignment.stage
+        self.counters[stage] = summed([*self.counters.get(stage, {}).items(), *context.counters])
         if self._sample_keys:
             self._ranges = context.side_results.url if context.side_results else ""
         elif context.side_results is not None:

@@ -293,6 +293,7 @@ class _Attempt:
             work_s=self.task.work_s,
             failed_items=self.task.failed_items,
             item_errors=self.task.item_errors,
+            counters=self._context.counters,
         )
 
     def failed(self, error: BaseException, worker: str, warnings: tuple[str, ...]) -> Failed:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Mapping
 
 from peerdisco_common.rest.messages import View
 
@@ -56,6 +57,7 @@ class StageView(View, frozen=True, kw_only=True):
         records_in: Records that the done tasks have read. Records and bytes are 0 if unknown.
         ends_at: When the stage should be done at its pace so far; 0 without an estimate.
         estimate_expires_at: When `ends_at` becomes void unless another task has ended.
+        counters: The sums of the stage's counters. Like `description`, empty in lists of jobs.
     """
 
     name: str
@@ -74,6 +76,8 @@ class StageView(View, frozen=True, kw_only=True):
     bytes_out: int = 0
     ends_at: float = 0.0
     estimate_expires_at: float = 0.0
+    counters: Mapping[str, int] = {}
+    description: str = ""
 
     @property
     def total(self) -> int:
@@ -194,6 +198,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
             name; null without a cache.
         preparing: While no task runs, the latest progress line of a node that builds the job's
             environment.
+        counters: The sums of the counters of all stages; running tasks count too.
     """
 
     version: int = 0
@@ -213,6 +218,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     resumes: str = ""
     cache_changes: tuple[str, ...] | None = None
     preparing: str = ""
+    counters: Mapping[str, int] = {}
 
 
 class ResumableStages(View, frozen=True, kw_only=True):

@@ -28,6 +28,7 @@ from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.history import forecasts_in, numbered, preparing_in, urgent_in
 from peerdisco.coordination.state.view import job_summary
 from peerdisco.messages import TaskError
+from peerdisco.spec.counters import visible
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import (
     STATE_FILTERS,
@@ -377,6 +378,7 @@ class JobsApi:
             forecasts=tuple(map(mask, forecasts_in(job.events))),
             warnings=tuple(map(mask, _warnings(job))),
             preparing=preparing_in(job),
+            counters=visible(pair for one in job.stages for pair in one.counters),
             sampling=tuple(_stage(one, job.error) for one in job.sampling),
             ranges=job.ranges,
             wire=job.wire,
@@ -436,6 +438,8 @@ def _stage(stage: StageStatus, error: TaskError | None) -> StageView:
         bytes_out=stage.bytes_out,
         ends_at=stage.estimate.ends_at if stage.estimate else 0.0,
         estimate_expires_at=stage.estimate.expires_at if stage.estimate else 0.0,
+        counters=visible(stage.counters),
+        description=stage.description,
     )
 
 

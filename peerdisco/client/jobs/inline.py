@@ -38,6 +38,7 @@ from peerdisco.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import Input, JobSpec
+from peerdisco.spec.counters import visible
 from peerdisco.spec.job_options import AUTO, is_total
 from peerdisco.spec.sampling import STAGE_NAMES
 from peerdisco.spec.splits import split_inputs
@@ -121,7 +122,12 @@ class InlineJob:
                     parts.append(TaskOutput(number, output.label))
                     made.setdefault((number, output.label), []).append(output)
             before = len(groups)
-            stages.append(StageView(name=step.name, done=before))
+            counters = visible(runner.counters.get(stage, {}).items())
+            stages.append(
+                StageView(
+                    name=step.name, done=before, counters=counters, description=step.description
+                )
+            )
             self._outputs.append([one.urls[0] for some in made.values() for one in some])
         return JobView(
             name=spec.name,
@@ -131,6 +137,7 @@ class InlineJob:
             finished_at=time.time_ns() / 1e9,
             inputs=len(inputs),
             stages=tuple(stages),
+            counters=visible(pair for one in stages for pair in one.counters.items()),
             results=tuple((url,) for url in self._outputs[-1]),
             side_results=self._write_side_results(runner.side_results),
         )

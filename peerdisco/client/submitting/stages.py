@@ -32,6 +32,8 @@ RESOURCES: dict[str, Check] = {
     "labels": amounts.labels,
 }
 """The checks of a stage's resources; unlike a job's, they keep 0, which overrides the job's."""
+DESCRIPTION_CHARACTERS_MAX = 2000
+"""A longer description is cut, since every status of the job has it."""
 
 
 @dataclass(eq=False, init=False)
@@ -39,6 +41,7 @@ class Stage:
     """One step of a job's pipeline: the functions that each of its tasks runs.
 
     `cpus`, `memory`, `gpus` and `labels` replace the job's options of these names for this stage.
+    `description` is text for the job's page and `peerdisco job show`, and may have several lines.
 
     Attributes:
         name: Display name, unique within the job.
@@ -66,8 +69,9 @@ class Stage:
     output_chain: Sequence[Callable[..., Any]] = ()
     combine: bool = False
     sort: bool = False
-    # The resources are not separate attributes: subclasses may use those names otherwise.
+    # These are not public attributes: subclasses may use those names otherwise.
     _resources: Mapping[str, Any] | None = field(default=None, repr=False, kw_only=True)
+    _description: str = field(default="", repr=False, kw_only=True)
 
     def __init__(
         self,
@@ -85,7 +89,9 @@ class Stage:
         memory: int | str | None = None,
         gpus: float | None = None,
         labels: str | Collection[str] | None = None,
+        description: str | None = None,
         _resources: Mapping[str, Any] | None = None,  # for `dataclasses.replace`
+        _description: str = "",
     ) -> None:
         self.name = name
         self.init, self.process, self.done, self.input_hook = init, process, done, input_hook
@@ -95,6 +101,8 @@ class Stage:
         asked = {key: value for key, value in given.items() if value is not None}
         if asked or _resources:
             self._resources = {**(_resources or {}), **asked}
+        if text := _description if description is None else description:
+            self._description = text
 
 
 Pipeline = Sequence[tuple[str, Stage] | tuple[str, Stage, bool]]
@@ -132,7 +140,11 @@ def described_stages(
         if name in functions:
             raise BadJob(f"two stages are named {name!r}: give each stage a name of its own")
         described = messages.StageSpec(
-            name, _grouping(name, grouping), any(concurrent), **_resources(name, stage)
+            name,
+            _grouping(name, grouping),
+            any(concurrent),
+            description=_description(name, stage),
+            **_resources(name, stage),
         )
         if described.concurrent and not stages:
             raise BadJob(f"stage {name!r} cannot be concurrent: no stage runs before the first")
@@ -156,6 +168,14 @@ def _grouping(stage: str, name: Any) -> Grouping:
     except ValueError:
         known = ", ".join(Grouping)
         raise BadJob(f"unknown grouping {name!r} of stage {stage!r}: use one of {known}") from None
+
+
+def _description(name: str, stage: Stage) -> str:
+    given: object = stage._description  # noqa: SLF001 - of this module's class
+    if not isinstance(given, str):
+        raise BadJob(f"description of stage {name!r} must be a string; got {given!r:.100}")
+    text, most = given.encode(errors="backslashreplace").decode(), DESCRIPTION_CHARACTERS_MAX
+    return text if len(text) <= most else f"{text[: most - 3]}..."
 
 
 def _resources(name: str, stage: Stage) -> dict[str, Any]:

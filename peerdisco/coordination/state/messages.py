@@ -20,7 +20,9 @@ from peerdisco.messages import (
     SideResults,
     TaskError,
 )
+from peerdisco.spec.counters import Counters
 from peerdisco.spec.error_groups import ErrorGroup
+from peerdisco.spec.timing import Timing
 from peerdisco_common.codec import Message
 
 
@@ -60,6 +62,8 @@ class StageStatus(Message, frozen=True, array_like=True, gc=False):
         reused: Done tasks whose outputs an earlier job has made.
         failed_tasks: Pending tasks of an ended job that have failed.
         skipped: Done tasks that have failed, and whose inputs the job does without.
+        counters: The sums of the done tasks, with peerdisco's own counters.
+        timing: The sum of the done tasks that were not reused.
     """
 
     name: str
@@ -78,6 +82,9 @@ class StageStatus(Message, frozen=True, array_like=True, gc=False):
     failed_tasks: int = 0
     skipped: int = 0
     estimate: Estimate | None = None
+    counters: Counters = ()
+    timing: Timing | None = None
+    description: str = ""
 
 
 class RunningAttempt(Message, frozen=True, array_like=True):
@@ -120,6 +127,7 @@ class TaskAttempt(Message, frozen=True, array_like=True, gc=False):
     state: AttemptState
     reason: str = ""
     backup: bool = False
+    timing: Timing | None = None
 
 
 class ResultSource(Message, frozen=True, array_like=True):

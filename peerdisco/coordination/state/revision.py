@@ -19,8 +19,22 @@ from peerdisco.coordination.state.grouping import InputGroup, TaskOutput, group,
 from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.coordination.state.tasks import READING_ALL, JobTask, StageState
 from peerdisco.messages import Grouping
+from peerdisco.spec.output_index import NO_OUTPUTS
 
 INPUTS_CHANGED = "its inputs have changed"
+VOID = {
+    "is_void": True,
+    "done": True,
+    "available": True,
+    "passed_on": True,
+    "digest": NO_OUTPUTS,
+    "side_results": None,
+    "records_in": 0,
+    "records_out": 0,
+    "made_by": "",
+    "counters": b"",
+}
+"""The fields of a void task."""
 
 
 @dataclass(frozen=True, slots=True)

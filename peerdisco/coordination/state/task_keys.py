@@ -17,6 +17,7 @@ from peerdisco.coordination.state.kept_outputs import output_address
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import READING_ALL, JobTask, TaskKey
 from peerdisco.messages import Finished, Input, StoredTask
+from peerdisco.spec.counters import named, unpacked
 from peerdisco.spec.output_index import NO_OUTPUTS
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import is_commit
@@ -56,7 +57,8 @@ def _finished(state: JobState, stage: int) -> Iterator[StoredTask]:
     for number, task in enumerate(state.stages[stage].tasks):
         if task.done and task.available and task.holder:  # a task that was given up has no holder
             key = key_of(state, (stage, number))
-            yield StoredTask(key, _outcome(task), state.ended_at, node=task.holder)
+            outcome = _outcome(task, state.stages[stage].counter_names)
+            yield StoredTask(key, outcome, state.ended_at, node=task.holder)
 
 
 def _has_own(state: JobState, stage: int) -> bool:
@@ -110,7 +112,7 @@ def _common_inputs(state: JobState, stage: int) -> bytes:
     return state.common_inputs[stage]
 
 
-def _outcome(task: JobTask) -> Finished:
+def _outcome(task: JobTask, counter_names: tuple[str, ...]) -> Finished:
     return Finished(
         task.outputs,
         task.records_in,
@@ -120,4 +122,5 @@ def _outcome(task: JobTask) -> Finished:
         digest=task.digest,
         stamp=task.stamp,
         made_by=task.made_by,
+        counters=named(counter_names, unpacked(task.counters)),
     )

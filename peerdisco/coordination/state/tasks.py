@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import chain
 
 import msgspec
@@ -32,7 +32,9 @@ from peerdisco.messages import (
     Sums,
     TaskError,
 )
+from peerdisco.spec.counters import unpacked
 from peerdisco.spec.error_groups import ErrorGroup
+from peerdisco.spec.timing import Timing
 from peerdisco_common.urls import SEGMENT
 
 TaskKey = tuple[int, int]
@@ -73,11 +75,18 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
     printed: int = 0
 
     def ended(
-        self, number: int, until: float, end_state: AttemptState, why: str = "", *, since: float
+        self,
+        number: int,
+        until: float,
+        end_state: AttemptState,
+        why: str = "",
+        *,
+        since: float,
+        timing: Timing | None,
     ) -> TaskAttempt:
         """The details of this attempt for users; `since` is its actual start, if known."""
         began, why = since or self.at, why[:REASON_CHARACTERS_MAX]
-        return TaskAttempt(number, self.node, began, until, end_state, why, self.backup)
+        return TaskAttempt(number, self.node, began, until, end_state, why, self.backup, timing)
 
 
 class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -114,6 +123,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
         put_version: The job's version when the task first had its current side results.
         last_label: The last label, if the task reads a range that begins with `label`.
         stamp, made_by: Copied from the `Finished` of the attempt that counts.
+        counters: Those of the attempt that counts, packed by its stage's `counter_names`.
     """
 
     label: int
@@ -147,6 +157,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
     last_label: int | None = None
     stamp: bytes = b""
     made_by: str = ""
+    counters: bytes = b""
 
     @property
     def labels(self) -> Iterable[int]:
@@ -211,6 +222,7 @@ class StageState(msgspec.Struct, array_like=True):
     lacks_sums: bool = False
     sums: Sums = Sums()
     changes: int = 0
+    counter_names: tuple[str, ...] = ()
 
     @property
     def complete(self) -> bool:
@@ -237,6 +249,8 @@ class Totals:
         work_s: The sum of the measured tasks' durations.
         since: When the first measured task began.
         until: When the last measured task ended.
+        counts: The sums of counters, by their places in the stage's `counter_names`.
+        timing: The sum of the measured tasks' timings.
     """
 
     records_in: int = 0
@@ -249,6 +263,8 @@ class Totals:
     work_s: float = 0.0
     since: float = math.inf
     until: float = 0.0
+    counts: dict[int, int] = field(default_factory=dict)
+    timing: Timing = field(default_factory=Timing)
 
     def add(self, task: JobTask, times: int = 1) -> None:
         """Count a task that is done; with -1, one that is not done any more."""
@@ -258,9 +274,12 @@ class Totals:
         self.bytes_out += times * task.bytes_out
         self.reused += times * bool(task.made_by)
         self.bytes_in += times * task.bytes_in
+        for place, count in unpacked(task.counters).items():
+            self.counts[place] = self.counts.get(place, 0) + times * count
         for attempt in () if task.made_by else task.past[::-1]:
             if attempt.state is AttemptState.DONE:
                 self.measured += times
+                self.timing = self.timing.plus(attempt.timing, times)
                 self.work_s += times * (attempt.until - attempt.since)
                 self.since = min(self.since, attempt.since)
                 self.until = max(self.until, attempt.until)

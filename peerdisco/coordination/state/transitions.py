@@ -59,7 +59,8 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.losses import lose, reopen_lost
 from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
-from peerdisco.coordination.state.revision import INPUTS_CHANGED, discarded, revise
+from peerdisco.coordination.state.next_parts import next_parts
+from peerdisco.coordination.state.revision import INPUTS_CHANGED, VOID, discarded, revise
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import (
     PAST_MAX,
@@ -84,8 +85,9 @@ from peerdisco.messages import (
     SideResults,
     TaskError,
 )
+from peerdisco.spec.counters import packed
 from peerdisco.spec.output_index import NO_OUTPUTS
-from peerdisco.spec.sampling import sampled
+from peerdisco.spec.timing import Timing
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import is_commit
 
@@ -93,17 +95,6 @@ LOST_ATTEMPTS_MAX = 1000
 """How many lost attempts stay known: their node may only be unreachable, and report a success."""
 COORDINATORS_MAX = 100
 """How many changes of the coordinator are remembered."""
-VOID = {
-    "is_void": True,
-    "done": True,
-    "available": True,
-    "passed_on": True,
-    "digest": NO_OUTPUTS,
-    "side_results": None,
-    "records_in": 0,
-    "records_out": 0,
-    "made_by": "",
-}
 ALL_PAUSED = "WARNING: all nodes that can run this job are paused; it waits until one is resumed"
 RESTARTED = (
     "WARNING: no node of the job's release is left to run it; all tasks run again on the newer "
@@ -288,7 +279,7 @@ def _opened(state: JobState, event: StageOpened) -> None:
         groups = group_bundles(grouping, state.stages[-1], auto=state.has_auto_partitions)
     else:
         predecessors = len(state.stages[-1].tasks) if state.stages else 1
-        groups = group(grouping, _parts(state), predecessors=predecessors)
+        groups = group(grouping, next_parts(state), predecessors=predecessors)
     tasks = [found.task() for found in groups]
     if state.spec is not None and is_commit(state.spec, event.stage):
         tasks = [JobTask(0, "", ())]  # the commit runs even without any part
@@ -341,14 +332,15 @@ def _assigned(state: JobState, event: Assigned) -> None:
 def _attempt_ended(state: JobState, event: AttemptEnded) -> None:
     end_state, reason = end_state_of(event.outcome)
     until = event.until or event.at
-    attempt = _retire(state, event.attempt, until, end_state, reason, since=event.since)
+    since, timing = event.since, getattr(event.outcome, "timing", None)
+    attempt = _retire(state, event.attempt, until, end_state, reason, since=since, timing=timing)
     lost = state.lost_attempts.pop(event.attempt, None)
     if attempt is None:
         if lost is None or not isinstance(event.outcome, Finished):
             return
         attempt = lost
         if not state.task((lost.stage, lost.task)).done:
-            ended = lost.ended(event.attempt, until, end_state, since=event.since)
+            ended = lost.ended(event.attempt, until, end_state, since=since, timing=timing)
             state.change_task(lost.stage, lost.task, past=_past(state, lost, ended))
     if isinstance(event.outcome, Finished | Failed):
         if event.outcome.log:
@@ -385,6 +377,8 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
     side_results = task.side_results if is_repeated else outcome.side_results
     if side_results:
         state.with_side_results[attempt.stage, attempt.task] = None
+    stage = state.stages[attempt.stage]
+    stage.counter_names, counters = packed(stage.counter_names, outcome.counters)
     _complete(
         state,
         attempt,
@@ -399,6 +393,7 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
         bytes_in=outcome.bytes_in,
         stamp=outcome.stamp,
         made_by=outcome.made_by,
+        counters=counters,
     )
 
 
@@ -581,7 +576,7 @@ def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> 
         state.attributed(attempt, error),
     )
     digest = NO_OUTPUTS if supports(state.wire, Feature.CHECKSUMS) else ""
-    _complete(state, attempt, at, digest, None, outputs=(), holder="", made_by="")
+    _complete(state, attempt, at, digest, None, outputs=(), holder="", made_by="", counters=b"")
     _check_failed_inputs(state)
 
 
@@ -725,25 +720,6 @@ def _after_end(state: JobState, event: LogEvent) -> None:
 # Helpers.
 
 
-def _parts(state: JobState) -> list[TaskOutput]:
-    """The parts that the next stage groups: outputs of the last stage, or the job's inputs."""
-    if not state.stages:
-        inputs = state.inputs or ()
-        if state.is_sampling:
-            return [TaskOutput(number, 0) for number in sampled(range(len(inputs)))]
-        nodes = state.input_nodes or [""] * len(inputs)  # listed only for groupings by node
-        placed = enumerate(zip(inputs, nodes, strict=True))
-        return [
-            TaskOutput(number, item.label, node) for number, (item, node) in placed if item.urls
-        ]
-    return [
-        TaskOutput(producer, label, task.holder)
-        for producer in state.stages[-1].numbers
-        for task in (state.stages[-1].tasks[producer],)
-        for label in task.labels
-    ]
-
-
 def _past(state: JobState, attempt: Attempt, ended: TaskAttempt) -> tuple[TaskAttempt, ...]:
     """A task's ended attempts with `ended` added; it replaces an earlier record as lost."""
     past = state.task((attempt.stage, attempt.task)).past
@@ -759,6 +735,7 @@ def _retire(
     reason: str,
     *,
     since: float = 0.0,
+    timing: Timing | None = None,
 ) -> Attempt | None:
     """Remove an attempt from the running ones; without another one, its task is idle."""
     attempt = state.attempts.pop(number, None)
@@ -769,11 +746,12 @@ def _retire(
     if not here:
         del state.attempts_on[attempt.node]
     running = state.task((attempt.stage, attempt.task)).running
+    ended = attempt.ended(number, at, end_state, reason, since=since, timing=timing)
     task = state.change_task(
         attempt.stage,
         attempt.task,
         running=tuple(one for one in running if one != number),
-        past=_past(state, attempt, attempt.ended(number, at, end_state, reason, since=since)),
+        past=_past(state, attempt, ended),
     )
     if not task.running and not task.done:
         state.idle[attempt.stage].put_back(attempt.task)

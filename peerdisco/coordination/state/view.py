@@ -22,6 +22,7 @@ from peerdisco.coordination.state.messages import (
 from peerdisco.coordination.state.pace import estimate
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import JobSpec, SideResults, TaskError
+from peerdisco.spec.counters import INTERNAL, named
 from peerdisco.spec.error_groups import commands_failed
 from peerdisco.spec.sampling import STAGE_NAMES
 
@@ -121,10 +122,16 @@ def job_summary(status: JobStatus) -> JobSummary:
         items_done=status.records if has_items else 0,
         items_failed=status.records - status.stages[0].records_out if has_items else 0,
         reason=status.error.message[:REASON_CHARACTERS_MAX] if status.error else "",
-        stages=status.stages,
+        stages=tuple(map(_brief, status.stages)),
         function=status.function,
         commands_failed=status.commands_failed,
     )
+
+
+def _brief(stage: StageStatus) -> StageStatus:
+    """A stage without what lists of jobs do not show."""
+    own = tuple(one for one in stage.counters if one[0].startswith(INTERNAL))
+    return replace(stage, counters=own, timing=None, description="")
 
 
 def _side_results(state: JobState) -> tuple[SideResults, ...]:
@@ -156,7 +163,7 @@ def _stages(state: JobState) -> tuple[StageStatus, ...]:
         if number < len(state.stages) and not state.is_sampling:
             shown.append(_stage(state, number))
         else:
-            shown.append(StageStatus(step.name))
+            shown.append(StageStatus(step.name, description=step.description))
     return tuple(shown)
 
 
@@ -194,6 +201,9 @@ def _stage(state: JobState, number: int) -> StageStatus:
         failed_tasks=sum(state.has_failed((number, task)) for task in tried),
         skipped=0 if number else state.failed_inputs,
         estimate=estimate(state, number),
+        counters=() if state.is_sampling else named(stage.counter_names, totals.counts),
+        timing=totals.timing if totals.timing.total else None,
+        description=state.spec.stages[number].description,
     )
 
 

@@ -1,0 +1,70 @@
+"""`increment_counter`, and the counts of the task that runs now. Next: `spec/counters.py`."""
+
+from __future__ import annotations
+
+from operator import index
+
+from peerdisco.spec.counters import NAME_CHARACTERS_MAX, NAMES_MAX, Counters, has_room
+
+COUNT_MAX = (1 << 63) - 1
+
+_NO_TASK: dict[str, int] = {}
+_counts = _NO_TASK
+
+
+def increment_counter(name: str, n: int = 1) -> None:
+    """Add an integer to one of the job's counters, whose sums `Job.counters()` returns.
+
+    A task counts once, however often it runs. Outside a task the call has no effect.
+    """
+    if type(n) is not int:
+        n = _integer(name, n)
+    try:
+        _counts[name] += n  # CPython switches no threads within this statement
+    except (KeyError, TypeError):
+        pass
+    else:
+        return
+    _check_new(name)
+    if _counts is not _NO_TASK:
+        name = str.__str__(name)  # a subclass, such as numpy's, cannot be encoded
+        _counts.setdefault(name, 0)
+        _counts[name] += n
+
+
+def count_into(counts: dict[str, int] | None) -> None:
+    """Let `increment_counter` change these counts from now on; None outside a task."""
+    global _counts  # the fastest thing for a function to look up
+    _counts = _NO_TASK if counts is None else counts
+
+
+def reported(counts: dict[str, int]) -> Counters:
+    """A task's counts for its node. Raises OverflowError."""
+    counters = tuple(counts.copy().items())  # a thread may still count
+    for name, count in counters:
+        if abs(count) > COUNT_MAX:
+            raise OverflowError(f"the counter {name!r} exceeds 64 bits: count in a larger unit")
+    return counters
+
+
+def _integer(name: str, n: int) -> int:
+    try:
+        return index(n)
+    except TypeError:
+        raise TypeError(
+            f"the counter {name!r:.100} takes integers; got {n!r:.100}. Convert it with int()"
+        ) from None
+
+
+def _check_new(name: object) -> None:
+    if not isinstance(name, str):
+        raise TypeError(f"a counter's name must be a string; got {name!r:.100}")
+    if not (0 < len(name) <= NAME_CHARACTERS_MAX and name.isprintable()):
+        raise ValueError(
+            f"invalid counter name {name!r:.120}: use 1-{NAME_CHARACTERS_MAX} printable characters"
+        )
+    if not has_room(list(_counts)) and name not in _counts:
+        raise ValueError(
+            f"too many counters: {name!r} is one more than the {NAMES_MAX} that a task can have. "
+            "To count by a value of the data, yield it as a key"
+        )
