@@ -112,6 +112,7 @@ class AsyncDDFS:
     get = _awaited(DDFS.get)
     history = _awaited(DDFS.history)
     urls = _awaited(DDFS.urls)
+    http_urls = _awaited(DDFS.http_urls)
     blobs = _awaited(DDFS.blobs)
     blobs_of = _awaited(DDFS.blobs_of)
     exists = _awaited(DDFS.exists)

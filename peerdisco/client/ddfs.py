@@ -270,7 +270,7 @@ class DDFS:
         blobfilter: Callable[[str], bool] = lambda _: True,
         token: str | None = None,
     ) -> Iterator[RemoteFile]:
-        """Yield each blob of a tag as an open binary file, which closes when the next is taken.
+        """Yield each blob of a tag as a seekable binary file, which closes when the next is taken.
 
         The `name` of a file is the one that it was pushed with. Its contents are fetched when they
         are read. `blobfilter` gets the `safe_name` of it, as Disco's programs expect, and selects
@@ -285,7 +285,20 @@ class DDFS:
                 with self.cluster.open_blob(blob_id(replicas[0])) as file:
                     known = file_name(replicas)
                     file.name = known.name if known is not None else file.url
+                    file.allow_seeking()
                     yield file
+
+    def http_urls(self, tag: TagLike, token: str | None = None) -> list[str]:
+        """A URL for each file of a tag, as in `polars.scan_parquet(ddfs.http_urls(tag))`.
+
+        The URLs work on this machine while this program runs, which passes the requests on to the
+        cluster. Raises BadInput if the tag has anything but whole files, such as chunks.
+        """
+        from peerdisco.client.storage.relay import relayed_urls  # loads an HTTP server
+
+        sent_token = self.read_token(parse_tag(tag), token)
+        entries = self.blobs_of(self.get(tag, sent_token), ignore_missing=False, token=sent_token)
+        return relayed_urls(self.cluster, entries)
 
     def download(
         self,

@@ -18,6 +18,10 @@ Each tag has one path, and each path belongs to one tag:
 
 A file can be opened by any of these forms, or by the tag's own name.
 
+Several Parquet files cannot be read as one, so their tag is a read-only *folder* of them. Listings
+of the directories above show it as a file, since they read no tag. It is also copied, moved,
+replaced and deleted like a file.
+
 `peer=` selects the cluster, and `token=` is for protected tags. A file system object stays with its
 cluster when it is sent to another machine, as Dask does, so `PEERDISCO` or `peer` must be an
 address that works there too.
@@ -33,23 +37,28 @@ import sys
 import tempfile
 import warnings
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from errno import EACCES, EEXIST, ENOENT
+from fnmatch import fnmatchcase
+from glob import has_magic
 from http import HTTPStatus
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import IO, Any
 
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback
 from fsspec.config import apply_config
 from fsspec.implementations.local import LocalFileSystem
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
+from msgspec.structs import replace
 
 from peerdisco.client.ddfs import DDFS, Urls
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.resolve import configured_peer, connect
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
+from peerdisco.client.storage.parquet_folders import EXTENSION, Folder, LongFolders, folder_of
 from peerdisco.client.storage.parts import PartCache, TagFile
 from peerdisco_common.addresses import format_address
 from peerdisco_common.rest.messages import BlobView, TagView
@@ -63,6 +72,18 @@ _ESCAPES = re.compile(r"(?:@@[0-9a-f]{2})+")
 _ESCAPED = re.compile(r"[^A-Za-z0-9_\-@:/.]|\.(?=\.[0-9a-f]{2})")
 _TO_TAG = str.maketrans("/.", ":@")
 _NO_NAMES = ("", ".", "..")
+
+_shows_folders = ContextVar("shows_folders", default=True)
+
+
+@contextmanager
+def _folders(*, shown: bool) -> Iterator[None]:
+    """Choose whether fsspec's own methods, which call ours, see into tags of Parquet files."""
+    before = _shows_folders.set(shown)
+    try:
+        yield
+    finally:
+        _shows_folders.reset(before)
 
 
 class _PinsCluster(type(AbstractFileSystem)):  # type: ignore[misc]  # fsspec has no types
@@ -99,6 +120,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         super().__init__(peer=peer, token=token, **options)
         self.ddfs = DDFS(peer, token=token)
         self._parts = PartCache(self.ddfs.cluster)
+        self._long_folders = LongFolders()
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
@@ -119,6 +141,8 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
                 if not self._has_children(path):
                     raise
             else:
+                if self._files_in(path, tag):
+                    return _file(path, 0, tag) | _directory(path)
                 return _file(path, self._size(tag), tag)
         return _directory(path)
 
@@ -135,6 +159,8 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
             entry = (_directory if slash else _listed)(name[:start] + child)
             found.setdefault((entry["name"], entry["type"]), entry)
         if not found and path:
+            if files := self._files_in(path):
+                return list(map(_listed, files)) if detail else files
             return [self.info(path)] if detail else [self.info(path)["name"]]
         entries = [found[key] for key in sorted(found)]
         return entries if detail else list(dict.fromkeys(entry["name"] for entry in entries))
@@ -166,11 +192,71 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
             if maxdepth is None or len(parts) <= maxdepth:
                 found[name] = _listed(name)
         if path and self.ddfs.exists(tag_of(path)):
-            found[path] = _listed(path)
+            files = self._files_in(path)
+            found |= {name: _listed(name) for name in files or [path]}
+            if files and withdirs:
+                found[path] = _directory(path)
         elif path and found and withdirs:
             found[path] = _directory(path)
         names = sorted(found)
         return {name: found[name] for name in names} if detail else names
+
+    def glob(self, path: str, maxdepth: int | None = None, **kwargs: Any) -> Any:
+        """The paths that match a pattern, also those of the Parquet files in tags.
+
+        A tag is searched only if no tag at or below it matches, so that no row is found twice.
+        Tags that a wildcard stands for are searched only for patterns that end with `.parquet`.
+        """
+        detail = kwargs.pop("detail", False)
+        parent, _, pattern = self._strip_protocol(path).rpartition("/")
+        searches = pattern.endswith(EXTENSION) if has_magic(parent) else has_magic(pattern)
+        searches = searches and parent and _shows_folders.get() and not str(path).endswith("/")
+        with _folders(shown=_shows_folders.get() and not has_magic(str(path))):
+            found = super().glob(path, maxdepth, detail=True, **kwargs)
+            tags = {parent.removesuffix("/**")} if searches else set()
+            if searches and has_magic(parent):
+                for one in {parent, *tags}:
+                    tags.update(super().glob(one, maxdepth, withdirs=False))
+        tags -= {*found, *(str(one) for name in found for one in PurePosixPath(name).parents)}
+        for tag in sorted(tags):
+            try:
+                names = self._folder(tag).files
+            except NoFile:
+                continue
+            except (BadInput, TokenNeeded) as error:
+                warnings.warn(f"{tag} was not searched for {pattern}: {error}", stacklevel=2)
+                continue
+            files = (f"{tag}/{name}" for name in names if fnmatchcase(name, pattern))
+            found |= {file: _listed(file) for file in files}
+        return dict(sorted(found.items())) if detail else sorted(found)
+
+    def _folder(self, path: str, tag: TagView | None = None) -> Folder:
+        self._long_folders.note(path, None)
+        tag = tag or self._tag(path)
+        folder = folder_of(tag, self._entries(tag), self._strip_protocol)
+        self._long_folders.note(path, folder)
+        return folder
+
+    def _files_in(self, path: str, tag: TagView | None = None) -> list[str]:
+        """The paths in a folder of Parquet files; none if the path is anything else.
+
+        A tag with tags below it is no folder: readers would take these for parts of its table.
+        """
+        with suppress(NoFile, BadInput, TokenNeeded):
+            names = self._folder(path, tag).files if path and _shows_folders.get() else {}
+            if len(names) > 1 and not self._has_children(path):
+                return [f"{path}/{name}" for name in names]
+        return []
+
+    def _file_of_folder(self, path: str) -> TagView | None:
+        """A Parquet file in a tag, as if it were the tag's only entry; None if there is none."""
+        parent, _, name = path.rpartition("/")
+        if parent and name.endswith(EXTENSION):
+            with suppress(NoFile, BadInput, TokenNeeded):
+                tag, files = self._long_folders.having(parent, name) or self._folder(parent)
+                if name in files:
+                    return replace(tag, urls=(tuple(files[name]),))
+        return None
 
     def du(self, path: str, total: bool = True, maxdepth: int | None = None, **kwargs: Any) -> Any:
         """Bytes of all files at and below a path; a tag that is not a readable file counts as 0."""
@@ -189,7 +275,9 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
     def exists(self, path: str, **_: Any) -> bool:
         """Whether there is such a file or directory; this needs no token."""
         path = self._strip_protocol(path)
-        return not path or self.ddfs.exists(tag_of(path)) or self._has_children(path)
+        if not path or self.ddfs.exists(tag_of(path)) or self._has_children(path):
+            return True
+        return self._file_of_folder(path) is not None
 
     def created(self, path: str) -> datetime:
         """The time of the last change, since a tag has no creation time."""
@@ -219,13 +307,23 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         if recursive and not isinstance(lpath, list):
             names = self.expand_path(rpath, recursive=True, maxdepth=maxdepth)
             for folder in sorted({self._parent(name) for name in names} & set(names) - {""}):
-                if self.ddfs.exists(tag_of(folder)):
+                if self.ddfs.exists(tag_of(folder)) and self._has_children(folder):
                     raise FileExistsError(
                         f"{folder} is both a file and a directory, which a local disk "
                         f"cannot store: get it separately, and the rest as {folder}/*"
                     )
-        super().get(rpath, lpath, recursive, callback, maxdepth, **kwargs)
+        with _folders(shown=has_magic(str(rpath))):  # `get_file` copies whole folders
+            super().get(rpath, lpath, recursive, callback, maxdepth, **kwargs)
 
+    @_folders(shown=True)
+    def get_file(self, rpath: str, lpath: Any = None, *args: Any, **kwargs: Any) -> None:
+        """Copy a file to this machine, or a folder of Parquet files."""
+        super().get_file(rpath, lpath, *args, **kwargs)
+        if isinstance(lpath, str | os.PathLike) and os.path.isdir(lpath):
+            for file in self._files_in(self._strip_protocol(rpath)):
+                super().get_file(file, os.path.join(lpath, file.rpartition("/")[2]))
+
+    @_folders(shown=False)
     def put(
         self,
         lpath: Any,
@@ -243,6 +341,11 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
             found = LocalFileSystem().expand_path(lpath, recursive=recursive, maxdepth=maxdepth)
             _check_distinct(path for path in found if os.path.isfile(path))
         super().put(lpath, rpath, recursive, callback, maxdepth, **kwargs)
+
+    @_folders(shown=False)
+    def copy(self, *args: Any, **kwargs: Any) -> None:
+        """Copy tags, with `recursive` whole directories."""
+        super().copy(*args, **kwargs)
 
     def cp_file(
         self, path1: str, path2: str, copied: dict[str, str] | None = None, **_: Any
@@ -288,6 +391,9 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         if self.ddfs.exists(tag_of(path)):
             with _as_os_errors():
                 self.ddfs.delete(tag_of(path))
+            self._long_folders.note(path, None)
+        elif (tag := self._file_of_folder(path)) is not None:
+            raise PermissionError(f"{path} is in the tag {tag.name}: delete that as a whole")
         elif self.exists(path):
             raise IsADirectoryError(f"{path} is a directory, not a tag")
         else:
@@ -295,6 +401,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
 
     _rm = rm_file
 
+    @_folders(shown=False)
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Delete tags; directories only with `recursive`.
 
@@ -304,7 +411,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         if not paths or ("" in paths and isinstance(paths, list)):
             raise ValueError("this would delete every tag of the cluster")
         for found in self.expand_path(path, recursive=recursive, maxdepth=maxdepth):
-            if not recursive or self.ddfs.exists(tag_of(found)):
+            if not recursive or self.ddfs.exists(tag_of(found)) or self._file_of_folder(found):
                 self.rm_file(found)
 
     def mkdir(self, path: str, create_parents: bool = True, **_: Any) -> None:
@@ -329,19 +436,30 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         self._put(path, [entry_of(blob, path.rpartition("/")[2])], exclusive=exclusive)
 
     def _get(self, path: str) -> TagView:
+        path = self._strip_protocol(path)
+        try:
+            return self._tag(path)
+        except NoFile:
+            if (file := self._file_of_folder(path)) is None:
+                raise
+            return file
+
+    def _tag(self, path: str) -> TagView:
         with _as_os_errors():
-            return self.ddfs.get(tag_of(self._strip_protocol(path)))
+            return self.ddfs.get(tag_of(path))
 
     def _put(self, path: str, urls: Urls, *, exclusive: bool = False) -> None:
         with _as_os_errors():
             self.ddfs.put(tag_of(path), urls, if_version=0 if exclusive else None)
 
     def _contents(self, tag: TagView) -> TagFile:
+        return self._parts.of(self._entries(tag))
+
+    def _entries(self, tag: TagView) -> list[list[str]]:
         try:
-            entries = self.ddfs.blobs_of(tag, ignore_missing=False)
+            return self.ddfs.blobs_of(tag, ignore_missing=False)
         except NotFound as error:
             raise BadInput(f"{tag.name} refers to other tags, and {error}") from error
-        return self._parts.of(entries)
 
     def _size(self, tag: TagView) -> int | None:
         try:

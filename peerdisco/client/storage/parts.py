@@ -80,9 +80,9 @@ def skip_repeated_header(entry: Sequence[str], opened: Callable[[], IO[bytes]]) 
         return 0
     if name.endswith(".parquet"):
         raise BadInput(
-            f"{name} is one of several Parquet files, which cannot be read as one: read the tag "
-            "with a job, or each file, as in pandas.concat(pandas.read_parquet(io.BytesIO("
-            "file.read())) for file in DDFS().pull(tag)); or write the output to a folder"
+            f"{name} is one of several Parquet files, which cannot be read as one: open them as "
+            "ddfs://TAG/*.parquet, or with polars.scan_parquet(DDFS().http_urls(TAG)), or copy "
+            "them with `peerdisco ddfs pull TAG FOLDER`"
         )
     source, header = opened(), bytearray()
     while byte := source.read(1):

@@ -7,6 +7,7 @@ produced a different version, reading fails and says so.
 
 from __future__ import annotations
 
+import errno
 import io
 import time
 from collections.abc import Callable
@@ -56,7 +57,8 @@ class RemoteFile(io.BufferedReader):
         stop: int | None = None,
         relocate: Callable[[], str] | None = None,
     ) -> None:
-        super().__init__(_Stream(session, path, start, stop, relocate), BUFFER_BYTES)
+        self._stream = _Stream(session, path, start, stop, relocate)
+        super().__init__(self._stream, BUFFER_BYTES)
         self.url = url or blob_url(path.rpartition("/")[2])
         self._name = self.url
 
@@ -70,9 +72,11 @@ class RemoteFile(io.BufferedReader):
 
     def __len__(self) -> int:
         """Size of the blob in bytes; opens it when nothing was read yet."""
-        stream = self.raw
-        assert isinstance(stream, _Stream)
-        return stream.size()
+        return self._stream.size()
+
+    def allow_seeking(self) -> None:
+        """Make a whole blob seekable. Each jump costs a connection, so it is not the default."""
+        self._stream.is_seekable = True
 
 
 class _Stream(io.RawIOBase):
@@ -95,18 +99,36 @@ class _Stream(io.RawIOBase):
         self._exit_stack = ExitStack()
         self._response: HTTPResponse | None = None
         self._resumes = 0
+        self.is_seekable = False
+
+    def seekable(self) -> bool:
+        return self.is_seekable
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
+        if not self.is_seekable:
+            raise io.UnsupportedOperation("seek")
+        if whence != io.SEEK_SET:
+            offset += self._position if whence == io.SEEK_CUR else self.size()
+        if offset < 0:
+            raise OSError(errno.EINVAL, "cannot seek before the start of a blob")
+        if offset != self._position:
+            self.size()  # so that nothing is requested beyond the end
+            self._end()
+            self._position = offset
+        return offset
 
     def readable(self) -> bool:
         return True
 
     def size(self) -> int:
-        self._open()
+        if self._size is None:
+            self._open()
         assert self._size is not None
         return self._size
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
         view = memoryview(buffer).cast("B")
-        while self._position != self._size:
+        while self._size is None or self._position < self._size:
             response = self._open()
             try:
                 count = response.readinto(view) if self._position != self._size else 0

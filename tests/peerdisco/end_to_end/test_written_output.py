@@ -81,8 +81,8 @@ def test_the_parts_in_a_tag_have_one_schema(cluster, three):
     frames = (pandas.read_parquet(io.BytesIO(file.read())) for file in DDFS(cluster).pull(tag))
     assert ["0", "1", "2"] == sorted(pandas.concat(frames)["key"])
     pytest.importorskip("fsspec")
-    with pytest.raises(BadInput, match="one of several Parquet files"):
-        pandas.read_parquet(f"ddfs://{tag[6:]}", storage_options={"peer": three[0].http})
+    frame = pandas.read_parquet(f"ddfs://{tag[6:]}", storage_options={"peer": three[0].http})
+    assert ["0", "1", "2"] == list(frame["key"])
 
 
 def test_a_tag_with_other_data_is_not_replaced(cluster, tmp_path):
