@@ -134,6 +134,7 @@ class RunOptions(Message, frozen=True, array_like=True):
     backups: bool | None = None
     is_nested: bool = False
     has_default_memory: bool = False
+    max_bad_records: float = 0.0  # a share if it is below 1
 
 
 KEYS_APART = "rows that a join should match may never meet"
@@ -659,6 +660,7 @@ class TaskError(Message, frozen=True, array_like=True):
     is_transient: bool = False
     is_unloadable: bool = False
     reserve_bytes: int = 0
+    place: str = ""  # such as "line 3,900 of a.csv", when known
 
 
 class SideResults(Message, frozen=True, array_like=True):
@@ -667,13 +669,16 @@ class SideResults(Message, frozen=True, array_like=True):
     Attributes:
         url: The URL of the stream's blob.
         keys: In the order of the stream.
-        stage: The task's stage; set only in a job's status.
+        stage, task: Set only in a job's status.
+        bad_records: The start and end, in the blob, of the task's encoded `SetAside` records.
     """
 
     url: str
     size: int
     keys: tuple[str, ...]
     stage: int = 0
+    task: int = 0
+    bad_records: tuple[int, int] | None = None
 
 
 class Finished(Message, frozen=True, array_like=True, tag="finished"):

@@ -142,6 +142,7 @@ class Job(Future):
         timeout: float | None = None,
         memory: int | str | None = None,
         max_failed_inputs: float | None = None,
+        max_bad_records: float | None = None,
         max_cores: int | None = None,
         priority: int | None = None,
         output: str | None = None,

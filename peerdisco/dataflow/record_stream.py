@@ -12,6 +12,7 @@ be moved from one stream to another as they are: merging unsorted runs is copyin
 
 Version 2 is for streams with whole tables, in frames of the kind TABLE (`columns/stored.py`).
 Version 3 is for the results of items, in frames of the kind ITEMS (`values/item_results.py`).
+Side results may have a *note*: a frame of plain bytes for daemons, which readers of records skip.
 
 This module does not decide whom to trust: `values/trust.py` unpickles untrusted data, and
 `records.py` has the iterators over records that most callers want.
@@ -71,7 +72,7 @@ _TEXTS = frozenset([str, bytes])
 _SIMPLE = _TEXTS | {int, float, bool, NoneType}
 _FRAME = struct.Struct("<B3xIIQ")
 _CHECKED = struct.Struct("<BQ")
-_BATCH, _END, TABLE, ITEMS = 1, 2, 3, 4
+_BATCH, _END, TABLE, ITEMS, _NOTE = 1, 2, 3, 4, 5
 _JOINED_BYTES = 64 << 10
 _STEP_FIRST, _STEP_MAX = 2048, 1 << 16
 
@@ -180,6 +181,11 @@ class RecordWriter:
         self.size += len(framed)
         self.records += records
 
+    def write_note(self, data: bytes) -> tuple[int, int]:
+        """Append a note, and return the offsets at which its bytes start and end."""
+        self.write_framed(*framed(_NOTE, data, 0))
+        return self.size - len(data), self.size
+
     def finish(self) -> None:
         """Write the end mark, without which readers treat the stream as truncated."""
         self.size += self._file.write(end_mark(self.records))
@@ -197,7 +203,8 @@ def read_frames(file: BinaryIO) -> Iterator[Frame]:
     total = 0
     while (frame := _read_frame(file)).kind != _END:
         total += frame.records
-        yield frame
+        if frame.kind != _NOTE:
+            yield frame
     if frame.records != total or file.read(1):
         raise CorruptRecords(f"the end mark counts {frame.records} records, but {total} were read")
 
@@ -368,7 +375,7 @@ def _read_frame(file: BinaryIO) -> Frame:
     if len(head) < _FRAME.size:
         raise CorruptRecords("the record stream is truncated: its end mark is missing")
     kind, check, size, records = _FRAME.unpack(head)
-    if kind not in (_BATCH, _END, TABLE, ITEMS) or size > BATCH_BYTES_MAX:
+    if kind not in (_BATCH, _END, TABLE, ITEMS, _NOTE) or size > BATCH_BYTES_MAX:
         raise CorruptRecords("the record stream is damaged: expected the start of a batch")
     stored = file.read(size)
     if len(stored) < size:

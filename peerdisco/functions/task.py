@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
+from peerdisco.dataflow.row_watcher import RowWatcher
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.functions.counters import count_into
 
@@ -53,6 +54,7 @@ class TaskFacts:
     programs: dict[str, None] = field(default_factory=dict)
     warn: Callable[[str], None] = print  # for peerdisco's own readers
     counts: dict[str, int] = field(default_factory=dict)
+    watcher: RowWatcher | None = None  # for `bad_records.py`
 
 
 Pipe = Callable[[str, Iterator[bytes], Sequence[int], Mapping[str, str]], Iterator[bytes]]

@@ -14,6 +14,7 @@ PRIORITY_MAX = 1000
 MEMORY_BYTES_MIN = 64 << 20
 """Python and its libraries alone need about this much."""
 SPLIT_BYTES_MIN = 1 << 10
+COUNT_MAX = 1 << 64
 DAY_S = 86_400
 RETENTION_DAYS_MAX = 365
 
@@ -62,6 +63,21 @@ def share(name: str, value: Any) -> float:
             f"{name} must be a share from 0 to below 1, such as 0.01; got {value!r:.100}"
         )
     return float(value)
+
+
+def count_or_share(name: str, value: Any) -> float:
+    """Check an integer, or a share below 1; 1.0 could mean one as well as all."""
+    if not _is_number(value) or not 0 <= value < (COUNT_MAX if is_integer(value) else 1):
+        raise BadOption(
+            f"{name} must be an integer such as 100, or a share below 1 such as 0.01; "
+            f"got {value!r:.100}"
+        )
+    return float(value)
+
+
+def number(text: str) -> float:
+    """Parse a flag's value as an integer if it is one. Raises ValueError."""
+    return int(text) if text.isdecimal() else float(text)
 
 
 def memory(name: str, value: Any) -> Any:

@@ -550,6 +550,16 @@ _TABLE = (
         flag=Flag("Tolerated share of failed inputs, such as 0.01.", float),
     ),
     Option(
+        "max_bad_records",
+        "How many records may be skipped because a built-in reader cannot parse them or the map "
+        "raises for them: a count such as 100, or a share of a stage's records such as 0.01. "
+        "`job.bad_records()` lists them. Default: none.",
+        Destination.RUN_OPTIONS,
+        checks.unless_zero(amounts.count_or_share),
+        wire=4,
+        flag=Flag("Bad records to skip, such as 100 or 0.01.", amounts.number, "COUNT|SHARE"),
+    ),
+    Option(
         "max_cores",
         "Maximum number of tasks at a time.",
         Destination.RUN_OPTIONS,

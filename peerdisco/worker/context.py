@@ -15,6 +15,7 @@ from typing import Any
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
+from peerdisco.dataflow.row_watcher import WATCHER
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.texts.csv_rows import TASK_WARNINGS
 from peerdisco.functions import counters
@@ -22,6 +23,7 @@ from peerdisco.functions import task as current
 from peerdisco.functions.task import TaskFacts
 from peerdisco.messages import SideResults
 from peerdisco.program.per_process import Objects
+from peerdisco.spec import bad_records
 from peerdisco.spec.counters import Counters
 from peerdisco.worker.call_warnings import reported_in
 from peerdisco.worker.failure import note_missing_integer
@@ -93,6 +95,7 @@ class TaskContext:
             self._facts,
             input_name=lambda: task.named.current,
             warn=lambda text: task.entries.warn(text),  # `entries` may be replaced
+            watcher=task.bad_records,
         )
         steps = task.steps()
         reported = 0
@@ -107,7 +110,7 @@ class TaskContext:
                         read = plural(task.records_in, "entry")
                         print(f"Done: {read} read, {task.records_out} written")
                     segments: list[Segment] = end.value
-                    self.side_results = self._write_side_results()
+                    self.side_results = self._write_side_results(task.bad_records.listed)
                     return segments
                 if self._interval and task.records_in // self._interval > reported:
                     reported = task.records_in // self._interval
@@ -145,30 +148,35 @@ class TaskContext:
             task.partitioned_into,
         )
 
-    def _write_side_results(self) -> SideResults | None:
+    def _write_side_results(self, bad: Sequence[bad_records.SetAside]) -> SideResults | None:
         kept = self._facts.side_results
         if self._profile is not None:
             key = PROFILE_KEY.format(stage=self._facts.stage, task=self._facts.taskid)
             kept[key] = _encoded(self._profile)
-        if not kept:
+        if not (kept or bad):
             return None
         path = f"{self._request.output_directory}/side-results"
         with self._files.open_write(path) as file:
             writer = RecordWriter(file)
+            note = writer.write_note(encode(tuple(bad))) if bad else None
             writer.write(Batch(list(kept), list(kept.values()), None))
             writer.close()
-        return SideResults(path, writer.size, tuple(kept))
+        return SideResults(path, writer.size, tuple(kept), bad_records=note)
 
     def _step(self, steps: Generator[None, None, list[Segment]], task: Task) -> None:
         # Warnings in the calls of a job over items follow Python's usual rules.
         is_over_items = self._request.assignment.batch is not None
         before = TASK_WARNINGS.set(None if is_over_items else self._facts.warn)
+        outer = WATCHER.set(task.bad_records)
         reporting = reported_in(task.entries.warnings) if is_over_items else nullcontext()
         try:
             with reporting, self._profile or nullcontext():
                 next(steps)
         finally:
             TASK_WARNINGS.reset(before)
+            WATCHER.reset(outer)
+            if task.bad_records.count:
+                self._facts.counts[bad_records.COUNTER] = task.bad_records.count
             self.counters = counters.reported(self._facts.counts)
 
     def _write_required_files(self) -> None:

@@ -47,6 +47,22 @@ def describe_record(
     return ""
 
 
+def record_text(record: object, characters_max: int) -> str:
+    """The beginning of a line, without its end; or a shortened `repr` of any other record."""
+    if isinstance(record, bytes):
+        record = record[: 4 * characters_max].decode(errors="backslashreplace")
+    if isinstance(record, str):
+        return record[:characters_max].removesuffix("\n").removesuffix("\r")
+    with suppress(Exception):  # the user's objects may fail in any way
+        return _shortened(record)
+    return f"<{type(record).__name__}>"
+
+
+def without_addresses(text: str) -> str:
+    """A text without the memory addresses of objects."""
+    return _ADDRESS.sub(">", text)
+
+
 def _code_of(function: Any) -> object:
     """The code of a callable, which may be decorated, bound, a partial or an object; or None."""
     function = function.func if isinstance(function, partial) else function
@@ -64,5 +80,5 @@ def _shortened(value: object) -> str:
     short.maxlist = short.maxtuple = short.maxdict = short.maxset = ITEMS_MAX
     if isinstance(value, bytes):
         value = value[: VALUE_CHARACTERS_MAX + 1]
-    text = _ADDRESS.sub(">", " ".join(short.repr(value).splitlines()))
+    text = without_addresses(" ".join(short.repr(value).splitlines()))
     return text if len(text) <= VALUE_CHARACTERS_MAX else f"{text[:VALUE_CHARACTERS_MAX]}..."

@@ -16,9 +16,11 @@ import cloudpickle
 import peerdisco_common
 from peerdisco.dataflow.errors import BadRecord, BadRow, CorruptRecords, UnreadableKind
 from peerdisco.dataflow.values.exceptions import builtin_base
+from peerdisco.errors import DataError, TimedOut
 from peerdisco.jobpack import BadPack, PythonMismatch
 from peerdisco.messages import ErrorKind, TaskError
 from peerdisco.program.files import sources_shown
+from peerdisco.spec.bad_records import TooManyBadRecords
 from peerdisco.spec.library_notes import import_note
 from peerdisco.spec.limits import OverLimit
 from peerdisco.worker.failed_record import describe_record
@@ -36,6 +38,8 @@ EXCEPTION_BYTES_MAX = 16 << 10
 
 PERMANENT_OS_ERRORS = (FileNotFoundError, PermissionError, io.UnsupportedOperation)
 """System errors that a retry does not change."""
+BAD_CONTENT = ("BadGzipFile", "UnidentifiedImageError")
+"""The names of OSErrors, of gzip and Pillow, that are about a record and not about the system."""
 
 # With a final separator, so that a neighbouring package such as `peerdisco_jobs` does not match.
 _OURS = (
@@ -75,6 +79,8 @@ def explain(
     trace = traceback_of(error, (packed, *sources)) if has_trace else ""
     if trace and functions and not out_of_memory:
         trace += _record_line(error, functions)
+    if isinstance(error, TooManyBadRecords) and not trace:  # a reader's, so no frame is the user's
+        trace = "".join(f"{note}\n" for note in error.__notes__)
     retry_on = functions.options.retry_on if functions else ()
     is_user_exception = kind is ErrorKind.USER and not _needs_no_type_name(error)
     if trace:
@@ -136,6 +142,18 @@ def is_transient(error: BaseException, retry_on: tuple[type[Exception], ...]) ->
     return is_system_error or isinstance(error, retry_on)
 
 
+def is_fault_of_record(error: Exception, retry_on: tuple[type[Exception], ...]) -> bool:
+    """Whether an error would be the same on any node at any time, so that skipping is right."""
+    if isinstance(error, BadRow):
+        return True
+    if type(error).__name__ in BAD_CONTENT:
+        return not isinstance(error, retry_on)
+    of_job = ImportError | BadFunctions | OverLimit | TooManyBadRecords
+    if isinstance(error, of_job | DataError | TimedOut):
+        return False
+    return _kind_of(error) is ErrorKind.USER and not is_transient(error, retry_on)
+
+
 def _kind_of(error: BaseException) -> ErrorKind:
     if isinstance(error, CorruptRecords | InputError):
         return ErrorKind.INPUT
@@ -153,7 +171,7 @@ def _needs_no_type_name(error: BaseException) -> bool:
     ours = (
         CorruptRecords | InputError | UnreadableKind | BadRow | BadRecord | BadFunctions | BadPack
     )
-    return isinstance(error, ours | OverLimit)
+    return isinstance(error, ours | OverLimit | TooManyBadRecords)
 
 
 def last_line(error: BaseException) -> str:

@@ -25,18 +25,19 @@ from peerdisco.jobpack import Payload
 from peerdisco.messages import WIRE, Assignment, Input, JobSpec
 from peerdisco.program.per_process import Objects
 from peerdisco.program.pickling import shared_generators
+from peerdisco.spec.bad_records import LISTED_MAX, SetAside
 from peerdisco.spec.column_orders import order_warnings
 from peerdisco.spec.counters import summed
 from peerdisco.spec.sampling import keys_per_task, sampled
 from peerdisco.spec.written_output import is_writing
 from peerdisco.worker.context import TaskContext
-from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.loading import Functions, WorkerOptions
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import InputKind, LocalInput, RunTask
 from peerdisco.worker.persistent import Persistent
 from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.stages import no_foreign_task, task_for
+from peerdisco.worker.tasks import Task
 from peerdisco_common.urls import FILE, RAW, file_path, is_foreign, raw_text
 
 MEMORY_BYTES_MAX = 256 << 20
@@ -59,6 +60,8 @@ class LocalRunner:
     Attributes:
         side_results: What the tasks have `put`.
         counters: The sums of each stage, by its number.
+        records_in: How many records each stage has read.
+        bad_records: The first of them, each with the name of its stage and its task.
     """
 
     def __init__(
@@ -86,6 +89,8 @@ class LocalRunner:
         self._column_orders: dict[str, int] = {}
         self.side_results: dict[str, bytes] = {}
         self.counters: dict[int, dict[str, int]] = {}
+        self.records_in: dict[int, int] = {}
+        self.bad_records: list[tuple[str, int, SetAside]] = []
 
     def sample(self, inputs: Sequence[Input]) -> None:
         """Sample the inputs to find the key ranges, if the job needs them. Call before its maps."""
@@ -97,6 +102,7 @@ class LocalRunner:
         self.run(1, 0, 0, samples)
         self._sample_keys = 0
         self.counters.clear()
+        self.records_in.clear()
 
     def use_ranges(self, url: str) -> None:
         """In place of `sample`, take the ranges that a cluster has found."""
@@ -149,7 +155,11 @@ class LocalRunner:
 
     def _run(self, request: RunTask) -> list[Segment]:
         kept = self._persistent
-        functions = kept.functions if kept else dataclasses.replace(self._load(), objects=Objects())
+        functions = (
+            kept.functions
+            if kept
+            else dataclasses.replace(self._load(), objects=Objects(), spec=self._spec)
+        )
         task = task_for(request, functions, self._files, no_foreign_task)
         context = TaskContext(request, functions, self._files, has_files=kept is not None)
         with closing(context.steps(task)) as steps:
@@ -159,7 +169,7 @@ class LocalRunner:
             except StopIteration as end:
                 segments: list[Segment] = end.value
             except Exception as error:
-                error.add_note(_position(request, task.entries))
+                error.add_note(_position(request, task, error))
                 raise
             finally:
                 task.entries.close()
@@ -169,6 +179,9 @@ class LocalRunner:
             self._warn(warning)
         stage = request.assignment.stage
         self.counters[stage] = summed([*self.counters.get(stage, {}).items(), *context.counters])
+        self.records_in[stage] = self.records_in.get(stage, 0) + task.records_in
+        for one in task.bad_records.listed[: LISTED_MAX - len(self.bad_records)]:
+            self.bad_records.append((request.assignment.stage_name, request.assignment.task, one))
         if self._sample_keys:
             self._ranges = context.side_results.url if context.side_results else ""
         elif context.side_results is not None:
@@ -212,12 +225,14 @@ def live_functions(functions: Mapping[str, Any]) -> Functions:
     return Functions(options, Payload(b"", b""), _ParamsCopier(functions.get("params")))
 
 
-def _position(request: RunTask, entries: Entries) -> str:
+def _position(request: RunTask, task: Task, error: Exception) -> str:
     """The task and the record that it is reading, for a note on an exception."""
-    assignment = request.assignment
+    assignment, entries = request.assignment, task.entries
     place = f"in {assignment.stage_name} task {assignment.task}"
     if not entries.url:
         return place
+    if line := task.place_of(error):
+        return f"{place}, at {line}"
     names = {
         local.url: given.described or local.origin or local.url
         for given, local in zip(assignment.inputs, request.inputs, strict=True)

@@ -49,6 +49,7 @@ class SamplingTask(Task):
         if self._sample and (records := self._sample.summary(scale)):
             collector.add(records)
         current.Task.side_results.clear()
+        self.bad_records.listed.clear()
         return collector.finish()
 
     def _read_sample(self) -> Generator[None, None, float]:

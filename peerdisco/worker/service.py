@@ -310,5 +310,7 @@ class _Attempt:
         )
         if entries is not None and (rows := entries.rows):
             explained = replace(explained, origin=rows)
+        if self._task is not None and explained.kind is ErrorKind.USER:
+            explained = replace(explained, place=self._task.place_of(error))
         input_warnings = entries.warnings if entries is not None else ()
         return Failed(explained, warnings=(*warnings, *input_warnings))

@@ -7,6 +7,8 @@ nothing here is done once per record. The functions are called as by Disco's cla
 
 from __future__ import annotations
 
+import math
+import traceback
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import cached_property, partial
 from itertools import islice, repeat
@@ -38,6 +40,7 @@ from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco.spec.input_versions import InputVersions
 from peerdisco.spec.job_options import is_total
 from peerdisco.util import takes_out
+from peerdisco.worker.bad_records import BadRecords
 from peerdisco.worker.inputs.early_ends import all_watched, watched
 from peerdisco.worker.inputs.entries import Entries, EntryCounter
 from peerdisco.worker.inputs.key_kinds import KeyKinds
@@ -46,11 +49,12 @@ from peerdisco.worker.inputs.ordered_input import OrderedInput, unchanged
 from peerdisco.worker.inputs.reduce_input import ReadContext, ReduceInput
 from peerdisco.worker.inputs.remote_inputs import RemoteInputs
 from peerdisco.worker.loading import MAP, REDUCE, BadFunctions, Function, Functions, StageOptions
-from peerdisco.worker.messages import InputsArrived, LocalInput, RunTask
+from peerdisco.worker.messages import InputsArrived, LocalInput, RunTask, escape_surrogates
 from peerdisco.worker.output.parts import BareParts, Parts, TableParts
 from peerdisco.worker.ranges import Ranges
 from peerdisco.worker.returned import USE_OUT, WITH_OUT, check_has_run, check_no_records
 from peerdisco.worker.streams import OwnSegments, has_own_format, reader_of, with_unknown_format
+from peerdisco_common.places import file_place
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.categories import KeyCategories
@@ -58,6 +62,8 @@ if TYPE_CHECKING:
 
 ENTRIES_PER_STEP = 1024
 """A map task pauses after this many entries, even if its function yields hardly anything."""
+_WRITERS = ("Task.collect", "StageTask._flush")
+"""They write the records of many entries, so the last entry need not be the cause of an error."""
 
 
 class Task:
@@ -102,6 +108,10 @@ class Task:
         self.named.enter(request.inputs)
         self.entries = self._read(request.inputs)
         self.entries.warnings.update(dict.fromkeys(self._options.warnings))
+        limit = self._spec.options.max_bad_records if self._spec else 0
+        if limit and self._assignment.sample_keys:  # the real tasks will be judged
+            limit = math.inf
+        self.bad_records = BadRecords(limit, self._options.retry_on, lambda: self.entries)
         self.records_out = 0
         self.work_s = 0.0
         self.failed_items = b""
@@ -120,7 +130,7 @@ class Task:
 
     @property
     def records_in(self) -> int:
-        return self._ticks.records
+        return self._ticks.records + self.bad_records.unread
 
     @property
     def sources(self) -> Iterable[bytes]:
@@ -175,6 +185,15 @@ class Task:
         if self._assignment.stage_name == REDUCE:
             return (yield from self._reduce())
         raise BadFunctions(f"stage {self._assignment.stage_name!r} is neither map nor reduce")
+
+    def place_of(self, error: BaseException) -> str:
+        """The line or rows at which a function has raised; empty if `entries.position` says all."""
+        frames = (frame.f_code.co_qualname for frame, _ in traceback.walk_tb(error.__traceback__))
+        if any(name in _WRITERS for name in frames):
+            return ""
+        place = self.entries.place
+        is_news = place.line or place.rows > 1 or place.row > self.entries.position + 1
+        return escape_surrogates(file_place(*place)) if is_news else ""
 
     def add_inputs(self, arrived: InputsArrived) -> None:
         """Take inputs that became available while the task ran."""
@@ -237,7 +256,10 @@ class Task:
         )
 
     def _map_function(self) -> Function:
-        return _required(MAP, self._options.by_input.get(self.named.current, self._options).map)
+        function = _required(MAP, self._options.by_input.get(self.named.current, self._options).map)
+        if not self.bad_records.skips:
+            return function
+        return self.bad_records.guarded(function, self._snapshots, self._request.memory_bytes_max)
 
     def _map(self) -> Generator[None, None, list[Segment]]:
         function = self._map_function()
@@ -312,9 +334,12 @@ class Task:
             batches = map(sortable_lines, batches)
         return entries.counted(sorted_records(batches, self._files, directory, memory))
 
-    def _collect(self, records: Iterator[Any], collector: Collector) -> Generator[None, None, None]:
+    def _snapshots(self, records: Iterator[Any], count: int) -> Sequence[Any]:
         copy_key = self.copier.key if self._groups_keys else None
-        while pairs := take_chunk(records, self.chunk_records, self.copier.value, copy_key):
+        return take_chunk(records, count, self.copier.value, copy_key)
+
+    def _collect(self, records: Iterator[Any], collector: Collector) -> Generator[None, None, None]:
+        while pairs := self._snapshots(records, self.chunk_records):
             self.collect(self.named.named(pairs), collector)
             yield
 

@@ -57,7 +57,7 @@ DETAILS_MAX = 100
 NOT_IN_KEY = frozenset(
     {
         *("input", "inputs", "split_size"),  # they are in the keys of the tasks
-        *("retries", "retry_on", "timeout", "max_failed_inputs", "backups"),
+        *("retries", "retry_on", "timeout", "max_failed_inputs", "max_bad_records", "backups"),
         *("cpus", "gpus", "labels", "memory", "max_cores", "priority", "runner", "wheels"),
         *("owner", "save", "save_results", "status_interval", "warnings"),
         *("cache", "cache_for", "resume", "recompute_from", "resumable_for"),
@@ -206,6 +206,8 @@ class _Recipes:
                 continue
             if option is None or option.stage in ("", stage):
                 yield name, value
+        if "max_bad_records" in plan.values and "retry_on" in plan.values:
+            yield "retry_on", plan.values["retry_on"]  # these errors must not have been skipped
         for name, value in plan.functions.get(STAGES, {}).get(stage, {}).items():
             yield f"{name} of stage {stage!r}", value
 

@@ -14,6 +14,7 @@ from peerdisco.coordination.state.task_keys import has_keys, key_of
 from peerdisco.coordination.state.tasks import TaskKey
 from peerdisco.messages import CachePlace, Input, StoredTask
 from peerdisco.reuse.names import cache_tag
+from peerdisco.spec.bad_records import bad_records_in
 from peerdisco_common.urls import FILE
 
 ByStage = Sequence[Mapping[bytes, StoredTask]]
@@ -76,7 +77,12 @@ class Reusable:
         return key_of(self._draft, task) if is_known else None
 
     def _stored(self, stage: int, key: bytes) -> StoredTask | None:
-        return _entry(self._cached or (), stage, key) or _entry(self._resumed, stage, key)
+        """A task's entry; one with bad records only for a job that allows any."""
+        stored = _entry(self._cached or (), stage, key) or _entry(self._resumed, stage, key)
+        assert self._draft.spec is not None
+        if stored is None or self._draft.spec.options.max_bad_records:
+            return stored
+        return None if bad_records_in(stored.outcome.counters) else stored
 
 
 def _entry(entries: ByStage, stage: int, key: bytes) -> StoredTask | None:

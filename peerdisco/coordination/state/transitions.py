@@ -24,6 +24,7 @@ from peerdisco.coordination.state.announcements import (
     add_reused,
     why_again,
 )
+from peerdisco.coordination.state.bad_records import check_bad_records
 from peerdisco.coordination.state.bundles import TASKS_LISTED_MAX
 from peerdisco.coordination.state.disks import apply_release
 from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_permanent, lacks_too_many
@@ -85,6 +86,7 @@ from peerdisco.messages import (
     SideResults,
     TaskError,
 )
+from peerdisco.spec.bad_records import TOO_MANY
 from peerdisco.spec.counters import packed
 from peerdisco.spec.output_index import NO_OUTPUTS
 from peerdisco.spec.timing import Timing
@@ -158,7 +160,8 @@ def apply(state: JobState, event: LogEvent) -> None:
             pass
         case _:
             assert_never(event)
-    is_temporary = state.spec is not None and state.spec.temporary
+    check_bad_records(state)
+    is_temporary = state.spec is not None and state.spec.temporary and not state.fatal_error
     if is_temporary and not state.ready_at and not state.ended and state.complete:
         state.ready_at, state.results = event.at, state.final_results()
         add_ready(state, event.at)
@@ -565,7 +568,7 @@ def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> 
     if state.items is not None and may_be_of_item(error):
         _crash(state, state.items, attempt, state.attributed(attempt, error), at)
         return
-    if not state.may_lack(attempt):
+    if not state.may_lack(attempt) or error.message.startswith(TOO_MANY):
         state.fatal_error = state.fatal_error or state.attributed(attempt, error)
         return
     name = state.task_name(attempt.stage, attempt.task)

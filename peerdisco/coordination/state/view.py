@@ -136,11 +136,11 @@ def _brief(stage: StageStatus) -> StageStatus:
 
 def _side_results(state: JobState) -> tuple[SideResults, ...]:
     """The side results in the order of a run without failures: a repeated task keeps its place."""
-    tasks = [(key[0], state.task(key)) for key in state.with_side_results]
-    tasks.sort(key=lambda one: (one[0], one[1].put_version or one[1].finished_version))
+    tasks = [(key, state.task(key)) for key in state.with_side_results]
+    tasks.sort(key=lambda one: (one[0][0], one[1].put_version or one[1].finished_version))
     return tuple(
-        replace(task.side_results, stage=stage)
-        for stage, task in tasks
+        replace(task.side_results, stage=stage, task=number)
+        for (stage, number), task in tasks
         if task.side_results and not (task.is_outdated or state.is_sampling)
     )
 

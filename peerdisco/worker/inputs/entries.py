@@ -189,6 +189,7 @@ class Entries:
         """Describe the last entry's rows in a split Parquet file; empty for other inputs."""
         _, _, row, rows = self.place
         is_split = any(local.split for local in self._inputs if local.url == self.url)
+        is_split &= self._reads_row_groups
         return f"rows {row} to {row + rows - 1}" if row and is_split else ""
 
     @property

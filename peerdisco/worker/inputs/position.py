@@ -88,12 +88,13 @@ class Position:
         if self._first_row is not None and self._start < self._end:
             with suppress(Exception):  # a failure here must not hide the error being described
                 return Place(file, 0, self._first_row() + self._start + 1, self._end - self._start)
-        if self._is_streamed and number and not self._has_reader:
-            if self.has_lines or (file != self.name and self.name.startswith("lines")):
-                return Place(file, line=before + number)
-            if file != self.name:
-                return Place(file, row=before + number)
-        return Place(self.name)
+        if not (self._is_streamed and number) or self._end:
+            return Place(self.name)
+        if self._has_reader:  # its entries need not be what the name of a chunk counts
+            return Place(self.name, row=number)
+        if self.has_lines or (file != self.name and self.name.startswith("lines")):
+            return Place(file, line=before + number)
+        return Place(file, row=before + number)
 
 
 def _rows_before(file: IO[Any], split: int, splits: int) -> int:

@@ -90,7 +90,7 @@ def test_an_exception_leaves_run_as_it_was_raised(tmp_path):
         Job().run(runner="inline", input=[tmp_path / "text"], map=fail)
     assert "fail" == caught.traceback[-1].name
     [note] = caught.value.__notes__
-    assert f"in map task 1, at record 1 of lines 3 to 3 of {tmp_path}/text" == note
+    assert f"in map task 1, at line 3 of {tmp_path}/text" == note
 
 
 def test_tasks_find_what_a_node_gives_them(tmp_path):

@@ -225,7 +225,7 @@ def test_errors_and_tasks_name_the_part_and_its_rows(write, cluster):
     reader = partial(parquet_reader, batch_rows=50)
     options = {"map": failing, "map_reader": reader, "split_size": "256K"}
     path, place = write([250] * 4), r"record 1 of part 4/4 of \S*a.parquet, rows 751 to 800"
-    with pytest.raises(AssertionError, match=place):
+    with pytest.raises(AssertionError, match=r"at rows 751 to 800 of \S*a.parquet"):
         run(path, **options)
     job = Job("parts", cluster).run(input=[path], **options)
     with pytest.raises(JobError, match=place):

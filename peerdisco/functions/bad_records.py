@@ -1,0 +1,43 @@
+"""How peerdisco's own functions set a record aside, in any stage and thread of a running task.
+
+Not for users, whose maps simply raise. Next: `worker/bad_records.py`.
+"""
+
+from __future__ import annotations
+
+from peerdisco.functions.task import Task
+
+
+def are_allowed() -> bool:
+    """Whether a task is running whose job has `max_bad_records`."""
+    watcher = Task.unasked.watcher if Task.unasked else None
+    return watcher is not None and watcher.skips
+
+
+def set_aside(
+    error: Exception,
+    record: object,
+    *,
+    count: int = 1,
+    file: str = "",
+    line: int = 0,
+    row: int = 0,
+) -> None:
+    """Note a bad record, which the caller then leaves out.
+
+    Args:
+        error: A BadRow means that a reader could not parse the record, and so never yields it;
+            it is then added to the records that the task has read.
+        record: The record, or its text.
+        count: The number of rows, if the record is a batch.
+        file: The name of its file. Without `file`, `line` and `row`, the place is that of the entry
+            that the task has read last.
+        line: Its line in the file, from 1.
+        row: Its first row in a file without lines, from 1.
+
+    Raises `error` if the job allows no bad records or the record is not to blame, as for a
+    transient error; and TooManyBadRecords.
+    """
+    if Task.unasked is None or Task.unasked.watcher is None:
+        raise error
+    Task.unasked.watcher.set_aside(error, record, count=count, file=file, line=line, row=row)
