@@ -12,7 +12,7 @@ import threading
 import time
 from bisect import bisect_right, insort
 from collections import deque
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from functools import partial
@@ -28,9 +28,11 @@ from peerdisco.client.errors import (
 )
 from peerdisco.client.items.echo import Echo
 from peerdisco.client.items.item_job import Failure, ItemJob
+from peerdisco.client.items.iterators import Counted, in_threads
 from peerdisco.client.items.resumption import Resumed
 from peerdisco.client.job import NOT_FOUND, Job
 from peerdisco.client.jobs.future import VERSION_NEVER
+from peerdisco.client.jobs.links import linked
 from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.jobs.progress import Show, is_interactive, new_display
 from peerdisco.client.resolve import Peer, connect
@@ -103,7 +105,7 @@ class Map(Generic[T]):
 
     Iterating and `results[index]` wait for the items that they need, and may be repeated. They
     raise the exception of an item that has failed, while the job goes on. If the job has ended
-    without an item, they raise what `Job.result` raises.
+    without an item, they raise what `Job.result` raises. `async for` works too.
 
     Args:
         name: The full name of its job; or the `name` given to `map`, if only one map has it.
@@ -169,6 +171,11 @@ class Map(Generic[T]):
             for index, result in enumerate(results, first):
                 yield self._failed(index, result) if type(result) is Failure else result
 
+    async def __aiter__(self) -> AsyncIterator[T]:
+        async for first, results in in_threads(self._read(self._in_order())):
+            for index, result in enumerate(results, first):
+                yield self._failed(index, result) if type(result) is Failure else result
+
     def __reversed__(self) -> Iterator[T]:
         # Python's default would take an item's IndexError for the end of the sequence.
         return (self[index] for index in reversed(range(self._count)))
@@ -194,7 +201,10 @@ class Map(Generic[T]):
         return value
 
     def as_completed(self) -> Iterator[tuple[int, T]]:
-        """Yield (index, value) for every item, as soon as it is done."""
+        """Yield (index, value) for every item, as soon as it is done. It has a `len`, for tqdm."""
+        return Counted(self._as_completed(), self._count)
+
+    def _as_completed(self) -> Generator[tuple[int, T]]:
         for first, results in self._read(self._as_done()):
             for index, result in enumerate(results, first):
                 yield index, self._failed(index, result) if type(result) is Failure else result
@@ -231,6 +241,9 @@ class Map(Generic[T]):
 
     def __repr__(self) -> str:
         return f"<Map {self.name} of {plural(self._count, 'item')}>"
+
+    def _repr_html_(self) -> str:
+        return linked(repr(self), self.name, self.job.cluster)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle only the name and options. As with a `Job`, the copy uses the default cluster."""
@@ -376,7 +389,7 @@ class _Progress:
     def __init__(self, job: Job, show: Show) -> None:
         self.show = show
         self._job = job
-        self._display = new_display(show, default=is_interactive())
+        self._display = new_display(show, job.cluster, default=is_interactive())
         self._status: JobView | None = None
         self._drawing = threading.Lock()
 

@@ -250,7 +250,7 @@ class Future:
         task writes other records when it runs again, what was yielded may be outdated. Then this
         yields no more and raises PeerdiscoError at the job's end; `result` has all records.
         """
-        return Records(self.cluster, self._ready_parts)
+        return Records(self.cluster, self._ready_parts, is_stream=True)
 
     def __await__(self) -> Generator[Any, None, Records]:
         """Wait as `result` does. Cancelling the wait, as a timeout does, does not stop the job."""

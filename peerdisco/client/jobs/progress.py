@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from peerdisco.client.jobs.links import linked
 from peerdisco.messages import ALWAYS_SHOWN
 from peerdisco.spec.library_notes import PREPARING, differences_in
 from peerdisco_common.bounded import BoundedDict
@@ -57,9 +58,9 @@ class Display:
 
 
 @contextmanager
-def display(show: Show) -> Iterator[Display | None]:
+def display(show: Show, host: object = None) -> Iterator[Display | None]:
     """Yield the display that `show` asks for, or None, and stop it at the end of the block."""
-    shown = new_display(show)
+    shown = new_display(show, host)
     try:
         yield shown
     finally:
@@ -67,7 +68,7 @@ def display(show: Show) -> Iterator[Display | None]:
             shown.stop()
 
 
-def new_display(show: Show, *, default: bool = False) -> Display | None:
+def new_display(show: Show, host: object = None, *, default: bool = False) -> Display | None:
     """Make the display that `show` asks for; None defers to the environment, then to `default`."""
     configured = os.environ.get("PEERDISCO_SHOW", os.environ.get("DISCO_EVENTS", default))
     wanted = configured if show is None else show
@@ -76,7 +77,7 @@ def new_display(show: Show, *, default: bool = False) -> Display | None:
     if wanted == "json":
         return JsonLines()
     if wanted != "nocolor" and _in_notebook():
-        return Notebook()
+        return Notebook(host)
     is_plain = "NO_COLOR" in os.environ or os.environ.get("TERM") == "dumb"
     return Lines() if wanted == "nocolor" or is_plain or not sys.stderr.isatty() else Bars()
 
@@ -209,11 +210,12 @@ class Bars(Display):
 
 
 class Notebook(Display):
-    """One bar for each stage, below the cell of a notebook."""
+    """One bar for each stage, below the cell of a notebook; `host` is what runs the job."""
 
-    def __init__(self) -> None:
+    def __init__(self, host: object) -> None:
         from IPython.display import display  # every notebook has it
 
+        self._host = host
         self._display: Any = display
         self._shown: Any = None
         self._pace = _Pace()
@@ -224,7 +226,8 @@ class Notebook(Display):
         from peerdisco_common.display import job_state, with_failures
 
         text = f"{job.name}: {with_failures(job.state.value, job)}"
-        title = escape(f"{job.name}: {with_failures(job_state(job), job)}")
+        title = linked(job.name, job.name, self._host)
+        title += escape(f": {with_failures(job_state(job), job)}")
         rows = "".join(map(_row, _bars_of(job, self._pace)))
         content = {
             "text/plain": text,

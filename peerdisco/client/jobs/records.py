@@ -15,9 +15,11 @@ from peerdisco.client.results import ResultUrls, result_iterator
 
 if TYPE_CHECKING:
     import pandas as pd
+    import polars as pl
     import pyarrow as pa
 
     from peerdisco.client.cluster import Cluster
+    from peerdisco.client.jobs.first_rows import FirstRows, Rows
 
 FETCHED_RECORDS = 1024
 """Batch size of `async for`, which reads in a thread."""
@@ -31,7 +33,7 @@ class Records:
     """What `Job.result` returns: (key, value) pairs, read from the cluster at each iteration.
 
     `async for` works too. Only values that hold plain data are unpickled; for other objects use
-    `result_iterator` with `trusted=True`.
+    `result_iterator` with `trusted=True`. A prompt or a notebook shows the first rows.
 
     In a table each pair is a row with the columns `key` and `value`. With other `columns`, keys and
     values that are tuples or lists are spread over several columns: `("ada", (3, "Oslo"))` fills
@@ -42,9 +44,11 @@ class Records:
     rename all columns in order, unless one would get the name of another.
     """
 
-    def __init__(self, cluster: Cluster, parts: Parts) -> None:
+    def __init__(self, cluster: Cluster, parts: Parts, *, is_stream: bool = False) -> None:
         self.cluster = cluster
         self._parts = parts
+        self._is_stream = is_stream
+        self._first_rows: FirstRows | None = None
 
     @classmethod
     def at(cls, urls: ResultUrls, cluster: Cluster) -> Records:
@@ -62,6 +66,20 @@ class Records:
             while some := await asyncio.to_thread(_take, part):
                 for record in some:
                     yield record
+
+    def __repr__(self) -> str:
+        return self._shown().text()
+
+    def _repr_html_(self) -> str:
+        return self._shown().html()
+
+    def _shown(self) -> Rows:
+        from peerdisco.client.jobs.first_rows import FirstRows, Rows
+
+        if self._is_stream:
+            return Rows("iterate to get them as they become ready")
+        self._first_rows = self._first_rows or FirstRows(self._parts)
+        return self._first_rows.get()
 
     def to_pandas(self, columns: Sequence[str] = COLUMNS) -> pd.DataFrame:
         """All records as a DataFrame; pandas must be installed."""
@@ -89,6 +107,12 @@ class Records:
             return table
         with as_bad_input():
             return table_of(list(self), columns)
+
+    def to_polars(self, columns: Sequence[str] = COLUMNS) -> pl.DataFrame:
+        """The table of `to_arrow` as a DataFrame of polars, which must be installed."""
+        import polars as pl
+
+        return pl.DataFrame(self.to_arrow(columns))
 
     def save(
         self,

@@ -23,6 +23,7 @@ from peerdisco.worker.messages import InputKind, LocalInput
 
 if TYPE_CHECKING:
     import pandas as pd
+    import polars as pl
     import pyarrow as pa
 
     from peerdisco.dataflow.columns.categories import KeyCategories
@@ -111,6 +112,12 @@ class ReduceInput:
             ]
             table = self._reading.categories().narrowed(table, key, used)
         return to_frame(table)
+
+    def to_polars(self, name: str = "") -> pl.DataFrame:
+        """The table of `to_arrow` as a DataFrame of polars."""
+        import polars as pl
+
+        return pl.DataFrame(self.to_arrow(name))
 
     def parts(self) -> Iterator[ReduceInput]:
         """This input in parts that fit into memory, one after the other.
