@@ -221,6 +221,8 @@ class Node:
         def outlook() -> Outlook:
             return Outlook(tuple(self.membership.permanent()), self.storage.layout.epoch)
 
+        self.usage = UsageReader(machine, self.runner, self.storage, jobs, self.groups)
+        self._reports = Reports(machine, self.peers, self.runner, jobs, self.usage, outlook)
         self.loads = Loads(
             me,
             self.membership,
@@ -229,9 +231,8 @@ class Node:
             self.storage,
             self._weakest,
             self._needs_zone,
+            self._reports.memory_used,
         )
-        self.usage = UsageReader(machine, self.runner, self.storage, jobs, self.groups)
-        self._reports = Reports(machine, self.peers, self.runner, jobs, self.usage, outlook)
         self._lookout = Lookout(
             me, self.peers, self.membership, machine.wall_time, outlook, self._name_of
         )

@@ -6,8 +6,10 @@ import csv
 import io
 import json
 import re
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from importlib import import_module
 from importlib.util import find_spec
 from itertools import chain, islice, repeat
 from numbers import Number
@@ -36,6 +38,8 @@ CELL_CHARACTERS_MAX = 200
 LINES_MAX, TEXT_CHARACTERS_MAX = 200, 32 << 10
 SAMPLE_BYTES = 1 << 20
 """How much of a text is read for its first rows."""
+COUNTING_S = 5.0
+"""How long the footers of Parquet files are read, to count their rows."""
 
 _EXTENSION = re.compile(r"[.@_](csv|tsv|jsonl|ndjson)([.@_][a-z0-9]{1,4})?$", re.IGNORECASE)
 _NUMBER = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)(e[+-]?\d+)?", re.IGNORECASE)
@@ -43,8 +47,11 @@ _NUMBER = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)(e[+-]?\d+)?", re.IGNORECASE)
 
 def preview(export: Export, sources: Sources) -> Preview:
     """Make the preview of an export. Raises the errors of `dataflow`, and ImportError."""
-    if contents.is_table(export, sources, contents.first_format(sources)):
+    form = contents.first_format(sources)
+    if contents.is_table(export, sources, form):
         table = _of_content(contents.content(export, sources, ROWS_MAX + 1))
+        if form is formats.PARQUET and table.has_more:
+            table = _with_row_count(table, sources)
         return replace(table, formats=("csv", "jsonl", *[PARQUET] * bool(find_spec("pyarrow"))))
     head, file = peek(joined(contents.text_blocks(export, sources)))
     if export.sources == 1 and image_type(head):
@@ -82,7 +89,21 @@ def _of_content(content: Content) -> Preview:
             break
     table = with_columns(some[0], content.columns)
     columns = map(values_of, table.columns[:COLUMNS_MAX])
-    return _table(table.column_names, zip(*columns, strict=True))
+    types = tuple(_cell(str(one)) for one in table.schema.types[:COLUMNS_MAX])
+    return replace(_table(table.column_names, zip(*columns, strict=True)), types=types)
+
+
+def _with_row_count(table: Preview, sources: Sources) -> Preview:
+    parquet = import_module("pyarrow.parquet")
+    count, deadline = 0, time.monotonic() + COUNTING_S
+    for file in sources.files():
+        if count and time.monotonic() > deadline:
+            return replace(table, row_count=count, is_count_partial=True)
+        try:
+            count += parquet.read_metadata(file).num_rows
+        except (OSError, ValueError):  # a later file is of another kind, or damaged
+            return table
+    return replace(table, row_count=count)
 
 
 def _of_rows(name: str, text: str, *, is_cut: bool) -> Preview | None:
@@ -95,7 +116,7 @@ def _of_rows(name: str, text: str, *, is_cut: bool) -> Preview | None:
         columns, rows = _json_rows(lines) if is_json else _csv_rows(name, lines)
         if columns:
             table = _table(columns, rows, are_texts=not is_json)
-            return replace(table, has_more=table.has_more or is_cut)
+            return replace(table, has_more=True, row_count=-1) if is_cut else table
     return None
 
 
@@ -133,6 +154,7 @@ def _table(
         rows=tuple(tuple(None if one is None else _cell(one) for one in row) for row in rows),
         numeric=tuple(_are_numbers([row[at] for row in rows], are_texts) for at in range(width)),
         has_more=len(found) > ROWS_MAX,
+        row_count=-1 if len(found) > ROWS_MAX else len(rows),
         more_columns=len(columns) - width,
     )
 

@@ -93,6 +93,7 @@ class NodeLoad(Message, frozen=True, array_like=True):
         needs_zone: Whether one zone has all copies of one of its files, or the majority of a group
             that it leads; true for an earlier release, which does not know.
         scarce: A few blobs that have too few copies; only in a `NodeUse`.
+        memory_used_bytes: What it and its tasks had resident at its last sample; likewise.
     """
 
     slots_busy: int = 0
@@ -111,6 +112,7 @@ class NodeLoad(Message, frozen=True, array_like=True):
     is_drained: bool | None = None
     needs_zone: bool = True
     scarce: tuple[str, ...] = ()
+    memory_used_bytes: int = 0
 
 
 class NodeUse(Message, frozen=True, array_like=True):
@@ -127,6 +129,7 @@ class NodeUse(Message, frozen=True, array_like=True):
     memory_taken_bytes: int = 0
     gpus_taken: tuple[int, ...] = ()
     scarce: tuple[str, ...] = ()
+    memory_used_bytes: int = 0
 
 
 class NodeClock(Message, frozen=True, array_like=True):

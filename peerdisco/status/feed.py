@@ -50,7 +50,7 @@ _SPACE = {
 _STORAGE = {
     NodeState.UP: _News("stores", "stores data"),
     NodeState.DRAINING: _News("draining", "is being drained: its data moves away"),
-    NodeState.GONE: _News("removed", "is removed from the layout"),
+    NodeState.GONE: _News("removed", "is removed: it stores no data any more"),
 }
 
 
@@ -129,7 +129,7 @@ class Feed:
             count = layout.placement.register_set_size
             self._add(_News("layout", f"Tags and jobs now get {count} replicas"))
         if before.previous and not layout.previous:
-            text = f"All tags are handed over (layout {layout.epoch})"
+            text = "Rebalancing of tags is complete"
             self._add(_News("layout", text, Level.GOOD))
 
     def _count_ephemeral(self, what: str) -> None:
@@ -171,9 +171,9 @@ def _changes(before: _Seen, now: _Seen, *, will_return: bool) -> Iterator[_News]
     if now.state is not before.state or now.generation != before.generation:
         yield _new_state(before, now, will_return=will_return)
     if now.version != before.version:
-        yield _News("upgraded", f"runs version {now.version}, after {before.version}")
+        yield _News("upgraded", f"runs version {now.version} instead of {before.version}")
     if now.slots != before.slots:
-        yield _News("slots", f"has {plural(now.slots, 'slot')}, after {before.slots}")
+        yield _News("slots", f"has {plural(now.slots, 'slot')} instead of {before.slots}")
     if now.paused and not before.paused:
         reason = now.paused if now.paused.startswith("paused ") else f"paused: {now.paused}"
         yield _News("paused", f"is {reason}", Level.WARNING)
@@ -190,7 +190,7 @@ def _new_state(before: _Seen, now: _Seen, *, will_return: bool) -> _News:
         how = " after a restart" if now.generation != before.generation else ""
         return _News("back", f"is back{how}", Level.GOOD)
     if now.state is MemberState.SUSPECT:
-        return _News("suspect", "is suspect", Level.WARNING)
+        return _News("suspect", "is suspect: it does not respond", Level.WARNING)
     if will_return:
         return _News("stopped", "was stopped", Level.WARNING)
     if now.state is MemberState.LEFT:

@@ -25,7 +25,9 @@ from peerdisco_gossip import Datagrams, Member, Membership, MemberState
 CHANNEL = 4
 """The datagram channel. An empty datagram is a request; the response is a `NodeUse`."""
 INTERVAL_S = 2.0
-"""How often a node measures its load, and may be polled by another one."""
+"""How often a node measures its load, and how long the responses to a poll are used at most."""
+POLLED_NODES_PER_S = 25
+"""A small cluster is polled more often, so that its busy slots agree with the tasks of its jobs."""
 POLL_TIMEOUT_S = 0.2
 """How long a status request waits for the responses of all nodes."""
 FREE_BYTES_STEP = 64 << 20
@@ -34,7 +36,7 @@ SECONDS_STEP = 5
 GROUPS_MAX = 3
 GROUPS_CHARACTERS_MAX = 100
 """Total length of the group names after the first: a gossip value has half a kilobyte at most."""
-NOT_GOSSIPED = ("ended", "memory_taken_bytes", "gpus_taken", "scarce")
+NOT_GOSSIPED = ("ended", "memory_taken_bytes", "gpus_taken", "scarce", "memory_used_bytes")
 
 Weakest = tuple[int, Sequence[str]]
 """How many more voters the weakest groups of a node can lose, -1 when they have lost their
@@ -71,7 +73,9 @@ class Loads:
         storage: Storage,
         weakest: Callable[[], Weakest],
         needs_zone: Callable[[], bool] = bool,
+        memory_used: Callable[[], int] = int,
     ) -> None:
+        self._memory_used = memory_used
         self._needs_zone = needs_zone
         self._me = me
         self._membership = membership
@@ -111,20 +115,31 @@ class Loads:
                 reported, announced = gossiped_part(load), encode(load)
                 self._membership.set_metadata(LOAD_KEY, announced)
             use = NodeUse(
-                load.slots_busy,
-                load.free_bytes,
-                load.rebuild_bytes,
-                load.rebuild_s,
-                self._runner.ended,
-                taken.memory_bytes,
-                taken.gpus,
-                condition.repair.scarce,
+                free_bytes=load.free_bytes,
+                rebuild_bytes=load.rebuild_bytes,
+                rebuild_s=load.rebuild_s,
+                scarce=condition.repair.scarce,
             )
             self._reports[self._me] = PolledLoad(use, announced)
+            self._own_use()
             health.news.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(INTERVAL_S):
                     await health.news.wait()
+
+    def _own_use(self) -> NodeUse:
+        """Bring the figures of tasks in this node's report up to date, and return it."""
+        report, taken = self._reports[self._me], self._runner.taken()
+        use = replace(
+            report.use,
+            slots_busy=taken.slots,
+            ended=self._runner.ended,
+            memory_taken_bytes=taken.memory_bytes,
+            gpus_taken=taken.gpus,
+            memory_used_bytes=self._memory_used(),
+        )
+        self._reports[self._me] = report._replace(use=use)
+        return use
 
     def of(self, member: Member) -> NodeLoad:
         """The latest known load of a member, from its last response or from gossip."""
@@ -137,9 +152,11 @@ class Loads:
         return replace(load, **asdict(report.use))
 
     async def refresh(self) -> None:
-        """Poll all living nodes, unless that was done within INTERVAL_S."""
+        """Poll all living nodes, unless that was done a moment ago."""
+        self._own_use()
         now = asyncio.get_running_loop().time()
-        if now >= self._polled_at + INTERVAL_S:
+        nodes = len(self._reports.keys() | self._silent.keys())
+        if now >= self._polled_at + min(INTERVAL_S, POLL_TIMEOUT_S + nodes / POLLED_NODES_PER_S):
             self._polled_at = now
             self._poll()
         with contextlib.suppress(TimeoutError):
@@ -166,7 +183,7 @@ class Loads:
 
     def _receive(self, sender: str, address: Address, payload: bytes) -> None:
         if not payload:
-            self._datagrams.send(address, CHANNEL, encode(self._reports[self._me].use))
+            self._datagrams.send(address, CHANNEL, encode(self._own_use()))
         elif sender in self._silent:
             announced = self._silent.pop(sender)
             with contextlib.suppress(BadMessage):

@@ -74,6 +74,11 @@ class Reports:
         peers.serve(SAMPLES, self._on_samples)
         peers.serve(OUTLOOK, self._on_outlook)
 
+    def memory_used(self) -> int:
+        """The resident bytes of this node and its tasks when they were last measured, or 0."""
+        usage = max((self._sampler.latest, *self._marks), key=lambda one: one.at)
+        return usage.node_memory_bytes + usage.tasks_memory_bytes
+
     async def _on_activity(self, _peer: str, _body: bytes) -> bytes:
         usage = await self._usage.snapshot()
         now, running = asyncio.get_running_loop().time(), self._runner.running()

@@ -43,15 +43,33 @@ def test_a_chart_leaves_out_the_steps_without_samples():
     busy = {255: 4, 270: 4, 300: 1}
     points = tuple(Point(at=at, nodes=1, slots=4, slots_busy=count) for at, count in busy.items())
     slots = charts(History(step_s=15, until=300, points=points))[0]
-    assert (slots.minutes, slots.steps, slots.top) == (5, 20, "4")
+    assert (slots.minutes, slots.steps, slots.top) == (10, 40, "4")
     curve = slots.curves[0]
     assert (curve.line, curve.latest, curve.mean, curve.peak) == (
-        "M16 0H18M19 75H20",
+        "M36 0H38M39 75H40",
         "1",
         "3",
         "4",
     )
     assert charts(History(step_s=15, until=600, points=points))[0].curves[0].latest == ""
+
+
+async def test_the_charts_of_ten_minutes_leave_out_what_is_older(whole_node, web, monkeypatch):
+    points = Point(at=3000, nodes=1, slots_busy=77), Point(at=3015, nodes=1, slots_busy=2)
+    history = AsyncMock(return_value=History(step_s=15, until=3600, points=points))
+    monkeypatch.setattr(whole_node.node.api.activity, "history", history)
+    for path in ("/", "/nodes/node-a"):
+        assert "peak 77" in await page(web, path)
+        assert "busy: mean 2, peak 2" in await page(web, f"{path}?minutes=10")
+    assert 'href="/?nodes=tiles&amp;minutes=10"' in await page(web, "/?nodes=tiles")
+
+
+async def test_the_table_has_zones_and_used_memory(others, web):
+    assert ">Zone<" not in await page(web, "/")
+    others.append(node("b", zone="<east>", memory_used_bytes=1500, memory_bytes=4500))
+    html = await page(web, "/")
+    assert ">&lt;east&gt;<" in html
+    assert "1.5 kB used<small>0 of 4.5 kB reserved" in html
 
 
 async def test_200_nodes_are_tiles_with_those_in_trouble_first(others, web):

@@ -11,8 +11,8 @@ from peerdisco_common.units import size
 
 HEIGHT = 100
 """The height of a chart; its width is the number of steps."""
-WINDOWS_MIN = (5, 15, 30, 60)
-"""The time spans of charts, in minutes. The shortest one that has all points is used."""
+WINDOWS_MIN = (10, 60)
+"""The time spans of charts, in minutes. The default is the shortest with all points."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,12 @@ def _bytes(value: float) -> str:
 
 
 _PLANS = (
-    _Plan("Slots", (("slots_busy", "busy", "main"), ("slots", "in all", "limit")), amount, 1),
+    _Plan(
+        "Slots, on average",
+        (("slots_busy", "busy", "main"), ("slots", "in all", "limit")),
+        amount,
+        1,
+    ),
     _Plan(
         "Tasks a minute",
         (("tasks_done", "done", "done"), ("tasks_failed", "failed", "failed")),
@@ -80,19 +85,21 @@ _PLANS = (
         1000,
     ),
     _Plan("CPU", (("cpus_used", "cores", "main"),), amount, 1),
-    _Plan("Memory", (("memory_bytes", "resident", "main"),), _bytes, 1e6),
+    _Plan("Memory", (("memory_bytes", "used", "main"),), _bytes, 1e6),
 )
 
 
-def charts(history: History) -> tuple[Chart, ...]:
-    """The five charts of a history; none if it has no points."""
-    if not history.points:
+def charts(history: History, minutes: int = 0) -> tuple[Chart, ...]:
+    """The five charts of the last minutes of a history; none if these have no points."""
+    if history.points and not minutes:
+        age_min = (history.until - history.points[0].at + history.step_s) / 60
+        minutes = next((one for one in WINDOWS_MIN if one >= age_min), WINDOWS_MIN[-1])
+    points = [one for one in history.points if one.at > history.until - minutes * 60]
+    if not points:
         return ()
-    age_min = (history.until - history.points[0].at + history.step_s) / 60
-    minutes = next((one for one in WINDOWS_MIN if one >= age_min), WINDOWS_MIN[-1])
     steps = round(minutes * 60 / history.step_s)
-    ends = [steps - round((history.until - point.at) / history.step_s) for point in history.points]
-    return tuple(_chart(plan, history.points, ends, steps, minutes) for plan in _PLANS)
+    ends = [steps - round((history.until - point.at) / history.step_s) for point in points]
+    return tuple(_chart(plan, points, ends, steps, minutes) for plan in _PLANS)
 
 
 def _chart(

@@ -33,6 +33,9 @@ class Preview(View, frozen=True, kw_only=True):
             stored.
         output: The tag or folder that a job has written; `rows` then lists the parts in it.
         message: Why there is no preview.
+        types: The Arrow type of each column; empty unless the data has typed columns.
+        row_count: How many rows the whole table has; -1 if that is unknown.
+        is_count_partial: Whether `row_count` leaves out files, since there are too many.
     """
 
     kind: PreviewKind
@@ -45,6 +48,9 @@ class Preview(View, frozen=True, kw_only=True):
     formats: tuple[str, ...] = ()
     output: str = ""
     message: str = ""
+    types: tuple[str, ...] = ()
+    row_count: int = -1
+    is_count_partial: bool = False
 
 
 class FileKind(enum.StrEnum):

@@ -65,6 +65,8 @@ class MemberView(View, frozen=True, kw_only=True):
         url: The URL of its pages, without a path; empty when unknown.
         zone: The failure domain of the node; empty if it has none.
         build: A hash of its code, as `peerdisco version` prints it; empty before 0.4.0.
+        memory_used_bytes: The resident memory of the node and its tasks at its last sample; 0 if
+            it is unknown.
     """
 
     id: str
@@ -98,6 +100,7 @@ class MemberView(View, frozen=True, kw_only=True):
     url: str = ""
     zone: str = ""
     build: str = ""
+    memory_used_bytes: int = 0
 
 
 class PauseRequest(View, frozen=True, kw_only=True):
@@ -329,6 +332,7 @@ class TagEvent(View, frozen=True, kw_only=True):
         what: `append`, `replace`, `attribute`, `token`, `delete` or `undelete`.
         entries: How many entries were added.
         detail: The attribute or token that was set; with a minus in front when it was removed.
+        job: The job whose output has replaced the entries; empty for other changes.
     """
 
     version: int
@@ -337,6 +341,7 @@ class TagEvent(View, frozen=True, kw_only=True):
     what: str
     entries: int = 0
     detail: str = ""
+    job: str = ""
 
 
 class TagHistory(View, frozen=True, kw_only=True):

@@ -89,6 +89,7 @@ class Event(Message, frozen=True, array_like=True):
         what: `append`, `replace`, `attribute`, `token`, `delete` or `undelete`.
         entries: How many entries were added.
         detail: The attribute or token that was set; with a leading minus if it was removed.
+            For `replace`, what has made the entries, if the caller has said so.
     """
 
     version: int
@@ -147,12 +148,13 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
 
 
 class Replace(Message, frozen=True, array_like=True, tag="replace"):
-    """Replace all items; creates the tag and keeps its attributes."""
+    """Replace all items; creates the tag and keeps its attributes. `source` is for its history."""
 
     items: tuple[Item, ...]
     at: float
     if_version: int | None = None
     claim: Claim = NO_CLAIM
+    source: str = ""
 
 
 class DeleteTag(Message, frozen=True, array_like=True, tag="delete"):
@@ -343,7 +345,7 @@ def _replace(head: TagHead | None, version: int, request: Replace) -> Decision:
         return refusal
     if len(request.items) > ITEMS_MAX:
         return Refuse(f"{LIMIT}: too many items")
-    event = _event(version, request, "replace", entries=count(request.items))
+    event = _event(version, request, "replace", entries=count(request.items), detail=request.source)
     return _changed(head or _created(request.claim), event, items=request.items)
 
 

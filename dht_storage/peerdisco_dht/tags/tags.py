@@ -252,8 +252,9 @@ class Tags:
         owner: str = TAG_OWNER,
         missing_ok: bool = False,
         caller: Caller = ANONYMOUS,
+        source: str = "",
     ) -> TagInfo:
-        """Replace all entries; creates the tag.
+        """Replace all entries; creates the tag. Its history notes the `source` of the entries.
 
         Blobs are pinned as by `append`; with `missing_ok` missing ones are accepted. Raises
         Conflict when the tag does not have version `if_version` (0: does not exist).
@@ -263,7 +264,7 @@ class Tags:
         await self._pinner.pin_urls(urls, owner, missing_ok=missing_ok)
         items = await self._items([tuple(entry) for entry in urls])
         return await self._write(
-            name, Replace(items, self._site.wall_time(), if_version, claim), op_id
+            name, Replace(items, self._site.wall_time(), if_version, claim, source), op_id
         )
 
     async def rewrite(

@@ -258,6 +258,7 @@ class ClusterApi:
             ended=load.ended,
             memory_bytes=facts.memory_bytes,
             memory_taken_bytes=load.memory_taken_bytes,
+            memory_used_bytes=load.memory_used_bytes,
             gpus=facts.gpus,
             gpus_taken=tuple(share / GPU for share in load.gpus_taken),
             labels=facts.labels,

@@ -288,7 +288,8 @@ class TagsApi:
                 by=event.by,
                 what=event.what,
                 entries=event.entries,
-                detail=event.detail,
+                detail="" if event.what == "replace" else event.detail,
+                job=event.detail if event.what == "replace" else "",
             )
             for event in history.events
         )

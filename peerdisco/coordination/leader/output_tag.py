@@ -28,7 +28,11 @@ async def replace_output_tag(state: JobState, tags: Tags) -> TaskError | None:
     ]
     try:
         await tags.replace(
-            tag_name(spec.output), entries, op_id=(spec.name, 1), caller=Caller(name=spec.owner)
+            tag_name(spec.output),
+            entries,
+            op_id=(spec.name, 1),
+            caller=Caller(name=spec.owner),
+            source=spec.name,
         )
     except (BadName, Denied, Limit, NoSuchBlob) as error:
         return TaskError(ErrorKind.USER, f"cannot write the output {spec.output}: {error}")

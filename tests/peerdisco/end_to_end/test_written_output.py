@@ -85,6 +85,26 @@ def test_the_parts_in_a_tag_have_one_schema(cluster, three):
     assert ["0", "1", "2"] == list(frame["key"])
 
 
+def test_the_page_of_a_tag_has_its_rows_types_and_job(cluster):
+    pytest.importorskip("pyarrow")
+
+    def get(path):
+        with cluster.session.stream("GET", path) as response:
+            return response.read().decode()
+
+    job = Job("paged", peer=cluster).run(
+        input=NUMBERS[:3], map=lambda line, _: [(line, 0.5)] * 700, output="tag://paged@parquet"
+    )
+    job.wait()
+    assert '"types":["string","double"]' in get("/api/v1/tags/paged@parquet/preview")
+    html = get("/data/paged@parquet")
+    for part in ("Rows</dt><dd>2,100<", "Columns</dt><dd>2<", ">double<", "Written by"):
+        assert part in html
+    assert job.name == DDFS(cluster).history("paged@parquet").events[0].job
+    DDFS(cluster).put("paged@parquet", [])
+    assert "Written by" not in get("/data/paged@parquet")
+
+
 def test_a_tag_with_other_data_is_not_replaced(cluster, tmp_path):
     ddfs = DDFS(cluster)
     (tmp_path / "mine.txt").write_text("1\n")

@@ -5,8 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco.status.facts import LOAD_KEY, NodeLoad, NodeUse
-from peerdisco.status.load import CHANNEL, Loads, PolledLoad
+from peerdisco.spec.resources import Reserved
+from peerdisco.status.facts import LOAD_KEY, NodeLoad
+from peerdisco.status.load import CHANNEL, Loads
 from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 
@@ -51,21 +52,29 @@ def members():
 def loads(network, members):
     """Three nodes; one of a release that only gossips is a member too."""
     membership = SimpleNamespace(members=lambda: members, subscribe=None)
-    return {name: Loads(name, membership, network.of(name), None, None, None) for name in NAMES[:3]}
+    return {
+        name: Loads(name, membership, network.of(name), runner(), None, None, bool, lambda: 99)
+        for name in NAMES[:3]
+    }
+
+
+def runner(slots=0, ended=(0, 0, 0)):
+    return SimpleNamespace(taken=lambda: Reserved(slots, 0, ()), ended=ended)
 
 
 async def test_a_node_shows_how_busy_the_others_are_now(loads):
-    loads["bob"]._reports["bob"] = PolledLoad(NodeUse(slots_busy=2), None)
+    loads["bob"]._runner = runner(slots=2)
     await loads["ada"].refresh()
     shown = {member.id: loads["ada"].of(member) for member in loads["ada"].members()}
     assert {"ada": 7, "bob": 2, "eve": 0, "old": 7} == {
         name: load.slots_busy for name, load in shown.items()
     }
+    assert [99, 99, 99, 0] == [load.memory_used_bytes for load in shown.values()]
     assert all(load.since == 5 for load in shown.values())
 
 
 async def test_what_a_node_announces_after_its_last_answer_is_shown(loads, members):
-    loads["bob"]._reports["bob"] = PolledLoad(NodeUse(ended=(3, 1, 0)), None)
+    loads["bob"]._runner = runner(ended=(3, 1, 0))
     await loads["ada"].refresh()
     assert loads["ada"].of(members[1]).slots_busy == 0
     members[1] = replace(members[1], metadata=announced(9))
@@ -73,7 +82,8 @@ async def test_what_a_node_announces_after_its_last_answer_is_shown(loads, membe
     assert (9, (3, 1, 0)) == (shown.slots_busy, shown.ended)
 
 
-async def test_however_many_look_a_node_is_asked_once_in_a_while(loads, network):
+async def test_however_many_look_a_node_is_asked_once_in_a_while(loads, network, monkeypatch):
+    monkeypatch.setattr("peerdisco.status.load.POLLED_NODES_PER_S", 1)
     await loads["ada"].refresh()
     sent = network.sent
     await loads["ada"].refresh()

@@ -9,7 +9,7 @@ from aiohttp import web
 from peerdisco_common.background import both
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.activity import History, NodeLog
-from peerdisco_webui.charts import Chart, charts
+from peerdisco_webui.charts import WINDOWS_MIN, Chart, charts
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.job_lists import NewestJobs
@@ -34,7 +34,7 @@ class ClusterPages:
         self._frame = frame
         self._views = views
         self._newest = newest
-        self._drawn: BoundedDict[str, tuple[History, tuple[Chart, ...]]]
+        self._drawn: BoundedDict[tuple[str, int], tuple[History, tuple[Chart, ...]]]
         self._drawn = BoundedDict(CHARTS_CACHED_MAX)
 
     def routes(self) -> tuple[Route, ...]:
@@ -49,7 +49,7 @@ class ClusterPages:
         activity = self._views.activity
         (_, newest), (history, agreement) = await both(
             partial(both, self._views.cluster.refresh, self._newest.get),
-            partial(both, partial(self._history, ""), partial(activity.agreement, WAIT_S)),
+            partial(both, partial(self._history, request, ""), partial(activity.agreement, WAIT_S)),
         )
         _, members = self._frame.survey(request)
         is_large = len(members) > TABLE_NODES_MAX
@@ -77,7 +77,7 @@ class ClusterPages:
             return await activity.log(member, WAIT_S) if may_read else None
 
         (_, history), (node, log) = await both(
-            partial(both, self._views.cluster.refresh, partial(self._history, member.id)),
+            partial(both, self._views.cluster.refresh, partial(self._history, request, member.id)),
             partial(both, partial(activity.node, member, WAIT_S), read_log),
         )
         _, members = self._frame.survey(request)
@@ -91,10 +91,12 @@ class ClusterPages:
             **history,
         )
 
-    async def _history(self, node: str) -> dict[str, object]:
+    async def _history(self, request: web.Request, node: str) -> dict[str, object]:
         """The values for the charts in `cluster_parts.html`; each history is drawn only once."""
         history = await self._views.activity.history(node, WAIT_S)
-        drawn = self._drawn.get(node)
+        minutes = next((one for one in WINDOWS_MIN if str(one) == request.query.get("minutes")), 0)
+        drawn = self._drawn.get((node, minutes))
         if drawn is None or drawn[0] is not history:
-            drawn = self._drawn[node] = history, charts(history)
-        return {"history": history, "charts": drawn[1]}
+            drawn = self._drawn[node, minutes] = history, charts(history, minutes)
+        chosen = {key: request.query[key] for key in ("nodes", "minutes") if key in request.query}
+        return {"history": history, "charts": drawn[1], "chosen": chosen}

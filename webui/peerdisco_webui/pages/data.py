@@ -23,7 +23,7 @@ from peerdisco_common.rest.exports import (
 )
 from peerdisco_common.rest.messages import TagEvent, TagHistory, TagView
 from peerdisco_common.rest.space import TreeOrder, TreePage, TreeRow
-from peerdisco_common.urls import lists_code
+from peerdisco_common.urls import RESULTS_TAG, lists_code
 from peerdisco_webui import tag_levels
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import may_write
@@ -183,6 +183,7 @@ class DataPages:
             copies=copies.value,
             is_counting=copies.error is None,
             job=_job_of(name),
+            writer=_writer(name, events),
             shown=shown,
             preview=preview,
         ).still(when=True)
@@ -241,6 +242,13 @@ class DataPages:
 def _job_of(tag: str) -> str:
     """The job whose purge deletes a tag; empty for other tags, such as saved results."""
     return tag.split(":", 2)[2] if lists_code(tag) else ""
+
+
+def _writer(tag: str, events: list[TagEvent]) -> str:
+    """The job that has written what a tag has now; empty if none is known."""
+    if tag.startswith(RESULTS_TAG):
+        return tag.removeprefix(RESULTS_TAG)
+    return next((one.job for one in events if one.what in ("append", "replace")), "")
 
 
 def _merged(history: TagHistory | None) -> list[TagEvent]:
