@@ -86,10 +86,17 @@ def job_state(job: JobSummary, *, is_terminal: bool = True) -> str:
 
 
 def with_failures(state: str, job: JobSummary) -> str:
-    """Add the failed items to the state of a job that is done: `done, 3 failed`."""
+    """Add what the results lack to the state of a job that is done: `done, 3 failed`."""
+    if job.state is JobState.READY and job.bad_records:
+        return f"{state}, {bad_record_tally(job)}"
     if job.state is not JobState.READY or not (failed := failed_items(job)):
         return state
     return f"{state}, {'all' if failed == job.items > 1 else many(failed)} failed"
+
+
+def bad_record_tally(job: JobSummary) -> str:
+    """The records that a job has skipped: `1,200 bad records`."""
+    return f"{many(job.bad_records)} bad record{'s' * (job.bad_records != 1)}"
 
 
 def item_tally(job: JobSummary) -> str:

@@ -28,6 +28,7 @@ from peerdisco.api.disco.tags import DiscoTags
 from peerdisco.api.disco.wire import proxied
 from peerdisco.api.exporting import Exporting
 from peerdisco.api.exports import ExportsApi
+from peerdisco.api.jobs.bad_records import BadRecordsApi
 from peerdisco.api.jobs.cache import CacheApi
 from peerdisco.api.jobs.items import ItemsApi
 from peerdisco.api.jobs.job_details import JobDetailsApi
@@ -137,6 +138,7 @@ class Api:
         self.space = add(SpaceApi(storage.tree, retention, self.tags))
         self.tasks = add(TasksApi(coordination.details, name_of))
         self.job_details = add(JobDetailsApi(self.jobs, coordination.details, name_of))
+        self.bad_records = add(BadRecordsApi(jobs, storage.blobs))
         self.items = add(ItemsApi(coordination.items))
         self.outputs = add(OutputsApi(outputs, runner.read_segment, runner.check_segment))
         limits = with_overrides(machine.setting, "exports", ExportConfig())

@@ -189,7 +189,14 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
     """Show the stages of a job, and its error if it failed."""
     from peerdisco.client.errors import JobError, Unavailable
     from peerdisco.client.jobs.progress import may_reuse, reuse_tally
-    from peerdisco_common.display import item_tally, job_state, moment, resume_hint, with_failures
+    from peerdisco_common.display import (
+        bad_record_tally,
+        item_tally,
+        job_state,
+        moment,
+        resume_hint,
+        with_failures,
+    )
 
     view = cluster.job(resolve_job(cluster, name))
     if output.json:
@@ -209,6 +216,8 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
     ]
     headers = ("Stage", "Pending", "Waiting", "Running", "Done", "Failed attempts")
     output.table(headers, rows, None)
+    if view.bad_records:
+        click.echo(f"{bad_record_tally(view)} skipped; see `peerdisco job bad-records {view.name}`")
     if view.resumes:
         click.echo(f"resumes {view.resumes}")
     if may_reuse(view):
@@ -287,6 +296,18 @@ def tasks(
         click.echo(
             f"{many(page.total)} tasks in total; continue with --first {page.next}", err=True
         )
+
+
+@job.command("bad-records")
+@click.argument("name")
+@client_command
+def bad_records(name: str, cluster: Cluster, output: Printer) -> None:
+    """List the first 1,000 records that a job has skipped, as --max-bad-records allows."""
+    found = cluster.bad_records(resolve_job(cluster, name))
+    rows = [(one.file, one.line or one.row or "", one.error, one.text) for one in found.records]
+    output.table(("File", "Line or row", "Error", "Record"), rows, found)
+    if not output.json:
+        click.echo(f"{found.total:,} in total", err=True)
 
 
 @job.command()

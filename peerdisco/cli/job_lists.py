@@ -144,7 +144,10 @@ def _short(reason: str) -> str:
 
 def _done(job: JobSummary) -> str:
     if not job.items:
-        return f"{job.tasks_done}/{job.tasks}"
+        from peerdisco_common.display import bad_record_tally
+
+        is_unsaid = job.bad_records and not (sys.stdout.isatty() and job.state == "ready")
+        return f"{job.tasks_done}/{job.tasks}" + (f", {bad_record_tally(job)}" if is_unsaid else "")
     count = job.items_failed + job.commands_failed
     failed = f", {count} failed" if count else ""
     return f"{job.items_done}/{job.items} items{failed}"

@@ -22,6 +22,7 @@ from peerdisco.client.transport.remote_file import RemoteFile, open_kept
 from peerdisco.client.transport.session import RESPONSE_TIMEOUT_S, Session
 from peerdisco.messages import Block
 from peerdisco.worker.process.waits import WAITS
+from peerdisco_common.rest.bad_records import BadRecordList
 from peerdisco_common.rest.cache import CacheList, Dropped
 from peerdisco_common.rest.jobs import (
     DoneBatches,
@@ -332,6 +333,10 @@ class Cluster:
     def open_output(self, url: str) -> RemoteFile:
         """An output that a job keeps, as a binary file."""
         return open_kept(self.session, url)
+
+    def bad_records(self, name: str) -> BadRecordList:
+        """The first 1,000 records that a job has skipped, and the number of all."""
+        return self.session.call("GET", f"{_job_path(name)}/bad-records", BadRecordList)
 
     def tasks(
         self, name: str, stage: int = 0, *, only: str = "all", first: int = 0, limit: int = 100

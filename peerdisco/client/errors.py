@@ -40,6 +40,14 @@ class JobError(PeerdiscoError):
         """The message, with the user's traceback from the node, escaped for a terminal."""
         return escape_text("\n".join(filter(None, [self._text(), self.hint])))
 
+    def _render_traceback_(self) -> list[str]:
+        """What IPython shows: the user's frames on the node, and none of the client."""
+        if self.error is None or not self.error.traceback:
+            return f"{type(self).__name__}: {self}".splitlines()
+        heading = f"Job {self.args[0]} failed"
+        lines = [self.error.traceback.rstrip(), "", heading, *self.circumstances(), self.hint]
+        return escape_text("\n".join(lines)).splitlines()
+
     def _for_shell(self) -> str:
         return escape_text("\n".join(filter(None, [self._text(), self.shell_hint])))
 
@@ -47,7 +55,7 @@ class JobError(PeerdiscoError):
         heading = f"Job {self.job} failed: {self.message}"
         if self.error is None:
             return heading
-        lines = [heading, *self.circumstances()]
+        lines = [heading, *self.circumstances(with_input=True)]
         said = self.message + self.error.traceback
         if "No module named" in said and "packages=" not in said:  # nodes of earlier releases
             lines.append(
@@ -59,8 +67,11 @@ class JobError(PeerdiscoError):
             lines += ["", self.error.traceback.rstrip()]
         return "\n".join(lines)
 
-    def circumstances(self) -> list[str]:
-        """Return lines that say where the job failed: task, node, input and record."""
+    def circumstances(self, *, with_input: bool = False) -> list[str]:
+        """Return lines that say where the job failed: task, node, input and record.
+
+        The line of the file replaces the last two if it is known, unless `with_input`.
+        """
         error = self.error
         if error is None:
             return []
@@ -70,8 +81,11 @@ class JobError(PeerdiscoError):
         # Records are shown counted from 1, as editors and `sed -n` count lines.
         record = f"record {error.record + 1} of " if error.record >= 0 else ""
         lines = ["  " + " ".join(where)] if where else []
-        if error.input or record:
-            lines.append(f"  at {record}{error.input or 'its input'}")
+        at = f"at {record}{error.input or 'its input'}"
+        if error.place:
+            lines += [f"  at {error.place}", *[f"  (the task was {at})"] * with_input]
+        elif error.input or record:
+            lines.append(f"  {at}")
         return lines
 
 

@@ -24,6 +24,7 @@ from peerdisco.client.errors import (
     Refused,
     StillRunning,
 )
+from peerdisco.client.jobs.bad_records import BadRecords, skipping_warnings
 from peerdisco.client.jobs.future import POLL_S, Future, JobHost, Outages, follow
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.output import check_target
@@ -209,6 +210,7 @@ class Job(Future):
             from peerdisco.client.jobs.inline import InlineJob  # imports the worker's code
 
             self._inline_job, self.name = InlineJob(self._peer, name, arguments), name
+            self._shown_forecasts = ()
             return self
         plan = planned(arguments)
         check_target(self.cluster, plan.values.get("output", ""))
@@ -258,7 +260,9 @@ class Job(Future):
                 if shown is not None:
                     shown.update(job)
                 show_forecasts(job, self._shown_forecasts)
-                self._shown_forecasts = (*job.forecasts, *job.warnings)
+                skipping = skipping_warnings(job, has_command=not self._job_host.ends_with_us)
+                show_new(job.name, skipping, self._shown_forecasts)
+                self._shown_forecasts = (*job.forecasts, *job.warnings, *skipping)
                 if job.state.is_final:
                     break
                 if time.monotonic() >= deadline:
@@ -322,6 +326,13 @@ class Job(Future):
         count too. `status().stages` has the sums of each stage.
         """
         return dict(self.status().counters)
+
+    def bad_records(self) -> BadRecords:
+        """The first 1,000 records skipped for `max_bad_records`, in input order. It does not wait.
+
+        Each has `file`, `line` (or else `row`), `text` and `error`. The list's `total` counts all.
+        """
+        return BadRecords(self._job_host.bad_records(self.name))
 
     def oob_list(self) -> list[str]:
         """The keys under which tasks have `put` side results."""

@@ -8,8 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from msgspec.structs import asdict
+
 from peerdisco.spec.counters import INTERNAL
 from peerdisco_common.codec import Message
+from peerdisco_common.rest.bad_records import BadRecordView
 
 COUNTER = f"{INTERNAL}bad records"
 LISTED_MAX = 1000
@@ -30,6 +33,9 @@ class SetAside(Message, frozen=True, array_like=True):
     count: int
     text: str
     error: str
+
+    def view(self, stage: str, task: int) -> BadRecordView:
+        return BadRecordView(**asdict(self), stage=stage, task=task)
 
 
 def bad_records_in(counters: Iterable[tuple[str, int]]) -> int:

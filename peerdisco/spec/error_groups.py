@@ -52,6 +52,7 @@ class Example(Message, frozen=True, array_like=True):
     node: str = ""
     input: str = ""
     record: int = -1
+    place: str = ""  # as in `TaskError`
 
 
 class ErrorGroup(Message, frozen=True, array_like=True):

@@ -23,6 +23,7 @@ from peerdisco.worker.inputs.position import Place, rows_in
 from peerdisco.worker.loading import MAP, Function
 from peerdisco.worker.messages import escape_surrogates
 from peerdisco_common.places import file_place
+from peerdisco_common.rest.bad_records import BadRecordView
 
 CHARACTERS_MAX = 500
 """Where the text, the error and the file name of a listed record are cut."""
@@ -117,7 +118,7 @@ class BadRecords:
         return current
 
 
-def listing(listed: Sequence[SetAside]) -> str:
+def listing(listed: Sequence[SetAside | BadRecordView]) -> str:
     """The first bad records, for an error."""
     lines = (
         f"  {file_place(one.file, one.line, one.row, one.count) or 'a record'}: {one.error}"

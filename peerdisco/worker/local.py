@@ -25,11 +25,18 @@ from peerdisco.jobpack import Payload
 from peerdisco.messages import WIRE, Assignment, Input, JobSpec
 from peerdisco.program.per_process import Objects
 from peerdisco.program.pickling import shared_generators
-from peerdisco.spec.bad_records import LISTED_MAX, SetAside
+from peerdisco.spec.bad_records import (
+    COUNTER,
+    LISTED_MAX,
+    TooManyBadRecords,
+    over_count,
+    over_share,
+)
 from peerdisco.spec.column_orders import order_warnings
 from peerdisco.spec.counters import summed
 from peerdisco.spec.sampling import keys_per_task, sampled
 from peerdisco.spec.written_output import is_writing
+from peerdisco.worker.bad_records import listing
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.loading import Functions, WorkerOptions
 from peerdisco.worker.local_files import LocalFiles
@@ -38,6 +45,7 @@ from peerdisco.worker.persistent import Persistent
 from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.stages import no_foreign_task, task_for
 from peerdisco.worker.tasks import Task
+from peerdisco_common.rest.bad_records import BadRecordList, BadRecordView
 from peerdisco_common.urls import FILE, RAW, file_path, is_foreign, raw_text
 
 MEMORY_BYTES_MAX = 256 << 20
@@ -60,8 +68,6 @@ class LocalRunner:
     Attributes:
         side_results: What the tasks have `put`.
         counters: The sums of each stage, by its number.
-        records_in: How many records each stage has read.
-        bad_records: The first of them, each with the name of its stage and its task.
     """
 
     def __init__(
@@ -89,8 +95,8 @@ class LocalRunner:
         self._column_orders: dict[str, int] = {}
         self.side_results: dict[str, bytes] = {}
         self.counters: dict[int, dict[str, int]] = {}
-        self.records_in: dict[int, int] = {}
-        self.bad_records: list[tuple[str, int, SetAside]] = []
+        self._records_in: dict[int, int] = {}
+        self._bad_records: list[BadRecordView] = []
 
     def sample(self, inputs: Sequence[Input]) -> None:
         """Sample the inputs to find the key ranges, if the job needs them. Call before its maps."""
@@ -102,7 +108,7 @@ class LocalRunner:
         self.run(1, 0, 0, samples)
         self._sample_keys = 0
         self.counters.clear()
-        self.records_in.clear()
+        self._records_in.clear()
 
     def use_ranges(self, url: str) -> None:
         """In place of `sample`, take the ranges that a cluster has found."""
@@ -153,6 +159,22 @@ class LocalRunner:
             for one in segments
         ]
 
+    @property
+    def bad_records(self) -> BadRecordList:
+        total = sum(counts.get(COUNTER, 0) for counts in self.counters.values())
+        return BadRecordList(records=tuple(self._bad_records), total=total)
+
+    def check_bad_records(self, stage: int, *, is_complete: bool) -> None:
+        """Raises TooManyBadRecords where a coordinator would end the job."""
+        limit, bad = self._spec.options.max_bad_records, self.counters[stage].get(COUNTER, 0)
+        problem = over_count(limit, self.bad_records.total)
+        if is_complete and not problem:
+            problem = over_share(limit, self._spec.stages[stage].name, bad, self._records_in[stage])
+        if problem:
+            too_many = TooManyBadRecords(problem)
+            too_many.add_note(listing(self._bad_records))
+            raise too_many
+
     def _run(self, request: RunTask) -> list[Segment]:
         kept = self._persistent
         functions = (
@@ -179,9 +201,10 @@ class LocalRunner:
             self._warn(warning)
         stage = request.assignment.stage
         self.counters[stage] = summed([*self.counters.get(stage, {}).items(), *context.counters])
-        self.records_in[stage] = self.records_in.get(stage, 0) + task.records_in
-        for one in task.bad_records.listed[: LISTED_MAX - len(self.bad_records)]:
-            self.bad_records.append((request.assignment.stage_name, request.assignment.task, one))
+        self._records_in[stage] = self._records_in.get(stage, 0) + task.records_in
+        listed = task.bad_records.listed[: LISTED_MAX - len(self._bad_records)]
+        name, number = request.assignment.stage_name, request.assignment.task
+        self._bad_records += (one.view(name, number) for one in listed)
         if self._sample_keys:
             self._ranges = context.side_results.url if context.side_results else ""
         elif context.side_results is not None:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from peerdisco_common.rest.activity import Agreement, ClusterEvent, History, NodeLog, NodeView
+from peerdisco_common.rest.bad_records import BadRecordList
 from peerdisco_common.rest.deployments import DeploymentList
 from peerdisco_common.rest.exports import FilePage, Preview, TagCopies
 from peerdisco_common.rest.job_details import ErrorGroups, JobDescription
@@ -107,6 +108,13 @@ class JobDetails(Protocol):
 
     async def description(self, job: JobView, *, first: int, limit: int) -> JobDescription:
         """A job's options, and its inputs from number `first` on."""
+
+
+class BadRecords(Protocol):
+    """The records that jobs have skipped."""
+
+    async def first(self, name: str, limit: int) -> BadRecordList:
+        """The first bad records of a job."""
 
 
 class Tasks(Protocol):
@@ -226,6 +234,10 @@ class Views(Protocol):
     @property
     def jobs(self) -> Jobs:
         """Running and finished jobs."""
+
+    @property
+    def bad_records(self) -> BadRecords:
+        """The records that jobs have skipped."""
 
     @property
     def job_details(self) -> JobDetails:

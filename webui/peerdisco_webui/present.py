@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 
 from peerdisco_common.display import (
+    bad_record_tally,
     failed_items,
     few,
     gpus,
@@ -173,7 +174,9 @@ def place(error: ErrorView) -> str:
     words = [f"{error.stage} task {error.task}"] if error.stage else []
     if error.node:
         words.append(f"on {error.node}")
-    if error.record >= 0:
+    if error.place:
+        words.append(f"at {error.place}")
+    elif error.record >= 0:
         words.append(f"at record {error.record + 1}")
     elif error.input:
         words.append("in an input")
@@ -216,6 +219,7 @@ FILTERS: dict[str, Callable[..., object]] = {
     "clock": clock,
     "symbol": symbol,
     "outcome": outcome,
+    "bad_record_tally": bad_record_tally,
     "failed_items": failed_items,
     "with_failures": with_failures,
     "current_stage": current_stage,

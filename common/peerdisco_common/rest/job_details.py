@@ -22,6 +22,7 @@ class ErrorExample(View, frozen=True, kw_only=True):
         number: The number of the task or the item.
         input: What was being read, when known.
         record: The number of the failing record in the input, from 0; -1 when unknown.
+        place: Its place in its file, such as `line 3,900 of a.csv`, when known.
     """
 
     number: int
@@ -29,6 +30,7 @@ class ErrorExample(View, frozen=True, kw_only=True):
     node: str
     input: str = ""
     record: int = -1
+    place: str = ""
 
 
 class ErrorGroupView(View, frozen=True, kw_only=True):

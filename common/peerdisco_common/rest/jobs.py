@@ -121,6 +121,7 @@ class ErrorView(View, frozen=True, kw_only=True):
         stage: Name of the stage; empty when no task is to blame.
         task: Number of the task; -1 when no task is to blame.
         exception: The serialised exception, from which clients rebuild it; empty if there is none.
+        place: The place of the record in its file, such as `line 3,900 of a.csv`, when known.
     """
 
     kind: str
@@ -132,6 +133,7 @@ class ErrorView(View, frozen=True, kw_only=True):
     stage: str = ""
     task: int = -1
     exception: bytes = b""
+    place: str = ""
 
 
 class JobSummary(View, frozen=True, kw_only=True):
@@ -153,6 +155,7 @@ class JobSummary(View, frozen=True, kw_only=True):
         function: The name of a map's function, or of the function of an Executor's first call.
         commands_failed: Items of `peerdisco map` that have exited with a code other than 0. They
             have a result, and so are not among `items_failed`.
+        bad_records: How many records the job has skipped, as `max_bad_records` allows.
     """
 
     name: str
@@ -172,6 +175,7 @@ class JobSummary(View, frozen=True, kw_only=True):
     bytes: int = -1
     function: str = ""
     commands_failed: int = 0
+    bad_records: int = 0
 
 
 class JobView(JobSummary, frozen=True, kw_only=True):

@@ -96,6 +96,7 @@ class JobDetailsApi:
                     node=self._name_of(one.node),
                     input=_public(one.input),
                     record=one.record,
+                    place=_public(one.place),
                 )
                 for one in group.examples
             ),
@@ -137,6 +138,7 @@ def _options(spec: JobSpec) -> Iterator[tuple[str, str]]:
     yield "retries", "" if options.retries is None else str(options.retries)
     yield "timeout", span(options.timeout_s) if options.timeout_s else ""
     yield "max_failed_inputs", f"{options.max_failed_inputs:g}" if options.max_failed_inputs else ""
+    yield "max_bad_records", f"{options.max_bad_records:.15g}" if options.max_bad_records else ""
     yield "max_cores", str(options.max_cores or "")
     yield "priority", str(options.priority or "")
     yield from _resources(options)

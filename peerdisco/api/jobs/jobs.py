@@ -28,6 +28,7 @@ from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.history import forecasts_in, numbered, preparing_in, urgent_in
 from peerdisco.coordination.state.view import job_summary
 from peerdisco.messages import TaskError
+from peerdisco.spec.bad_records import bad_records_in
 from peerdisco.spec.counters import visible
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import (
@@ -339,6 +340,7 @@ class JobsApi:
             items=job.items,
             items_done=job.items_done,
             items_failed=job.items_failed,
+            bad_records=sum(bad_records_in(one.counters) for one in job.stages),
             commands_failed=job.commands_failed,
             function=job.function,
             outcome=OUTCOMES[job.status],
@@ -388,6 +390,7 @@ class JobsApi:
             items=summary.items,
             items_done=summary.items_done,
             items_failed=summary.items_failed,
+            bad_records=sum(bad_records_in(one.counters) for one in job.stages),
             commands_failed=job.commands_failed,
             function=job.function,
             outcome=OUTCOMES[job.status],
@@ -451,6 +454,7 @@ def error_view(error: TaskError, mask: Mask) -> ErrorView:
         traceback=mask(error.traceback),
         input=mask(_input(error)),
         record=error.record,
+        place=mask(error.place),
         node=error.node,
         stage=error.stage,
         task=error.task,

@@ -29,6 +29,7 @@ from peerdisco.client.jobs.records import Records
 from peerdisco.client.opening import Reader
 from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.client.transport.forking import at_exit, renew_in_children
+from peerdisco_common.rest.bad_records import BadRecordList
 from peerdisco_common.rest.jobs import EventView, JobState, JobView
 from peerdisco_common.urls import JOB
 
@@ -75,6 +76,8 @@ class JobHost(Protocol):
     ) -> JobView: ...
 
     def events(self, name: str, *, after: int = 0) -> tuple[EventView, ...]: ...
+
+    def bad_records(self, name: str) -> BadRecordList: ...
 
     def stage_outputs(self, name: str, stage: int) -> tuple[str, ...]: ...
 
@@ -191,7 +194,7 @@ class Future:
             self._raise_if_cancelled(error)
             if (own := original_exception(error)) is None:
                 raise
-            raise own from error
+            raise own from error.with_traceback(None)  # so that the first frame is the user's
         return Records.at(urls, self.cluster)
 
     def exception(self, timeout: float | None = None) -> Exception | None:
@@ -205,7 +208,7 @@ class Future:
             self._raise_if_cancelled(error)
             if (own := original_exception(error)) is None:
                 return error
-            own.__cause__ = error  # the JobError has the traceback from the node
+            own.__cause__ = error.with_traceback(None)  # its text has the traceback from the node
             return own
         return None
 
@@ -521,4 +524,7 @@ def original_exception(failure: JobError) -> Exception | None:
         notes = made.__dict__.get("__notes__")
         place = "\n".join((*failure.circumstances(), f"  of job {failure.job}")).strip()
         made.__dict__["__notes__"] = [*(notes if isinstance(notes, list) else ()), place]
+        if getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)() is not None:
+            shown = failure._render_traceback_()
+            made.__dict__["_render_traceback_"] = partial(list, shown)  # it can be pickled
     return made

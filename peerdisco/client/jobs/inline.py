@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import BadJob, NotFound
+from peerdisco.client.errors import BadJob, JobError, NotFound
 from peerdisco.client.jobs.output import check_target, store_parts
 from peerdisco.client.jobs.packing import packed
 from peerdisco.client.jobs.planning import planned
@@ -38,6 +38,7 @@ from peerdisco.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import Input, JobSpec
+from peerdisco.spec.bad_records import TooManyBadRecords
 from peerdisco.spec.counters import visible
 from peerdisco.spec.job_options import AUTO, is_total
 from peerdisco.spec.sampling import STAGE_NAMES
@@ -46,6 +47,7 @@ from peerdisco.spec.written_output import MANIFEST, commit_inputs, final_parts, 
 from peerdisco.worker.loading import PlainLoader
 from peerdisco.worker.local import LocalRunner, live_functions
 from peerdisco_common.plural import plural
+from peerdisco_common.rest.bad_records import BadRecordList
 from peerdisco_common.rest.file_names import file_name, readable
 from peerdisco_common.rest.jobs import EventView, JobState, JobView, StageView
 from peerdisco_common.rest.messages import BlobView
@@ -76,7 +78,11 @@ class InlineJob:
         # Packing also refuses the jobs that could not be sent to a cluster.
         pack, _ = packed(_LocalUploads(self.cluster), name, plan)
         self._outputs: list[list[str]] = []
-        self._view = self._run(parse(pack).spec, plan.functions)
+        self._bad_records = BadRecordList()
+        try:
+            self._view = self._run(parse(pack).spec, plan.functions)
+        except TooManyBadRecords as error:
+            raise JobError(name, "\n".join([str(error), *error.__notes__])) from error.__cause__
 
     def job(
         self, name: str, *, since: int = 0, wait_s: float = 0.0, patience_s: float = math.inf
@@ -88,6 +94,10 @@ class InlineJob:
         """Return no events: the tasks print to this process's own streams."""
         del name, after
         return ()
+
+    def bad_records(self, name: str) -> BadRecordList:
+        del name
+        return self._bad_records
 
     def stage_outputs(self, name: str, stage: int) -> tuple[str, ...]:
         del name
@@ -121,6 +131,7 @@ class InlineJob:
                 for output in runner.run(stage, number, one.label, read):
                     parts.append(TaskOutput(number, output.label))
                     made.setdefault((number, output.label), []).append(output)
+                runner.check_bad_records(stage, is_complete=number == len(groups) - 1)
             before = len(groups)
             counters = visible(runner.counters.get(stage, {}).items())
             stages.append(
@@ -129,6 +140,7 @@ class InlineJob:
                 )
             )
             self._outputs.append([one.urls[0] for some in made.values() for one in some])
+        self._bad_records = runner.bad_records
         return JobView(
             name=spec.name,
             owner=spec.owner,
@@ -136,6 +148,7 @@ class InlineJob:
             submitted_at=began,
             finished_at=time.time_ns() / 1e9,
             inputs=len(inputs),
+            bad_records=self._bad_records.total,
             stages=tuple(stages),
             counters=visible(pair for one in stages for pair in one.counters.items()),
             results=tuple((url,) for url in self._outputs[-1]),

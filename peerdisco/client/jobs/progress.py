@@ -192,7 +192,7 @@ class Bars(Display):
             notes = bar.notes
             if job.coordinator and not job.state.is_final and not job.items:
                 notes = [*notes, f"led by {escape_line(job.coordinator)}"]
-            if job.items_failed or job.commands_failed:
+            if job.items_failed or job.commands_failed or job.bad_records:
                 _warn_by_colour(progress)
             progress.update(
                 self._bars[bar.name],

@@ -68,7 +68,9 @@ class ResumedJob:
             ranges=self._ranges() if spec.by_ranges else None,
             earlier=(before.resumes, *before.earlier)[:EARLIER_MAX] if before.resumes else (),
         )
-        return replace(spec, reuse=reuse)
+        # Nodes of earlier releases would take over tasks with bad records, and not report these.
+        wire = max(spec.wire, self.spec.wire) if self._view.bad_records else spec.wire
+        return replace(spec, reuse=reuse, wire=wire)
 
     @cached_property
     def uploaded(self) -> set[str]:

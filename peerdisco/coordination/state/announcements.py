@@ -85,11 +85,14 @@ def add_failure(state: JobState, attempt: Attempt, error: TaskError, at: float) 
     """Record that an attempt has failed."""
     name = state.task_name(attempt.stage, attempt.task)
     origin = f" (in {error.origin})" if error.origin not in error.message else ""
+    origin = f" (at {error.place})" if error.place else origin
     assert state.spec is not None
     word = "FATAL" if state.spec.worker and error.kind is ErrorKind.USER else "WARNING"
     state.history.add_event(at, attempt.node, "%s: [%s] %s%s", word, name, error.message, origin)
     read = error.origin or ("" if error.input.startswith(SEGMENT) else error.input)
-    example = Example(attempt.task, error.message, input=read, record=error.record)
+    example = Example(
+        attempt.task, error.message, input=read, record=error.record, place=error.place
+    )
     group = single(Failing.ATTEMPT, example, error.traceback)
     state.history.add_errors(at, attempt.node, state.stage_name(attempt.stage), [group])
 

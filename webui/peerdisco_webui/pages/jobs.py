@@ -28,6 +28,7 @@ from peerdisco_webui.ports import Views
 
 JOBS_PER_PAGE = 50
 EVENTS_PER_PAGE = 100
+BAD_RECORDS_SHOWN = 100
 INPUTS_PER_PAGE = 50
 FILTERS = ("name", "owner", "state", "prefix")
 SEARCH_WAIT_S = 0.05
@@ -140,7 +141,12 @@ class JobPages:
         return {"results": await self._preview(request, job)}
 
     async def _errors(self, _: web.Request, job: JobView) -> Values:
-        return {"errors": await self._views.job_details.errors(job)}
+        bad_records = None
+        if job.bad_records:
+            with contextlib.suppress(ApiError, OSError):  # the errors are worth showing anyway
+                async with asyncio.timeout(DETAILS_TIMEOUT_S / 2):
+                    bad_records = await self._views.bad_records.first(job.name, BAD_RECORDS_SHOWN)
+        return {"errors": await self._views.job_details.errors(job), "bad_records": bad_records}
 
     async def _events(self, request: web.Request, job: JobView) -> Values:
         wanted = EventFilter.of(request.query)
