@@ -51,7 +51,12 @@ REUSE_SHARE = 0.12
 """The share of seeds without item jobs whose first workload becomes `reuse`."""
 LIBRARIES_SHARE = 0.05
 """The share of seeds without item or reuse jobs whose first workload becomes `libraries`."""
-SUBSTITUTES = ("foreign", "libraries", "total_order", "written", "resources", "reuse", *ITEM_JOBS)
+DIRTY_SHARE = 0.08
+"""The share of the remaining seeds whose first workload becomes `dirty`."""
+SUBSTITUTES = (
+    *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty"),
+    *ITEM_JOBS,
+)
 """Workloads that are never drawn, and only replace others."""
 EPHEMERAL_SHARE = 0.15
 """The share of seeds whose clusters get ephemeral nodes in addition."""
@@ -270,6 +275,7 @@ def _permanent(
         ("has items", ITEMS_SHARE, ITEM_JOBS),
         ("reuses", REUSE_SHARE, ("reuse",)),
         ("libraries", LIBRARIES_SHARE, ("libraries",)),
+        ("dirty", DIRTY_SHARE, ("dirty",)),
     ):
         if stream(seed, "swarm", name).random() < share and all(one in workloads for one in kinds):
             return _with_first(schedule, kinds)

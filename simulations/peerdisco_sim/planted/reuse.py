@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from peerdisco.coordination.scheduling.reuse import Reusable
 from peerdisco.coordination.state import task_keys
 from peerdisco.messages import WIRE, StoredTask
@@ -30,3 +32,22 @@ def mended_input_resumed() -> None:
         return original(self, stage, key) or next(iter(others), None)
 
     put(Reusable, "_stored", stored)
+
+
+def _dirty(seed: int) -> Schedule:
+    work = {"dirty": {"jobs_max": 20, "pause_s": 0.1}}
+    return focused(seed, work=work, kinds=("kill",), knobs={"coordination.wire": WIRE}, nodes=3)
+
+
+@bug("J1 wrong counters", schedule=_dirty)
+def counters_not_resumed() -> None:
+    """The finished tasks of a failed job are kept without their counters."""
+    original = task_keys._outcome
+    put(task_keys, "_outcome", lambda *given: replace(original(*given), counters=()))
+
+
+@bug("J1 wrong bad records", schedule=_dirty)
+def bad_records_not_resumed() -> None:
+    """The finished tasks of a failed job are kept without their lists of bad records."""
+    original = task_keys._outcome
+    put(task_keys, "_outcome", lambda *given: replace(original(*given), side_results=None))

@@ -9,6 +9,7 @@ scatter      pipelines whose tasks write something else in each attempt
 written      such pipelines, whose tasks write a tag; some are killed
 total_order  sorts by sampled ranges
 reuse        pipelines that are cached or resumed, while their inputs and their code change
+dirty        jobs with counters and bad records, also cached and resumed
 resources    jobs at the same time, whose stages ask for slots, memory, GPUs and labels
 libraries    jobs whose libraries or environments some nodes cannot have
 foreign      jobs of a worker in another language
@@ -34,6 +35,7 @@ from peerdisco_sim.workloads.batch import BatchWork, IngestWork, PageRankWork, P
 from peerdisco_sim.workloads.blobs import BlobsWork
 from peerdisco_sim.workloads.churn import ChurnWork, UpgradeWork
 from peerdisco_sim.workloads.crowd import CrowdWork
+from peerdisco_sim.workloads.dirty import DirtyWork
 from peerdisco_sim.workloads.intruder import IntruderWork
 from peerdisco_sim.workloads.items import ExecutorWork, MapWork
 from peerdisco_sim.workloads.libraries import LibrariesWork
@@ -62,6 +64,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "written": WrittenWork,
     "resources": ResourcesWork,
     "reuse": ReuseWork,
+    "dirty": DirtyWork,
     "libraries": LibrariesWork,
     "pagerank": PageRankWork,
     "paused": PausedWork,
