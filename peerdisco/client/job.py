@@ -27,6 +27,7 @@ from peerdisco.client.errors import (
 from peerdisco.client.jobs.bad_records import BadRecords, skipping_warnings
 from peerdisco.client.jobs.future import POLL_S, Future, JobHost, Outages, follow
 from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.jobs.links import linked
 from peerdisco.client.jobs.output import check_target
 from peerdisco.client.jobs.packing import packed, worker_pack
 from peerdisco.client.jobs.planning import planned, takes_job_options
@@ -254,7 +255,7 @@ class Job(Future):
         """
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         outages = Outages(self.name, is_known=self._is_submitted_here)
-        with self._noting_interrupts(), display(show) as shown:
+        with self._noting_interrupts(), display(show, self._job_host) as shown:
             is_shown = shown is not None
             for job in follow(self._job_host, outages, is_shown, deadline, poll_interval):
                 if shown is not None:
@@ -397,6 +398,9 @@ class Job(Future):
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name}>"
+
+    def _repr_html_(self) -> str:
+        return linked(repr(self), self.name, self._inline_job or self._peer)
 
     def __getstate__(self) -> dict[str, Any]:
         """Leave out the connections; a job is pickled when its methods are its functions."""
