@@ -45,6 +45,8 @@ class JobError(PeerdiscoError):
         if self.error is None or not self.error.traceback:
             return f"{type(self).__name__}: {self}".splitlines()
         heading = f"Job {self.args[0]} failed"
+        if self.message not in self.error.traceback:
+            heading += f": {self.message}"
         lines = [self.error.traceback.rstrip(), "", heading, *self.circumstances(), self.hint]
         return escape_text("\n".join(lines)).splitlines()
 

@@ -10,6 +10,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Protocol
 
+from peerdisco.dataflow.errors import BadRow
+
 
 class RowWatcher(Protocol):
     """A running task, as its readers see it."""
@@ -51,6 +53,10 @@ def at_lines(name: str, line: Callable[[], int]) -> Iterator[None]:
         watcher.follow(name, line)
     try:
         yield
+    except Exception as error:
+        if isinstance(error, BadRow) or isinstance(error.__cause__, BadRow):
+            watcher = None  # it stays at this line, for the task's error
+        raise
     finally:
         if watcher is not None:
             watcher.follow(name, None)

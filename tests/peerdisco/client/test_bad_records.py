@@ -80,8 +80,9 @@ def test_the_limit_is_for_all_tasks_together(anywhere, limit, more, problem):
 def test_a_task_that_exceeds_the_count_ends_the_job_at_once(anywhere, tmp_path, reader):
     (path := tmp_path / "text").write_text("x\n" * 100)
     options = {"map_reader": reader, "max_bad_records": 3, "max_failed_inputs": 0.9}
-    with pytest.raises(JobError, match=r"(?s)at least 4, and.*line 2 of .*text: "):
+    with pytest.raises(JobError, match=r"(?s)at least 4, and.*line 2 of .*text: ") as caught:
         anywhere(input=[path, "raw:// "], map=numbers, **options).result()
+    assert "max_bad_records is 3" in "".join(caught.value._render_traceback_())
 
 
 def test_the_total_is_exact_beyond_the_list(anywhere, tmp_path):

@@ -49,6 +49,8 @@ def fails_at_x(entry, params):
         ("a\n\nx\nb\n", None, "line 3,558 of big"),
         ('1\n\n\n"x"\n2\n', json_reader, "line 3,559 of big"),
         ('1,"a\nb"\n2,"\nx"\n', partial(csv_reader, header=False), "line 3,558 of big"),
+        ("1\n\n{\n2\n", json_reader, "line 3,558 of big"),
+        ('1,a\n2,"b\n3,c\n', partial(csv_reader, header=False), "line 3,557 of big"),
         ("a b x\n", lambda fd, size, url: fd.read().split(), ""),
         ('"x"\n1\n', lambda fd, size, url: list(json_reader(fd, size, url)), ""),
     ],
