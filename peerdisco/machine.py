@@ -171,6 +171,9 @@ class Process(Protocol):
     def memory_bytes(self) -> int:
         """The memory that it holds now, with all that it started; 0 if that is unknown."""
 
+    async def stacks(self) -> bytes:
+        """Its Python stacks as `faulthandler` writes them; empty if it does not respond soon."""
+
 
 class Processes(Protocol):
     """Starts worker processes."""

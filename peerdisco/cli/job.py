@@ -11,7 +11,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
+import msgspec
 
+from peerdisco.cli.job_insight import diagnosis_of, show_insight, show_stacks
 from peerdisco.cli.job_lists import list_jobs, owner_option, state_option
 from peerdisco.cli.job_purge import JobFilter, is_pattern, purge_selected, retention
 from peerdisco.cli.lazy import Group
@@ -186,7 +188,7 @@ def _resumed(cluster: Cluster, given: str, name: str, owner: str | None) -> str:
 @click.argument("name")
 @client_command
 def show(name: str, cluster: Cluster, output: Printer) -> None:
-    """Show the stages of a job, and its error if it failed."""
+    """Show a job's stages, counters and error, and where its time went."""
     from peerdisco.client.errors import JobError, Unavailable
     from peerdisco.client.jobs.progress import may_reuse, reuse_tally
     from peerdisco_common.display import (
@@ -199,8 +201,9 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
     )
 
     view = cluster.job(resolve_job(cluster, name))
+    diagnosis = diagnosis_of(cluster, view)
     if output.json:
-        output.value(view)
+        output.value({**msgspec.to_builtins(view), "diagnosis": diagnosis})
         return
     state = with_failures(job_state(view), view) if sys.stdout.isatty() else view.state.value
     click.echo(f"{view.name}\n{state}, submitted {moment(view.submitted_at)} UTC")
@@ -216,6 +219,7 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
     ]
     headers = ("Stage", "Pending", "Waiting", "Running", "Done", "Failed attempts")
     output.table(headers, rows, None)
+    show_insight(view, diagnosis, output)
     if view.bad_records:
         click.echo(f"{bad_record_tally(view)} skipped; see `peerdisco job bad-records {view.name}`")
     if view.resumes:
@@ -230,6 +234,21 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
             hint = hint if cluster.resumable_stages(view.name) else ""
     if hint:
         click.echo(hint)
+
+
+@job.command()
+@click.argument("name")
+@click.argument("stage", required=False)
+@click.argument("task", type=click.IntRange(0), required=False)
+@client_command
+def stack(
+    name: str, stage: str | None, task: int | None, cluster: Cluster, output: Printer
+) -> None:
+    """Show where running tasks are now, without stopping them.
+
+    TASK is a number within STAGE. Default: the three tasks that have run longest.
+    """
+    show_stacks(cluster, cluster.job(resolve_job(cluster, name)), stage, task, output)
 
 
 @job.command()

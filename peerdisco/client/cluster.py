@@ -66,7 +66,7 @@ from peerdisco_common.rest.space import (
     RetentionView,
     TreePage,
 )
-from peerdisco_common.rest.tasks import JobTimeline, TaskList
+from peerdisco_common.rest.tasks import JobTimeline, StackList, StackView, TaskList
 from peerdisco_common.rest.upkeep import (
     CollectionAction,
     CollectionRequest,
@@ -376,6 +376,11 @@ class Cluster:
     def timeline(self, name: str) -> JobTimeline:
         """The tasks of a job that each node ran, and which of them are slow."""
         return self.session.call("GET", f"{_job_path(name)}/timeline", JobTimeline)
+
+    def stacks(self, name: str, stage: int, task: int) -> tuple[StackView, ...]:
+        """Where each running attempt of a task is now. The task is not disturbed."""
+        path = f"{_job_path(name)}/stages/{stage}/tasks/{task}/stack"
+        return self.session.call("GET", path, StackList, timeout_s=COUNT_TIMEOUT_S).stacks
 
     def rerun(self, name: str, *, token: str | None = None) -> str:
         """Submit a job again as a new one, whose name is returned.

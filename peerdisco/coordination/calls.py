@@ -15,6 +15,8 @@ from peerdisco.coordination.details.messages import (
     DescriptionRequest,
     JobErrors,
     JobSurvey,
+    Stack,
+    StackRequest,
     TaskPage,
     TasksRequest,
 )
@@ -57,6 +59,7 @@ LIST = Method("job/list", Nothing, JobSummaries)
 AWAIT_LIST = Method("job/await_list", Nothing, JobSummaries)
 OFFER = Method("job/offer", Offer, Nothing)
 DISCARD = Method("job/discard", Discard, Response)
+STACK = Method("job/stack", StackRequest, Stack)
 FAULT = Method(FAULT_METHOD, Fault, Nothing)
 """Tells the called node that a task failed there, and then succeeded on another node."""
 

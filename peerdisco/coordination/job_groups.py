@@ -416,7 +416,7 @@ class JobGroups:
         serve(calls.ADD_ITEMS, lambda leader, _, request: leader.add_items(request))
         serve(calls.DONE_BATCHES, lambda leader, _, request: leader.done_batches(request))
         serve(calls.TASKS, lambda _leader, _, request: self._tasks(request))
-        serve(calls.SURVEY, lambda _leader, _, request: self._survey(request))
+        serve(calls.SURVEY, lambda leader, _, request: self._survey(leader, request))
         serve(calls.ERRORS, lambda _leader, _, request: self._errors(request))
         serve(calls.DESCRIPTION, lambda _leader, _, request: self._description(request))
 
@@ -452,9 +452,10 @@ class JobGroups:
         hosted = self._hosted[request.job]
         return await hosted.details.page(hosted.replica.state, self._ports.wall_time(), request)
 
-    async def _survey(self, request: JobRequest) -> JobSurvey:
+    async def _survey(self, leader: Coordinator, request: JobRequest) -> JobSurvey:
         hosted = self._hosted[request.job]
-        return await hosted.details.survey(hosted.replica.state, self._ports.wall_time())
+        found = await hosted.details.survey(hosted.replica.state, self._ports.wall_time())
+        return leader.watch.survey(found, hosted.replica.state)
 
     async def _errors(self, request: JobRequest) -> JobErrors:
         return JobErrors(self._hosted[request.job].replica.state.history.errors)

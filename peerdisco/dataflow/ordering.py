@@ -23,6 +23,7 @@ from peerdisco.dataflow.record_stream import Batch, BatchEncoder, RecordWriter
 from peerdisco.dataflow.runs import REPETITIONS_MIN, expand, new_counts, sorted_columns, sorted_runs
 from peerdisco.dataflow.snapshot_records import PLAIN
 from peerdisco.native import Counts
+from peerdisco.spec.timing import Phase
 
 SortKey = Callable[[Any], Any] | None
 
@@ -54,18 +55,29 @@ def sorted_records(
     """
     held = _SortBuffer()
     runs: list[str] = []
-    for batch in batches:
-        held.add(batch)
-        if held.bytes > memory_bytes_max:
-            runs.append(f"{directory}/run-{len(runs)}")
-            _write_run(held.pieces(), files, runs[-1])
-            held = _SortBuffer(held.has_nan)
-    ordered = held.pieces()
-    if runs:
-        key = nan_last if held.has_nan else None
-        spilled = [_read_run(files, path) for path in _merge_surplus(runs, files, key)]
-        ordered = _merge([*spilled, ordered], key)
-    return chain.from_iterable(map(expand, ordered))
+    with Phase.SORTING:
+        for batch in batches:
+            held.add(batch)
+            if held.bytes > memory_bytes_max:
+                runs.append(f"{directory}/run-{len(runs)}")
+                _write_run(held.pieces(), files, runs[-1])
+                held = _SortBuffer(held.has_nan)
+        ordered = held.pieces()
+        if runs:
+            key = nan_last if held.has_nan else None
+            spilled = [_read_run(files, path) for path in _merge_surplus(runs, files, key)]
+            ordered = _merge([*spilled, ordered], key)
+    return chain.from_iterable(map(expand, _as_sorting(ordered)))
+
+
+def _as_sorting(batches: Iterator[Batch]) -> Iterator[Batch]:
+    """Count the time for gathering or merging each batch as sorting."""
+    while True:
+        with Phase.SORTING:
+            batch = next(batches, None)
+        if batch is None:
+            return
+        yield batch
 
 
 def sorted_batch(batch: Batch) -> Batch:

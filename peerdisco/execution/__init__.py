@@ -4,6 +4,7 @@
 """
 
 from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.runner import JobServices, Runner, Running
+from peerdisco.execution.runner import JobServices, Runner
+from peerdisco.execution.running import Running
 
 __all__ = ["Runner", "Running", "ExecutionConfig", "JobServices"]

@@ -71,6 +71,7 @@ class PooledWorker:
     idle_since: float = 0.0
     has_own_memory: bool = False
     eviction: WorkerLost | None = None
+    attempt: int = 0
 
 
 class WorkerPool:
@@ -193,6 +194,14 @@ class WorkerPool:
         for worker in self._evicted:
             self._discard(worker)
 
+    async def stacks(self, job: str, attempt: int) -> bytes:
+        """The stacks of an attempt's process; empty if it has none, or has ended meanwhile."""
+        for worker in self._busy:
+            if (worker.hold.job, worker.attempt) == (job, attempt):
+                dump = await worker.process.stacks()
+                return dump if worker in self._busy and worker.attempt == attempt else b""
+        return b""
+
     def has_idle(self, pack: str) -> bool:
         return any(worker.pack == pack for worker in self._idle)
 
@@ -236,6 +245,7 @@ class WorkerPool:
                     worker = await self._start(pack, request.pack_path, hold)
                     self._busy.append(worker)
                 worker.tasks, worker.hold = worker.tasks + 1, hold
+                worker.attempt = request.assignment.attempt
                 worker.has_own_memory = request.assignment.has_own_memory
                 self._note_task(worker)
                 completed = await self._exchange_frames(worker, frame, output, respond, timeout_s)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -19,10 +18,9 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import accumulate, islice
 
 import msgspec
 
@@ -45,8 +43,10 @@ from peerdisco.execution.pool import NoSlot, WorkerLost, WorkerPool
 from peerdisco.execution.publishing import Publisher, PublishFailed
 from peerdisco.execution.restore_or_run import AddEntries, Reuser, RunnableAttempt
 from peerdisco.execution.restoring import OutputRestorer
+from peerdisco.execution.running import PrintBuffer, Running
 from peerdisco.execution.shuffle.server import FindBundle
 from peerdisco.execution.spool import Spool, SpoolFull
+from peerdisco.execution.stacks import WITHOUT_STACK, shown_stacks
 from peerdisco.execution.staging import GONE, Stager, Staging, Unreadable, why_unreadable
 from peerdisco.execution.stamps import SIDE_RESULTS_MAX, Notes, hash_of
 from peerdisco.execution.totals import ByteTotals
@@ -70,6 +70,7 @@ from peerdisco.messages import (
 from peerdisco.peers import Peers
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.resources import Reserved, reserved, taken_by, task_variables
+from peerdisco.spec.timing import Phase, Stopwatch
 from peerdisco.worker.messages import (
     Check,
     Extent,
@@ -93,102 +94,6 @@ logger = logging.getLogger(__name__)
 
 TRACEBACK_CHARACTERS_MAX = 16_000
 """How much of a lost process's last output is reported as its traceback."""
-
-LINE_CHARACTERS = 40
-"""A printed line counts as one line per this many characters, since the log has to store them."""
-
-
-class PrintBuffer:
-    """Collects the output of a task.
-
-    Arguments:
-        lines_max: How many of the last lines are kept.
-        taken_max: The most lines that `take` returns; see `LINE_CHARACTERS`.
-        characters_max: The maximum length of a line; longer ones are cut.
-    """
-
-    def __init__(self, lines_max: int, taken_max: int, characters_max: int) -> None:
-        self._last: deque[str] = deque(maxlen=lines_max)
-        self._taken_max = taken_max
-        self._characters_max = characters_max
-        self._new = 0
-        """Lines since the last `take`."""
-        self._rest = b""
-
-    def write(self, data: bytes) -> None:
-        """Add a piece of output; an unfinished line waits for its end."""
-        *lines, rest = (self._rest + data).split(b"\n")
-        self._rest = rest[: self._bytes_max]
-        self._new += len(lines)
-        self._last.extend(map(self._text, lines[-(self._last.maxlen or 0) :]))
-
-    def take(self, *, last: bool = False) -> tuple[str, ...]:
-        """Return the lines since the last call; with `last` an unfinished one, too.
-
-        If lines were omitted, a first line says how many.
-        """
-        if last and self._rest:
-            self.write(b"\n")
-        new, self._new = self._new, 0
-        if not new:
-            return ()
-        latest = list(islice(reversed(self._last), new))
-        totals = accumulate(max(1, len(line) // LINE_CHARACTERS) for line in latest)
-        lines = latest[: max(1, sum(total <= self._taken_max for total in totals))][::-1]
-        left_out = new - len(lines)
-        return (
-            (f"({left_out} more lines of output omitted here)", *lines)
-            if left_out
-            else tuple(lines)
-        )
-
-    def tail(self) -> str:
-        """Return the last printed lines, including those that `take` has returned."""
-        unfinished = [self._text(self._rest)] if self._rest else []
-        return "\n".join([*self._last, *unfinished])
-
-    @property
-    def _bytes_max(self) -> int:
-        return 4 * self._characters_max
-
-    def _text(self, line: bytes) -> str:
-        text = line[: self._bytes_max].decode(errors="backslashreplace").removesuffix("\r")
-        return text if len(text) <= self._characters_max else f"{text[: self._characters_max]}..."
-
-
-@dataclass(slots=True)
-class Running:
-    """An attempt that runs on this node now, for status pages.
-
-    Attributes:
-        started_at: The start time on the event loop's clock.
-        forgotten: Whether the job is over, so that none of the attempt's files may stay.
-        ranges: The path of the blob that the assignment names as `ranges`.
-        blob_paths: The paths of the blobs that the attempt's batch needs, by their URLs.
-        held: Keeps the batch's blobs on this node until the attempt ends.
-        devices: The numbers of the attempt's GPUs.
-        check: A check that the worker does in place of the task.
-        is_waiting: Whether the attempt waits for a job, so that its slots are not busy.
-        counted_at: Until when the node's busy time includes the attempt.
-    """
-
-    assignment: Assignment
-    started_at: float
-    printed: PrintBuffer
-    records_in: int = 0
-    records_out: int = 0
-    forgotten: bool = False
-    ranges: str = ""
-    blob_paths: dict[str, str] = field(default_factory=dict)
-    held: AsyncExitStack = field(default_factory=AsyncExitStack)
-    devices: tuple[int, ...] = ()
-    check: Check | None = None
-    is_waiting: bool = False
-    counted_at: float = 0.0
-
-    def report(self, progress: Progress) -> None:
-        self.records_in = progress.records_in
-        self.records_out = progress.records_out
 
 
 @dataclass(slots=True)
@@ -368,7 +273,9 @@ class Runner:
         try:
             async with background() as spawn, running.held:
                 downloads = Downloads(spool, spawn, self._config)
-                outcome = await self._restore_or_run(running, downloads, target, work)
+                outcome = running.timed(
+                    await self._restore_or_run(running, downloads, target, work)
+                )
             if isinstance(outcome, Finished):
                 self.totals.add(assignment, outcome)
                 is_copied = assignment.final and bool(outcome.outputs)
@@ -421,6 +328,15 @@ class Runner:
         running = [one for one in self._running.values() if one.assignment.job == job]
         lines = {one.assignment.attempt: one.printed.take() for one in running}
         return {attempt: new for attempt, new in lines.items() if new}
+
+    async def stack(self, job: str, attempt: int) -> str:
+        """Where an attempt is now, as a text for users."""
+        if text := shown_stacks(await self._pool.stacks(job, attempt)):
+            return text
+        for one in self._running.values():
+            if (one.assignment.job, one.assignment.attempt) == (job, attempt):
+                return WITHOUT_STACK[one.stopwatch.phase]
+        return "The attempt waits for a slot on its node, or has just ended."
 
     def read_segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:
         """Stream a segment of any node: its size in 8 bytes, then its bytes from the offset on.
@@ -583,6 +499,7 @@ class Runner:
                 assignment.resources, [self._gpus[n] for n in running.devices]
             ),
         )
+        running.stopwatch.enter(Phase.LOADING)
         try:
             completed = await self._pool.execute(
                 request, running.printed, partial(self._respond, running, staging), running.devices
@@ -600,6 +517,8 @@ class Runner:
                 has_bytes = self._offered.memory_bytes
                 error = after_eviction(error, assignment, lost.peak_bytes, has_bytes)
             return Failed(error)
+        running.measured(completed.outcome.timing)
+        running.stopwatch.enter(Phase.FETCHING if running.check else Phase.STORING)
         if isinstance(completed.outcome, Failed):
             if (blame := staging.blames.get(completed.damaged)) is not None:
                 if unreadable := await blame(None):
@@ -732,7 +651,8 @@ class Runner:
         printed = PrintBuffer(
             config.log_lines_max, config.log_lines_told, config.log_line_characters_told
         )
-        running = Running(assignment, asyncio.get_running_loop().time(), printed)
+        clock = asyncio.get_running_loop().time
+        running = Running(assignment, clock(), printed, Stopwatch(clock, Phase.FETCHING))
         self._running[number] = running
         return running
 

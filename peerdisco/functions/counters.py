@@ -8,8 +8,18 @@ from peerdisco.spec.counters import NAME_CHARACTERS_MAX, NAMES_MAX, Counters, ha
 
 COUNT_MAX = (1 << 63) - 1
 
-_NO_TASK: dict[str, int] = {}
-_counts = _NO_TASK
+
+class _Counting:
+    """Where the running task counts; `Task` knows that too, but takes longer to ask."""
+
+    __slots__ = ("counts", "has_task")
+
+    def __init__(self) -> None:
+        self.counts: dict[str, int] = {}
+        self.has_task = False
+
+
+_NOW = _Counting()
 
 
 def increment_counter(name: str, n: int = 1) -> None:
@@ -20,22 +30,21 @@ def increment_counter(name: str, n: int = 1) -> None:
     if type(n) is not int:
         n = _integer(name, n)
     try:
-        _counts[name] += n  # CPython switches no threads within this statement
+        _NOW.counts[name] += n  # CPython switches no threads within this statement
     except (KeyError, TypeError):
         pass
     else:
         return
     _check_new(name)
-    if _counts is not _NO_TASK:
+    if _NOW.has_task:
         name = str.__str__(name)  # a subclass, such as numpy's, cannot be encoded
-        _counts.setdefault(name, 0)
-        _counts[name] += n
+        _NOW.counts.setdefault(name, 0)
+        _NOW.counts[name] += n
 
 
 def count_into(counts: dict[str, int] | None) -> None:
     """Let `increment_counter` change these counts from now on; None outside a task."""
-    global _counts  # the fastest thing for a function to look up
-    _counts = _NO_TASK if counts is None else counts
+    _NOW.counts, _NOW.has_task = ({}, False) if counts is None else (counts, True)
 
 
 def reported(counts: dict[str, int]) -> Counters:
@@ -63,7 +72,7 @@ def _check_new(name: object) -> None:
         raise ValueError(
             f"invalid counter name {name!r:.120}: use 1-{NAME_CHARACTERS_MAX} printable characters"
         )
-    if not has_room(list(_counts)) and name not in _counts:
+    if not has_room(list(_NOW.counts)) and name not in _NOW.counts:
         raise ValueError(
             f"too many counters: {name!r} is one more than the {NAMES_MAX} that a task can have. "
             "To count by a value of the data, yield it as a key"

@@ -18,6 +18,7 @@ from typing import Any, ClassVar, NoReturn, ParamSpec
 
 from peerdisco.program.bytecode import passes_self_on
 from peerdisco.program.class_ids import id_of
+from peerdisco.spec.timing import Phase
 from peerdisco_common.bounded import BoundedDict
 
 P = ParamSpec("P")
@@ -172,7 +173,8 @@ class PerProcess:
         return hashlib.sha256(found.digest + "".join(map(id_of, kinds)).encode()).digest()
 
     def _build(self) -> Function:
-        made: Function = self._kind(*self._arguments, **self._keywords)
+        with Phase.LOADING:
+            made: Function = self._kind(*self._arguments, **self._keywords)
         if not callable(made):
             raise TypeError(
                 f"{self!r} has built a {type(made).__name__}, which cannot be called: wrap it in "

@@ -1,8 +1,10 @@
-"""`Timing`: where the time of attempts went. Pure; `dataflow/phases.py` measures it."""
+"""Where the time of attempts went, and the stopwatch that measures it. Pure."""
 
 from __future__ import annotations
 
-from msgspec.structs import astuple
+import enum
+from collections.abc import Callable
+from typing import ClassVar
 
 from peerdisco_common.codec import Message
 
@@ -37,6 +39,83 @@ class Timing(Message, frozen=True, array_like=True, gc=False):
     def plus(self, other: Timing | None, times: int = 1) -> Timing:
         if other is None:
             return self
-        sums = [a + times * b for a, b in zip(astuple(self), astuple(other), strict=True)]
-        sums[-1] = max(self.peak_bytes, other.peak_bytes)
-        return Timing(*sums)
+        return Timing(
+            self.loading + times * other.loading,
+            self.fetching + times * other.fetching,
+            self.functions + times * other.functions,
+            self.sorting + times * other.sorting,
+            self.storing + times * other.storing,
+            self.cpu + times * other.cpu,
+            max(self.peak_bytes, other.peak_bytes),
+        )
+
+
+class Phase(enum.IntEnum):
+    """`with Phase.SORTING:` counts a block's time for the running task, if there is one.
+
+    That reads a clock twice, so it goes around chunks and never around single records.
+    """
+
+    LOADING = 0
+    FETCHING = 1
+    FUNCTIONS = 2
+    SORTING = 3
+    STORING = 4
+    WRITING = 5
+    """Counts as storing for results, and as sorting for the inputs of another stage."""
+
+    def __enter__(self) -> None:
+        if (stopwatch := Stopwatch.current) is not None:
+            stopwatch.enter(self)
+
+    def __exit__(self, *_: object) -> None:
+        if (stopwatch := Stopwatch.current) is not None:
+            stopwatch.leave(self)
+
+
+class Stopwatch:
+    """Divides time among phases. It goes to the one that was entered last, by any thread."""
+
+    current: ClassVar[Stopwatch | None] = None
+    """The stopwatch of the task that runs in this process now."""
+
+    def __init__(self, clock: Callable[[], float], first: Phase) -> None:
+        self._clock = clock
+        self._spent_s = [0.0] * len(Phase)
+        self._first = first
+        self._entered: list[Phase] = []
+        """The latest comes first."""
+        self._counted_at = clock()
+
+    @property
+    def phase(self) -> Phase:
+        return next(iter(self._entered), self._first)
+
+    def enter(self, phase: Phase) -> None:
+        self._count()
+        self._entered.insert(0, phase)
+
+    def leave(self, phase: Phase) -> None:
+        self._count()
+        try:
+            self._entered.remove(phase)
+        except ValueError:  # a thread has entered it during an earlier task
+            return
+
+    def timing(self, cpu_s: float = 0.0, peak_bytes: int = 0, *, is_final: bool = False) -> Timing:
+        """The time so far. `is_final` says that the task writes results."""
+        self._count()
+        *spent_s, writing_s = self._spent_s
+        spent_s[Phase.STORING if is_final else Phase.SORTING] += writing_s
+        fields = [*(max(0, int(one * MICROSECONDS)) for one in (*spent_s, cpu_s)), peak_bytes]
+        return Timing(*fields)
+
+    def _count(self) -> None:
+        now = self._clock()
+        passed_s, self._counted_at = now - self._counted_at, now
+        self._spent_s[self.phase] += passed_s
+
+
+def with_node(worker: Timing, node: Timing) -> Timing:
+    """Add what a node has done before its worker, all of whose time it has counted as loading."""
+    return worker.plus(Timing(max(0, node.loading - worker.total), node.fetching))

@@ -1,7 +1,7 @@
 """The worker's own process: `python -m peerdisco.worker`, started by the node.
 
-    python -m peerdisco.worker CONTROL                       the parent of a node's task processes
-    python -m peerdisco.worker task FRAMES OUTPUT REASON     a task process that could not be forked
+    python -m peerdisco.worker CONTROL                           the parent of all task processes
+    python -m peerdisco.worker task FRAMES OUTPUT STACKS REASON  a task process that is not forked
 
 The numbers are descriptors. The working directory is the node's data directory.
 """
@@ -30,10 +30,10 @@ def main(arguments: list[str]) -> None:
     sys.path[:] = [path for path in sys.path if path not in ("", str(root))]
     sys.path.append("lib")  # the job's required files, in the working directory of a task
     if is_task:
-        frames, output = map(int, arguments[1:3])
+        frames, output, stacks = map(int, arguments[1:4])
         functions = ProgramCache(root)
-        slower = f"tasks start in new interpreters, which is slower: {arguments[3]}"
-        run_tasks(root, functions, frames, output, *([slower] if arguments[3] else []))
+        slower = f"tasks start in new interpreters, which is slower: {arguments[4]}"
+        run_tasks(root, functions, frames, output, stacks, *([slower] if arguments[4] else []))
     with socket.socket(fileno=int(arguments[0])) as control:
         Parent(root, control).run()
     os._exit(0)

@@ -13,7 +13,9 @@ import enum
 from collections.abc import Mapping
 
 from peerdisco.messages import Assignment, Failed, Finished, Split
+from peerdisco.spec.counters import Counters
 from peerdisco.spec.resources import Variables
+from peerdisco.spec.timing import Timing
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 
@@ -164,6 +166,8 @@ class Progress(Message, frozen=True, array_like=True, tag="progress"):
 
     records_in: int
     records_out: int
+    counters: Counters = ()
+    timing: Timing | None = None
 
 
 class Waiting(Message, frozen=True, array_like=True, tag="waiting"):

@@ -16,6 +16,7 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment, in_one_file
 from peerdisco.messages import ErrorKind, Failed, Finished, Output, TaskError
 from peerdisco.spec.output_index import INDEX, digest_of, encode_index, outputs_of
+from peerdisco.spec.timing import Phase, Stopwatch, Timing
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.failure import explain, note_missing_module
 from peerdisco.worker.inputs.input_streams import Ask, InputStreams
@@ -60,6 +61,7 @@ class Service:
             items count.
         sleep: Waits before an item is retried.
         cpu_clock: CPU seconds that the process has used.
+        usage: The process's CPU seconds and peak memory, with those of its programs.
         warnings: Warnings about this worker, which are reported with every task.
         foreign: Makes the tasks of workers in other languages.
         ask: Lets a task wait for its streams as it reads them; without it, it waits at the start.
@@ -78,6 +80,7 @@ class Service:
         clock: Callable[[], float] = _no_clock,
         sleep: Callable[[float], object] = lambda _: None,
         cpu_clock: Callable[[], float] = _no_clock,
+        usage: Callable[[], tuple[float, int]] | None = None,
         warnings: tuple[str, ...] = (),
         foreign: TaskKind = no_foreign_task,
         ask: Ask | None = None,
@@ -89,6 +92,7 @@ class Service:
         self._clock = clock
         self._sleep = sleep
         self._cpu_clock = cpu_clock
+        self._usage = usage
         self._warnings = warnings
         self._foreign = foreign
         self._ask = ask
@@ -121,6 +125,7 @@ class Service:
     def run(self, request: RunTask) -> Generator[Response, Any, None]:
         """Like `handle`, with messages instead of frames."""
         yield Progress(0, 0)
+        timing = self._start_timing(request)
         files = InputStreams(self._files, self._ask)
         request = replace(request, inputs=files.add(request.streams, request.inputs))
         kept = None
@@ -136,24 +141,26 @@ class Service:
             yield from files.wait_for_all()
             while (segments := attempt.step()) is None:
                 if attempt.task.is_waiting:
-                    arrived = yield InputsWanted()
+                    with Phase.FETCHING:
+                        arrived = yield InputsWanted()
                     assert arrived is not None
                     files.add(arrived.streams, arrived.inputs)
                     yield from files.wait_for_all()
                     attempt.add_inputs(arrived)
                 steps += 1
                 if steps >= PROGRESS_STEPS or self._clock() - reported >= PROGRESS_SECONDS:
-                    yield attempt.progress()
+                    yield attempt.progress(timing())
                     steps, reported = 0, self._clock()
             if files.damaged:
                 raise InputError(str(files.damaged[1]))  # noqa: TRY301 - it fails like any other
-            outputs, digest = attempt.write_index(segments)
+            with Phase.WRITING:
+                outputs, digest = attempt.write_index(segments)
             observed = attempt.observed()
         except GeneratorExit:
             raise
         except BaseException as error:  # also SystemExit: a user's function may not end a worker
             damaged = files.damaged[0] if files.damaged else 0
-            failed = attempt.failed(error, self._name, self._warnings)
+            failed = replace(attempt.failed(error, self._name, self._warnings), timing=timing())
             yield Completed(failed, damaged=damaged, lasts=attempt.persistent is not None)
             return
         finally:
@@ -163,11 +170,25 @@ class Service:
                 sys.stderr.write(f"cannot close an input: {type(error).__name__}: {error}\n")
         cpu_s = self._cpu_clock() - cpu_start
         finished = attempt.finished(outputs, digest, cpu_s, self._warnings)
+        finished = replace(finished, timing=timing())
         opaque = tuple(part.path for part in segments if part.opaque and not digest)
         self.persistent = attempt.persistent
         lasts = self.persistent is not None
         again = lasts or not attempt.is_isolated
         yield Completed(finished, again=again, opaque=opaque, lasts=lasts, observed=observed)
+
+    def _start_timing(self, request: RunTask) -> Callable[[], Timing | None]:
+        """Return a function that says where the task's time has gone so far, if that is known."""
+        if (usage := self._usage) is None:
+            return lambda: None
+        stopwatch = Stopwatch.current = Stopwatch(self._clock, Phase.FUNCTIONS)
+        before_s, _ = usage()
+
+        def timing() -> Timing:
+            cpu_s, peak_bytes = usage()
+            return stopwatch.timing(cpu_s - before_s, peak_bytes, is_final=request.assignment.final)
+
+        return timing
 
     def _task_for(self, request: RunTask, functions: Functions, files: Files) -> Task:
         if request.assignment.batch is not None:
@@ -212,9 +233,10 @@ class _Attempt:
         if self._steps is None:
             request = self._request
             has_files = self._loaded is not None
-            if self._loaded is None:
-                self._loaded = self._functions.load(request.assignment.pack, request.pack_path)
-            self._task = self._kind(request, self._loaded, self._files)
+            with Phase.LOADING:
+                if self._loaded is None:
+                    self._loaded = self._functions.load(request.assignment.pack, request.pack_path)
+                self._task = self._kind(request, self._loaded, self._files)
             self._context = TaskContext(request, self._loaded, self._files, has_files=has_files)
             self._steps = self._context.steps(self._task)
         try:
@@ -251,8 +273,9 @@ class _Attempt:
         self._context.add_inputs(arrived.inputs)
         self.task.add_inputs(arrived)
 
-    def progress(self) -> Progress:
-        return Progress(self.task.records_in, self.task.records_out)
+    def progress(self, timing: Timing | None) -> Progress:
+        assert self._context is not None
+        return Progress(self.task.records_in, self.task.records_out, self._context.counters, timing)
 
     def write_index(self, segments: list[Segment]) -> tuple[tuple[Output, ...], str]:
         """Write an index if the job needs one, and return the outputs and its digest, or ""."""

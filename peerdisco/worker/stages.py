@@ -34,6 +34,7 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.keys import default_partition
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import PLAIN, snapshot
+from peerdisco.spec.timing import Phase
 from peerdisco.spec.written_output import COMMIT
 from peerdisco.worker.checking import CheckTask
 from peerdisco.worker.loading import BadFunctions, Functions
@@ -105,7 +106,8 @@ class StageTask(Task):
         self.named.enter(self._request.inputs)
         self._call("done", interface, state)
         self._flush()
-        return (self._tables or self._written).finish()
+        with Phase.WRITING:
+            return (self._tables or self._written).finish()
 
     def _call(self, name: str, *arguments: Any) -> Any:
         if (function := getattr(self._stage, name)) is None:
@@ -194,12 +196,16 @@ class StageTask(Task):
                 raise BadRecord(f"{EITHER}; got {table!r} after pairs")
             self._tables = self._table_collector()
         self._tables.aim(RowTarget(partitions, label))
-        self._tables.add(self.named.named([table]))
+        with Phase.WRITING:
+            self._tables.add(self.named.named([table]))
         self.records_out += len(table)
 
     def _flush(self) -> None:
-        if not self._added:
-            return
+        if self._added:
+            with Phase.WRITING:
+                self._write_added()
+
+    def _write_added(self) -> None:
         if self._tables is not None:
             raise BadRecord(f"{EITHER}; got a pair after Columns")
         added, self._added, self._added_count = self._added, defaultdict(list), 0

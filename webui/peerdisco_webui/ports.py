@@ -25,7 +25,7 @@ from peerdisco_common.rest.messages import (
 )
 from peerdisco_common.rest.settings import SettingList
 from peerdisco_common.rest.space import RetentionView, TreeOrder, TreePage
-from peerdisco_common.rest.tasks import JobTimeline, TaskList
+from peerdisco_common.rest.tasks import JobTimeline, StackList, TaskList
 from peerdisco_common.rest.tokens import TokenPage
 from peerdisco_common.rest.upkeep import (
     CollectionView,
@@ -122,6 +122,9 @@ class Tasks(Protocol):
 
     async def tasks(self, name: str, stage: int, *, only: str, first: int, limit: int) -> TaskList:
         """The tasks of a stage that `only` selects, starting at index `first`."""
+
+    async def stacks(self, name: str, stage: int, task: int) -> StackList:
+        """Where each running attempt of a task is now."""
 
     async def timeline(self, name: str) -> JobTimeline:
         """An overview of all attempts of a job."""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from peerdisco_common.rest.jobs import JobSummary
-from peerdisco_common.rest.tasks import AttemptState, JobTimeline, SpanView
-from peerdisco_webui.present import hue
+from peerdisco_common.rest.tasks import PHASES, AttemptState, JobTimeline, SpanView
+from peerdisco_common.units import size
+from peerdisco_webui.present import brief_span, hue
 from peerdisco_webui.timeline import Bar, Look, Mark, Row, Timeline
 
 LOOKS = {
@@ -14,11 +15,13 @@ LOOKS = {
     AttemptState.LOST: Look.WARNING,
     AttemptState.STOPPED: Look.QUIET,
 }
+BUILDING = "building the environment"
 LEGEND = {
     Look.ACTIVE: "running",
     Look.FAILED: "failed",
     Look.WARNING: "lost",
     Look.QUIET: "stopped",
+    Look.ABSENT: BUILDING,
 }
 SIGNS = {
     Look.FAILED: "failure",
@@ -34,6 +37,7 @@ def timeline_of(times: JobTimeline, job: JobSummary) -> Timeline:
     end = max((job.finished_at or times.at) - start, 0.0)
     takeovers = times.coordinators[1:]
     nodes = {span.node for span in times.spans} | {change.node for change in takeovers}
+    nodes |= {build.node for build in times.builds}
     bars: dict[str, list[Bar]] = {node: [] for node in sorted(nodes)}
     marks: dict[str, list[Mark]] = {node: [] for node in bars}
     for span in times.spans:
@@ -41,8 +45,15 @@ def timeline_of(times: JobTimeline, job: JobSummary) -> Timeline:
         ended = span.finished_at - start if span.finished_at else end
         look = LOOKS[span.state]
         colour = hue(span.stage_number) if look in (Look.GOOD, Look.ACTIVE) else -1
-        bars[span.node].append(Bar(_at(began), _at(ended), look, _label(span), colour))
+        bars[span.node].append(
+            Bar(_at(began), _at(ended), look, _label(span), colour, *_phases(span, ended - began))
+        )
         marks[span.node] += _marks(span, _at(began), _at(ended))
+    for build in times.builds:
+        ended = build.finished_at - start if build.finished_at else end
+        bars[build.node].append(
+            Bar(_at(build.started_at - start), _at(ended), Look.ABSENT, BUILDING)
+        )
     for change in takeovers:
         at = _at(max(change.at - start, 0.0))
         marks[change.node].append(Mark(at, Look.CHANGE, "took over as coordinator"))
@@ -58,11 +69,24 @@ def timeline_of(times: JobTimeline, job: JobSummary) -> Timeline:
         signs={look: words for look, words in SIGNS.items() if look in signs},
         phases=tuple((_at(max(one.started_at - start, 0.0)), one.name) for one in times.stages),
         hues=tuple((hue(number), one.name) for number, one in enumerate(times.stages)),
+        parts=PHASES if any(span.timing for span in times.spans) else (),
     )
 
 
 def _at(seconds: float) -> float:
     return round(seconds, 3)
+
+
+def _phases(span: SpanView, length_s: float) -> tuple[tuple[int, ...], str]:
+    """A bar's parts and their figures. Unless it is done, they cover only what was reported."""
+    if (timing := span.timing) is None:
+        return (), ""
+    phases = timing.phases
+    whole_s = max(sum(phases.values()), 0 if span.state is AttemptState.DONE else length_s) or 1
+    parts = tuple(round(100 * seconds / whole_s) for seconds in phases.values())
+    named = (name for name, part in zip(phases, parts, strict=True) if part)
+    figures = ", ".join(f"{name} {brief_span(phases[name])}" for name in named)
+    return parts, f"{figures}\nCPU {brief_span(timing.cpu_s)}, peak {size(timing.peak_bytes)}"
 
 
 def _label(span: SpanView) -> str:

@@ -28,6 +28,8 @@ class Bar(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
 
     Attributes:
         hue: The number of a colour in `static/stages.css` that overrides the colour of `look`.
+        parts: The percentage of the bar for each of the timeline's `parts`.
+        details: A further line of its tooltip.
     """
 
     start: float
@@ -35,6 +37,8 @@ class Bar(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     look: Look
     text: str
     hue: int = -1
+    parts: tuple[int, ...] = ()
+    details: str = ""
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True):
@@ -76,6 +80,7 @@ class Timeline(msgspec.Struct, frozen=True):
         signs: What the looks of the marks mean here.
         phases: Moments that concern all rows, with a label.
         hues: What the colours of bars mean here.
+        parts: The names of the parts of bars; `static/timeline.js` has a pattern for each.
     """
 
     end: float
@@ -85,6 +90,7 @@ class Timeline(msgspec.Struct, frozen=True):
     phases: tuple[tuple[float, str], ...] = ()
     links: tuple[Link, ...] = ()
     hues: tuple[tuple[int, str], ...] = ()
+    parts: tuple[str, ...] = ()
 
     def encode(self) -> str:
         """Encode the timeline as JSON that is safe inside a `<script>` element."""

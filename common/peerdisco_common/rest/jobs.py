@@ -6,6 +6,7 @@ import enum
 from collections.abc import Mapping
 
 from peerdisco_common.rest.messages import View
+from peerdisco_common.rest.tasks import TimingView
 
 
 class JobState(enum.StrEnum):
@@ -58,6 +59,7 @@ class StageView(View, frozen=True, kw_only=True):
         ends_at: When the stage should be done at its pace so far; 0 without an estimate.
         estimate_expires_at: When `ends_at` becomes void unless another task has ended.
         counters: The sums of the stage's counters. Like `description`, empty in lists of jobs.
+        timing: The sum of the done tasks that were not reused; null if there are none.
     """
 
     name: str
@@ -78,6 +80,7 @@ class StageView(View, frozen=True, kw_only=True):
     estimate_expires_at: float = 0.0
     counters: Mapping[str, int] = {}
     description: str = ""
+    timing: TimingView | None = None
 
     @property
     def total(self) -> int:

@@ -6,6 +6,8 @@ import enum
 
 from peerdisco_common.rest.messages import View
 
+PHASES = ("loading", "fetching", "functions", "sorting", "storing")
+
 
 class TaskState(enum.StrEnum):
     """The state of a task."""
@@ -30,6 +32,27 @@ class AttemptState(enum.StrEnum):
     STOPPED = "stopped"
 
 
+class TimingView(View, frozen=True, kw_only=True):
+    """Where the time of an attempt went, or the sum of many; see `spec/timing.py` for the phases.
+
+    Attributes:
+        peak_bytes: The most memory that one task's process has had.
+    """
+
+    loading_s: float
+    fetching_s: float
+    functions_s: float
+    sorting_s: float
+    storing_s: float
+    cpu_s: float
+    peak_bytes: int
+
+    @property
+    def phases(self) -> dict[str, float]:
+        seconds = self.loading_s, self.fetching_s, self.functions_s, self.sorting_s, self.storing_s
+        return dict(zip(PHASES, seconds, strict=True))
+
+
 class AttemptRecord(View, frozen=True, kw_only=True):
     """An attempt of a task.
 
@@ -47,6 +70,7 @@ class AttemptRecord(View, frozen=True, kw_only=True):
     state: AttemptState
     reason: str = ""
     backup: bool = False
+    timing: TimingView | None = None
 
 
 class TaskView(View, frozen=True, kw_only=True):
@@ -191,6 +215,7 @@ class SpanView(View, frozen=True, kw_only=True):
     backup: bool = False
     retry: bool = False
     stage_number: int = 0
+    timing: TimingView | None = None
 
 
 class CoordinatorChange(View, frozen=True, kw_only=True):
@@ -198,6 +223,32 @@ class CoordinatorChange(View, frozen=True, kw_only=True):
 
     at: float
     node: str
+
+
+class BuildView(View, frozen=True, kw_only=True):
+    """A node has built the job's environment; `finished_at` is 0 until it is done."""
+
+    node: str
+    started_at: float
+    finished_at: float
+
+
+class Cause(enum.StrEnum):
+    """What may bound a job."""
+
+    FEW_TASKS = "few_tasks"
+    HEAVY_KEY = "heavy_key"
+    IMPORTS = "imports"
+    ENVIRONMENT = "environment"
+    SLOW_NODE = "slow_node"
+    NO_SLOTS = "no_slots"
+
+
+class Diagnosis(View, frozen=True, kw_only=True):
+    """What bounds a job, with a sentence that also says what would help."""
+
+    cause: Cause
+    text: str
 
 
 class JobTimeline(View, frozen=True, kw_only=True):
@@ -208,6 +259,7 @@ class JobTimeline(View, frozen=True, kw_only=True):
         spans: What each node ran.
         coordinators: Each coordinator, with the time at which it took over.
         slow: The tasks that stand out most, at most five.
+        diagnosis: Null unless the figures are clear.
     """
 
     at: float
@@ -215,3 +267,22 @@ class JobTimeline(View, frozen=True, kw_only=True):
     spans: tuple[SpanView, ...] = ()
     coordinators: tuple[CoordinatorChange, ...] = ()
     slow: tuple[SlowTaskView, ...] = ()
+    builds: tuple[BuildView, ...] = ()
+    diagnosis: Diagnosis | None = None
+
+
+class StackView(View, frozen=True, kw_only=True):
+    """Where a running attempt is; `text` has its threads' stacks, or says why there are none."""
+
+    stage: int
+    task: int
+    attempt: int
+    node: str
+    started_at: float
+    text: str
+
+
+class StackList(View, frozen=True, kw_only=True):
+    """The response to `GET .../stages/{stage}/tasks/{task}/stack`; empty unless the task runs."""
+
+    stacks: tuple[StackView, ...]

@@ -30,6 +30,7 @@ from peerdisco.coordination.state.view import job_summary
 from peerdisco.messages import TaskError
 from peerdisco.spec.bad_records import bad_records_in
 from peerdisco.spec.counters import visible
+from peerdisco.spec.timing import MICROSECONDS, Timing
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import (
     STATE_FILTERS,
@@ -48,6 +49,7 @@ from peerdisco_common.rest.jobs import (
     is_owner,
 )
 from peerdisco_common.rest.jobs import JobSummary as JobLine
+from peerdisco_common.rest.tasks import TimingView
 from peerdisco_common.urls import SEGMENT
 from peerdisco_webui.events import PRINTED, EventFilter
 from peerdisco_webui.http.conditions import bytes_response
@@ -443,6 +445,22 @@ def _stage(stage: StageStatus, error: TaskError | None) -> StageView:
         estimate_expires_at=stage.estimate.expires_at if stage.estimate else 0.0,
         counters=visible(stage.counters),
         description=stage.description,
+        timing=timing_view(stage.timing),
+    )
+
+
+def timing_view(timing: Timing | None) -> TimingView | None:
+    """A timing as REST shows it."""
+    if timing is None:
+        return None
+    return TimingView(
+        loading_s=timing.loading / MICROSECONDS,
+        fetching_s=timing.fetching / MICROSECONDS,
+        functions_s=timing.functions / MICROSECONDS,
+        sorting_s=timing.sorting / MICROSECONDS,
+        storing_s=timing.storing / MICROSECONDS,
+        cpu_s=timing.cpu / MICROSECONDS,
+        peak_bytes=timing.peak_bytes,
     )
 
 

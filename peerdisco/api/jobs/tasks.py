@@ -6,8 +6,9 @@ from collections.abc import Callable, Sequence
 
 from aiohttp import web
 
-from peerdisco.api.jobs.jobs import translated_jobs
+from peerdisco.api.jobs.jobs import timing_view, translated_jobs
 from peerdisco.api.masking import Mask, mask_for, masked
+from peerdisco.coordination.details.diagnosis import diagnose
 from peerdisco.coordination.details.messages import (
     JobSurvey,
     SlowTask,
@@ -23,12 +24,16 @@ from peerdisco_common.rest import errors
 from peerdisco_common.rest.tasks import (
     AttemptRecord,
     AttemptState,
+    BuildView,
     CoordinatorChange,
+    Diagnosis,
     JobTimeline,
     Quantiles,
     SlowTaskView,
     SpanView,
     SpreadView,
+    StackList,
+    StackView,
     StageTimes,
     TaskList,
     TaskState,
@@ -53,23 +58,25 @@ class TasksApi:
         job = "/api/v1/jobs/{name}"
         return (
             Route("GET", f"{job}/stages/{{stage}}/tasks", self._list, Access.READ),
+            Route("GET", f"{job}/stages/{{stage}}/tasks/{{task}}/stack", self._stack, Access.READ),
             Route("GET", f"{job}/timeline", self._show, Access.READ),
         )
 
     async def _list(self, request: web.Request) -> web.Response:
         """List a stage's tasks, filtered by `only` and paged by `first` and `limit`."""
-        stage = request.match_info["stage"]
-        if not stage.isdecimal() or len(stage) > 9:
-            raise errors.BadRequest("invalid stage: use its number, from 0")
         page = await self.tasks(
             request.match_info["name"],
-            int(stage),
+            _number(request, "stage"),
             only=request.query.get("only", "all"),
             first=query_int(request, "first", 0, most=NUMBER_MAX),
             limit=query_int(request, "limit", 100, least=1, most=LIMIT_MAX),
             mask=mask_for(request),
         )
         return json_response(page)
+
+    async def _stack(self, request: web.Request) -> web.Response:
+        stage, task = _number(request, "stage"), _number(request, "task")
+        return json_response(await self.stacks(request.match_info["name"], stage, task))
 
     async def _show(self, request: web.Request) -> web.Response:
         return json_response(await self.timeline(request.match_info["name"], mask_for(request)))
@@ -90,9 +97,30 @@ class TasksApi:
             next=following if page.tasks and following < page.total else -1,
         )
 
+    async def stacks(self, name: str, stage: int, task: int) -> StackList:
+        """Where each running attempt of a task is now."""
+        with translated_jobs():
+            page = await self._details.tasks(TasksRequest(name, stage, TaskFilter.ALL, task, 1))
+        if not page.tasks:
+            raise errors.NotFound(f"stage {stage} of job {name} has no task {task}")
+        stacks = [
+            StackView(
+                stage=stage,
+                task=task,
+                attempt=one.number,
+                node=self._name(one.node),
+                started_at=one.since,
+                text=await self._details.stack(name, one.node, one.number),
+            )
+            for one in page.tasks[0].attempts
+            if not one.until
+        ]
+        return StackList(stacks=tuple(stacks))
+
     async def timeline(self, name: str, mask: Mask = masked) -> JobTimeline:
         with translated_jobs():
             survey = await self._details.survey(name)
+        found = diagnose(survey, self._name_of)
         return JobTimeline(
             at=survey.at,
             stages=tuple(self._stage(survey, number) for number in range(len(survey.stages))),
@@ -102,6 +130,11 @@ class TasksApi:
                 for at, node in survey.coordinators
             ),
             slow=tuple(self._slow(survey, one) for one in survey.slow),
+            builds=tuple(
+                BuildView(node=self._name_of(node), started_at=since, finished_at=until)
+                for node, since, until in survey.builds
+            ),
+            diagnosis=Diagnosis(cause=found.cause, text=mask(found.text)) if found else None,
         )
 
     def _stage(self, survey: JobSurvey, number: int) -> StageTimes:
@@ -158,6 +191,7 @@ class TasksApi:
             state=AttemptState(attempt.state),
             reason=mask(attempt.reason),
             backup=attempt.backup,
+            timing=timing_view(attempt.timing),
         )
 
     def _span(self, survey: JobSurvey, span: Span, mask: Mask) -> SpanView:
@@ -174,6 +208,7 @@ class TasksApi:
             backup=span.backup,
             retry=span.retry,
             stage_number=span.stage,
+            timing=timing_view(span.timing),
         )
 
     def _slow(self, survey: JobSurvey, task: SlowTask) -> SlowTaskView:
@@ -189,6 +224,13 @@ class TasksApi:
             median_bytes=stage.median_bytes,
             backup=self._name(task.backup),
         )
+
+
+def _number(request: web.Request, part: str) -> int:
+    text = request.match_info[part]
+    if not text.isdecimal() or len(text) > 9:
+        raise errors.BadRequest(f"invalid {part}: use its number, from 0")
+    return int(text)
 
 
 def _spread(spread: Spread) -> SpreadView:

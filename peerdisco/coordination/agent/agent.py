@@ -26,6 +26,7 @@ from peerdisco.coordination import calls
 from peerdisco.coordination.agent.leftovers import Leftovers
 from peerdisco.coordination.agent.preparation import Preparation
 from peerdisco.coordination.agent.slots import Shares, SlotClaim, SlotQueue
+from peerdisco.coordination.details.messages import Stack, StackRequest
 from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.leader_client import LeaderClient, Route
 from peerdisco.coordination.outputs import OutputReader
@@ -38,6 +39,7 @@ from peerdisco.coordination.state.messages import (
     Heartbeat,
     HeartbeatResponse,
     InputsRequest,
+    LiveAttempt,
     Offer,
     ReadyState,
     Requirements,
@@ -183,6 +185,7 @@ class Agent:
         async with background() as spawn:
             self._spawn = spawn
             calls.serve(self._ports.rpc, calls.OFFER, self._serve_offer)
+            calls.serve(self._ports.rpc, calls.STACK, self._serve_stack)
             spawn(self._leftovers.watch_space())
             spawn(self._follow_memory())
             await self._leftovers.sweep()
@@ -257,6 +260,9 @@ class Agent:
             task.cancel()
         for claim in job.claims.values():
             self._shares.remove(claim)
+
+    async def _serve_stack(self, _node: str, request: StackRequest) -> Stack:
+        return Stack(await self._ports.execution.stack(request.job, request.attempt))
 
     # Offers.
 
@@ -491,6 +497,7 @@ class Agent:
                 job.claim.need,
                 job.preparation.readiness if job.preparation else None,
                 self._holders(job, slots),
+                *self._live(job),
             )
 
         try:
@@ -506,6 +513,16 @@ class Agent:
             job.is_due = True
             return
         self._process_response(job, slots, sent, response)
+
+    def _live(self, job: _Job) -> tuple[tuple[LiveAttempt, ...], int]:
+        """The progress of a job's attempts, and how many of other jobs use a slot."""
+        live, others = [], 0
+        for one in self._ports.execution.running():
+            if one.assignment.job != job.name:
+                others += not one.is_waiting
+            elif one.counters or one.timing:
+                live.append(LiveAttempt(one.assignment.attempt, one.counters, one.timing))
+        return tuple(live), others
 
     def _holders(self, job: _Job, slots: int) -> str:
         """Say what keeps a job off this node. A job with several needs may ask in vain."""

@@ -109,4 +109,6 @@ def _joined(first: Span, second: Span) -> Span:
         first.reason or second.reason,
         first.backup or second.backup,
         first.retry or second.retry,
+        first.timing.plus(second.timing) if first.timing else second.timing,
+        first.records + second.records,
     )

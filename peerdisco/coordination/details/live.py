@@ -15,6 +15,7 @@ from peerdisco.coordination.details.messages import (
 )
 from peerdisco.coordination.details.survey import TASKS_MAX, Surveyor
 from peerdisco.coordination.details.tasks import task_detail, task_page
+from peerdisco.coordination.details.watch import Watch
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.task_blocks import BLOCK_TASKS
 from peerdisco_common.codec import encode
@@ -51,9 +52,10 @@ class LiveDetails:
         )
 
 
-async def archived_tasks(state: JobState) -> bytes:
+async def archived_tasks(state: JobState, watch: Watch | None = None) -> bytes:
     """Encode an ended job's `TaskArchive`; if the tasks are too large, with only the survey."""
     found = await _in_steps(Surveyor().survey(state, state.ended_at))
+    found = watch.survey(found, state) if watch else found
     blocks, bytes_left = [], ARCHIVED_BYTES_MAX
     for number, stage in enumerate(state.stages):
         encoded = []

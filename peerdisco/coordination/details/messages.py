@@ -10,6 +10,7 @@ import enum
 from peerdisco.coordination.state.messages import AttemptState, JobRequest, TaskAttempt
 from peerdisco.messages import JobSpec
 from peerdisco.spec.error_groups import ErrorGroup
+from peerdisco.spec.timing import Timing
 from peerdisco_common.codec import Message
 
 
@@ -130,6 +131,9 @@ class StageSurvey(Message, frozen=True, array_like=True):
         spread: The quantiles of its done tasks that were not reused; None if there are none.
         slow: The tasks that stand out most by their duration.
         large: The tasks that stand out most by the size of their inputs.
+        is_growing: Whether more tasks may be added.
+        room: How many of its tasks the job's nodes could run at once; 0 if unknown.
+        heavy_key: The most frequent key of its input, with estimates of its records and share.
     """
 
     name: str
@@ -142,6 +146,11 @@ class StageSurvey(Message, frozen=True, array_like=True):
     spread: Spread | None = None
     slow: tuple[SlowTask, ...] = ()
     large: tuple[SlowTask, ...] = ()
+    is_growing: bool = False
+    room: int = 0
+    heavy_key: str = ""
+    heavy_records: int = 0
+    heavy_share: float = 0.0
 
 
 class Span(Message, frozen=True, array_like=True, gc=False):
@@ -156,6 +165,7 @@ class Span(Message, frozen=True, array_like=True, gc=False):
         bad: How many of the attempts failed or were lost.
         backup: Whether the first attempt is a second copy of a slow one.
         retry: Whether an attempt follows one that failed or was lost.
+        records: How many records the successful attempts have read.
     """
 
     node: str
@@ -169,6 +179,8 @@ class Span(Message, frozen=True, array_like=True, gc=False):
     reason: str = ""
     backup: bool = False
     retry: bool = False
+    timing: Timing | None = None
+    records: int = 0
 
 
 class JobSurvey(Message, frozen=True, array_like=True):
@@ -180,6 +192,8 @@ class JobSurvey(Message, frozen=True, array_like=True):
         spans: The attempts of each node; short ones are merged when there are many.
         coordinators: Wall time and node for each change of the coordinator.
         slow: The slowest tasks, compared with their stages.
+        builds: Each node that has built the job's environment, from when, and until when or 0.
+        held_s: An estimate of the wall time that the job has lost since others held slots.
     """
 
     at: float
@@ -187,6 +201,10 @@ class JobSurvey(Message, frozen=True, array_like=True):
     spans: tuple[Span, ...] = ()
     coordinators: tuple[tuple[float, str], ...] = ()
     slow: tuple[SlowTask, ...] = ()
+    builds: tuple[tuple[str, float, float], ...] = ()
+    held_s: float = 0.0
+    has_items: bool = False
+    submitted_at: float | None = None
 
 
 class TaskArchive(Message, frozen=True, array_like=True):
@@ -198,6 +216,18 @@ class TaskArchive(Message, frozen=True, array_like=True):
 
     survey: JobSurvey
     blocks: tuple[tuple[bytes, ...], ...]
+
+
+class StackRequest(JobRequest, frozen=True, array_like=True):
+    """Asks the node of an attempt where that is now."""
+
+    attempt: int
+
+
+class Stack(Message, frozen=True, array_like=True):
+    """The stacks of an attempt's threads, or a sentence on why it has none."""
+
+    text: str
 
 
 class JobErrors(Message, frozen=True, array_like=True):

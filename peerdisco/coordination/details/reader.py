@@ -9,6 +9,7 @@ from peerdisco.coordination.details.messages import (
     Description,
     DescriptionRequest,
     JobSurvey,
+    StackRequest,
     TaskArchive,
     TaskDetail,
     TaskPage,
@@ -24,8 +25,9 @@ from peerdisco.coordination.state.messages import JobRequest
 from peerdisco.coordination.state.task_blocks import BLOCK_TASKS
 from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco_common.bounded import BoundedDict
-from peerdisco_common.codec import decode
+from peerdisco_common.codec import BadMessage, decode
 
+STACK_TIMEOUT_S = 8.0
 CACHED_MAX = 4
 """Maximum number of archived jobs whose details are cached; a large job's take 20 MB."""
 
@@ -69,6 +71,14 @@ class DetailReader:
 
         tasks = archive.survey.stages[request.stage].tasks
         return task_page(request, archive.survey, (), tasks, read)
+
+    async def stack(self, job: str, node: str, attempt: int) -> str:
+        """Where an attempt is now, or why that is unknown."""
+        rpc, request = self._ports.rpc, StackRequest(job, attempt)
+        try:
+            return (await calls.call(rpc, node, calls.STACK, request, STACK_TIMEOUT_S)).text
+        except (OSError, BadMessage):
+            return "The task's node does not respond, or has a release before 0.4.0."
 
     async def errors(self, job: str) -> tuple[ErrorGroup, ...] | None:
         """The errors of a job; None if an earlier release has archived it."""

@@ -17,6 +17,8 @@ from peerdisco.coordination.details.tasks import running_attempt
 from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import JobTask
+from peerdisco.messages import Grouping
+from peerdisco.spec.timing import MICROSECONDS
 
 STEP_TASKS = 500
 """Tasks looked at in one step: a few milliseconds."""
@@ -45,6 +47,7 @@ class _Success(NamedTuple):
     task: int
     node: str
     bytes_in: int
+    loading_s: float
 
 
 class Surveyor:
@@ -92,6 +95,9 @@ class Surveyor:
             spans=tuple(shown),
             coordinators=tuple(state.coordinators),
             slow=_longest(slow),
+            builds=tuple((node, *times) for node, times in state.history.builds.items()),
+            has_items=state.items is not None,
+            submitted_at=state.submitted_at,
         )
 
 
@@ -146,10 +152,13 @@ class _SeenStage:
         is_bad = False
         for attempt in task.past:
             if attempt not in seen:
-                spans.append(_span(self._number, number, attempt, is_retry=is_bad))
+                spans.append(_span(self._number, number, attempt, task.records_in, is_retry=is_bad))
                 if attempt.state is AttemptState.DONE and not task.made_by:
                     took_s = attempt.until - attempt.since
-                    successes.append(_Success(took_s, number, attempt.node, task.bytes_in))
+                    loading_s = attempt.timing.loading / MICROSECONDS if attempt.timing else 0.0
+                    successes.append(
+                        _Success(took_s, number, attempt.node, task.bytes_in, loading_s)
+                    )
                     measures = took_s, task.bytes_in, task.records_in, task.bytes_out
                     for values, value in zip(self._measures, measures, strict=True):
                         values.append(value)
@@ -166,7 +175,10 @@ class _SeenStage:
         large: list[SlowTask] = []
         if spread and spread.tasks >= KNOWN_MIN:
             limit_s = max(SKEW_FACTOR * median_s, median_s + SLOW_S)
-            slow = [self._named(one) for one in self._slowest if one.took_s > limit_s]
+            # The first task of a process loads for all later ones, and is no outlier for that.
+            slow = [
+                self._named(one) for one in self._slowest if one.took_s - one.loading_s > limit_s
+            ]
             slow += _slow_now(state, self._number, now, limit_s)
             limit_bytes = max(SKEW_FACTOR * median_bytes, median_bytes + LARGE_BYTES)
             if state.items is None:  # a map's batches differ in size on purpose
@@ -182,10 +194,22 @@ class _SeenStage:
             spread,
             _longest(slow),
             tuple(large),
+            any(one.is_growing for one in state.stages[self._number : self._number + 1]),
+            0,
+            *_heavy_key(state, self._number),
         )
 
     def _named(self, one: _Success) -> SlowTask:
         return SlowTask(self._number, one.task, one.node, one.took_s, bytes_in=one.bytes_in)
+
+
+def _heavy_key(state: JobState, stage: int) -> tuple[str, int, float]:
+    """The most frequent key that a stage reads, with its records and their share."""
+    keys = state.history.heavy_keys.get(stage - 1)
+    if not keys or stage >= len(state.stages) or state.grouping(stage) is Grouping.SPLIT:
+        return "", 0, 0.0
+    key, records = keys[0]
+    return key, records, records / max(1, records, state.totals(stage - 1).records_out)
 
 
 def _quantiles(ordered: Sequence[float]) -> tuple[float, ...]:
@@ -222,7 +246,7 @@ def _slow_now(state: JobState, stage: int, now: float, limit: float) -> list[Slo
     return list(slow.values())
 
 
-def _span(stage: int, task: int, attempt: TaskAttempt, *, is_retry: bool) -> Span:
+def _span(stage: int, task: int, attempt: TaskAttempt, records: int = 0, *, is_retry: bool) -> Span:
     is_bad = attempt.state in BAD
     return Span(
         attempt.node,
@@ -235,4 +259,6 @@ def _span(stage: int, task: int, attempt: TaskAttempt, *, is_retry: bool) -> Spa
         reason=attempt.reason if is_bad else "",
         backup=attempt.backup,
         retry=is_retry and not attempt.backup,
+        timing=attempt.timing,
+        records=records if attempt.state is AttemptState.DONE else 0,
     )

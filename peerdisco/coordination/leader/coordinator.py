@@ -20,6 +20,7 @@ import msgspec
 
 from peerdisco.coordination import calls
 from peerdisco.coordination.catalog.job_records import JobRecords
+from peerdisco.coordination.details.watch import Watch
 from peerdisco.coordination.inputs.lister import InputLister
 from peerdisco.coordination.inputs.pins import InputPins
 from peerdisco.coordination.inputs.resolving import locator, named_inputs, names_tag
@@ -126,6 +127,7 @@ class Coordinator:
         self._fitness_until = float("-inf")
         """When `_fitness` expires: a node announces its Python version shortly after it joins."""
         self._closed = False
+        self.watch = Watch(ports.members.capacities)
         self._is_first = is_first
         self._is_new = False
         self._summing: asyncio.Future[None] | None = None
@@ -213,6 +215,7 @@ class Coordinator:
         core = await self._ready()
         if not core.heartbeat(node, request, asyncio.get_running_loop().time()):
             return HeartbeatResponse()
+        self.watch.heard(node, request)
         response: asyncio.Future[HeartbeatResponse] = asyncio.get_running_loop().create_future()
         older = self._pending.get(node)
         if older is not None and not older.response.done():
@@ -328,7 +331,7 @@ class Coordinator:
         await self._until(self._has_visibly_ended, min(pace, deadline))
         if not self._replica.state.ended or self._finalizer.is_saving:
             await self._confirm()
-        return self.view()
+        return self.watch.status(self.view(), self._replica.state)
 
     async def _confirm(self) -> None:
         """Make sure that no newer leader has committed more. Raises Deposed."""
@@ -502,6 +505,7 @@ class Coordinator:
         if not await self._commit(turn):
             self._commits.extend(commits)
             return FAILED
+        self.watch.turn(self._replica.state, alive, self._fitness, wall)
         if turn.is_ahead:
             self._commits.extend(commits)
         else:
@@ -663,7 +667,9 @@ class Coordinator:
     async def _close(self, pins: InputPins, stored: StoredOutputs) -> None:
         async with background() as spawn:
             renewal = spawn(stored.renew())
-            closed = await self._finalizer.close(self._committed_status, pins, is_new=self._is_new)
+            closed = await self._finalizer.close(
+                self._committed_status, pins, self.watch, is_new=self._is_new
+            )
             await renewal
         self._closed = closed
         if not self._closed:

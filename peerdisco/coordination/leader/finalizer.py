@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from peerdisco.coordination.catalog.archive import Archive
 from peerdisco.coordination.catalog.job_records import JobRecords
 from peerdisco.coordination.details.live import archived_tasks
+from peerdisco.coordination.details.watch import Watch
 from peerdisco.coordination.finished_work import FinishedWork
 from peerdisco.coordination.inputs.pins import InputPins
 from peerdisco.coordination.leader.output_tag import replace_output_tag
@@ -137,7 +138,7 @@ class Finalizer:
             await self._commit(JobEnded(JobPhase.KILLED, (), None, self._ports.wall_time()))
 
     async def close(
-        self, status: Callable[[], JobStatus], pins: InputPins, *, is_new: bool
+        self, status: Callable[[], JobStatus], pins: InputPins, watch: Watch, *, is_new: bool
     ) -> bool:
         """Archive the job and update the job record, with retries while DDFS is unavailable.
 
@@ -145,7 +146,7 @@ class Finalizer:
         failed: it may still take effect, so this coordinator must not show the job any more.
         """
         state = self._replica.state
-        tasks = await archived_tasks(state)
+        tasks = await archived_tasks(state, watch)
 
         def record() -> ArchivedJob:
             done = tuple(state.items.done) if state.items else ()

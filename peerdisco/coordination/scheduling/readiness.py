@@ -73,6 +73,7 @@ class NodeReadiness:
         """When each node that has not responded was first asked."""
         self._notes: list[tuple[str, str]] = []
         self._notes_left = NOTES_MAX
+        self._building: dict[str, bool] = {}
         self._differences: dict[Difference, list[str]] = {}
         """The differing versions that no event has named yet, with the names of their nodes."""
         self._differs_since = 0.0
@@ -115,7 +116,10 @@ class NodeReadiness:
         self._reported[node] = reported
         if reported.state is not ReadyState.READY or reported.missing:
             self._unready[node], self.is_changed = reported, True
-        if (text := self._note(reported, before)) and self._notes_left:
+        is_preparing = reported.state is ReadyState.PREPARING
+        ends_build = not is_preparing and self._building.pop(node, False)  # the timeline needs it
+        if (text := self._note(reported, before)) and (self._notes_left > 0 or ends_build):
+            self._building[node] = is_preparing
             self._notes.append((node, text))
             self._notes_left -= 1
         if reported.versions and (before is None or reported.versions != before.versions):

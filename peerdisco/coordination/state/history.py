@@ -8,6 +8,7 @@ sequence: a missing number is an event that was omitted.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from heapq import merge
@@ -18,6 +19,7 @@ from peerdisco.coordination.state.messages import Event, JobStatus
 from peerdisco.messages import ALWAYS_SHOWN, FILES_LEFT, NO_SLOT
 from peerdisco.spec.call_warnings import CALL_WARNING
 from peerdisco.spec.column_orders import Order, order_warnings
+from peerdisco.spec.counters import Counters
 from peerdisco.spec.error_groups import ErrorGroup, placed, with_group
 from peerdisco.spec.library_notes import PREPARING, VERSIONS_WARNINGS
 
@@ -32,6 +34,7 @@ LINE = re.compile(r"\bline \d+")
 MORE_WARNINGS = "WARNING: too many different warnings; the others are omitted"
 FORECAST = "WARNING: forecast: "
 """Begins the warnings of `forecasts.py`, which a waiting client shows at once."""
+HEAVY_KEYS_MAX = 16
 REUSED = "Tasks: "
 """Begins the event that says how much a job has reused."""
 
@@ -46,6 +49,8 @@ class JobHistory:
         events_total: How many events there have been: the number of the last one.
         column_orders: For each table, the first order of columns that a task has reported.
         errors: The errors of attempts and items, which no limit of events displaces.
+        builds: When each node began to build the job's environment, and when it was done or 0.
+        heavy_keys: The most frequent keys that each stage has written, the heaviest first.
     """
 
     events: list[Event] = field(default_factory=list)
@@ -55,13 +60,21 @@ class JobHistory:
     is_muted: bool = False
     column_orders: dict[str, int] = field(default_factory=dict)
     errors: tuple[ErrorGroup, ...] = ()
+    builds: dict[str, tuple[float, float]] = field(default_factory=dict)
+    heavy_keys: dict[int, Counters] = field(default_factory=dict)
 
     def muted(self) -> JobHistory:
         """A copy that records nothing."""
         kinds = [*self.events], [*self.printed], [*self.warnings]
         orders, errors = {**self.column_orders}, self.errors
         return JobHistory(
-            *kinds, self.events_total, is_muted=True, column_orders=orders, errors=errors
+            *kinds,
+            self.events_total,
+            is_muted=True,
+            column_orders=orders,
+            errors=errors,
+            builds={**self.builds},
+            heavy_keys={**self.heavy_keys},
         )
 
     def merged(self) -> tuple[Event, ...]:
@@ -117,8 +130,24 @@ class JobHistory:
         """Record a node's check; the one warning about versions ignores the limit of warnings."""
         if not event.is_warning:
             self.add_event(event.at, event.node, event.text)
+            self._note_build(event)
         elif not self.is_muted:
             self._keep(self.warnings, event.at, "", f"WARNING: {event.text}", WARNINGS_MAX + 1)
+
+    def _note_build(self, event: NodeChecked) -> None:
+        since, until = self.builds.get(event.node, (event.at, 0.0))
+        if self.is_muted or until:
+            return
+        if event.text.startswith(PREPARING):
+            self.builds[event.node] = since, 0.0
+        elif event.node in self.builds:
+            self.builds[event.node] = since, event.at
+
+    def add_keys(self, stage: int, keys: Counters) -> None:
+        """Add the most frequent keys of a task to those of its stage."""
+        if keys and not self.is_muted:
+            counts = Counter(dict(self.heavy_keys.get(stage, ()))) + Counter(dict(keys))
+            self.heavy_keys[stage] = tuple(counts.most_common(HEAVY_KEYS_MAX))
 
     def compare_orders(self, at: float, orders: Sequence[Order], node: str) -> None:
         """Warn if a task's tables have their columns in another order than those before."""

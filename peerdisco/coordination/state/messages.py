@@ -516,6 +516,14 @@ class TaskReport(Message, frozen=True, array_like=True):
     ended_s: float = 0.0
 
 
+class LiveAttempt(Message, frozen=True, array_like=True, gc=False):
+    """What a running attempt has counted and measured so far."""
+
+    attempt: int
+    counters: Counters
+    timing: Timing | None
+
+
 class Heartbeat(JobRequest, frozen=True, array_like=True):
     """A node reports its attempts of one job to the coordinator, and requests more.
 
@@ -533,6 +541,8 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
         need: The resources that the node has for each assignment, if the job asks for any.
         readiness: None unless the node was sent the job's requirements.
         holders: A text for users on what holds the node's slots, if the job may find no room.
+        live: The running attempts whose workers have reported their progress.
+        others: How many attempts of other jobs run on the node.
     """
 
     session: str
@@ -547,6 +557,8 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
     need: Resources = Resources()
     readiness: Readiness | None = None
     holders: str = ""
+    live: tuple[LiveAttempt, ...] = ()
+    others: int = 0
 
 
 class HeartbeatResponse(Message, frozen=True, array_like=True):

@@ -61,7 +61,16 @@ from peerdisco_common.codec import array_head, decode, encode
 
 LOGGING_TASKS_MAX = 16
 """A stage with more tasks keeps its results out of the log: one coordinator would be too slow."""
-HISTORY = ("events", "events_total", "printed", "warnings", "column_orders", "errors")
+HISTORY = (
+    "events",
+    "events_total",
+    "printed",
+    "warnings",
+    "column_orders",
+    "errors",
+    "builds",
+    "heavy_keys",
+)
 """The fields of a snapshot that are attributes of the state's history."""
 COPIED = tuple(
     name
@@ -630,6 +639,7 @@ class JobState:
         self.stages.clear()
         self.idle.clear()
         self.with_side_results.clear()
+        self.history.heavy_keys.clear()
         self.common_inputs.clear()
         self.equal_tasks.clear()
         self._totals.clear()

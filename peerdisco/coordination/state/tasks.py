@@ -32,7 +32,7 @@ from peerdisco.messages import (
     Sums,
     TaskError,
 )
-from peerdisco.spec.counters import unpacked
+from peerdisco.spec.counters import Counters, unpacked
 from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco.spec.timing import Timing
 from peerdisco_common.urls import SEGMENT
@@ -361,6 +361,8 @@ class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     recipe_changes: tuple[str, ...] | None = None
     errors: tuple[ErrorGroup, ...] = ()
     reservations: dict[int, int] = {}
+    builds: dict[str, tuple[float, float]] = {}
+    heavy_keys: dict[int, Counters] = {}
 
 
 def input_task(number: int) -> JobTask:

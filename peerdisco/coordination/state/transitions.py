@@ -372,6 +372,7 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
     how = outcome.made_by and f", with the outputs of job {outcome.made_by}"
     state.history.add_event(at, attempt.node, message, name, attempt.task, seconds, how)
     state.logged_results += outcome.logged_results
+    state.history.add_keys(attempt.stage, () if task.finished_version else outcome.heavy_keys)
     if state.items is not None:
         state.items.finish(state.item_range(attempt.task)[0], outcome)
         add_item_errors(state, attempt, outcome, at)

@@ -12,6 +12,7 @@ from typing import Any
 from peerdisco.dataflow.collect import Collector
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.segments import Segment
+from peerdisco.spec.timing import Phase
 
 MISSING = (
     "tables need pyarrow and numpy, here and on the nodes that run the job: "
@@ -59,10 +60,12 @@ class EitherCollector:
                     "yield peerdisco.Columns(table, keys=[...])"
                 )
             self._chosen = self._tables() if isinstance(first, ManyRecords) else self._pairs
-        return self._chosen.add(pairs)
+        with Phase.WRITING:
+            return self._chosen.add(pairs)
 
     def finish(self) -> list[Segment]:
-        return (self._chosen or self._pairs).finish()
+        with Phase.WRITING:
+            return (self._chosen or self._pairs).finish()
 
 
 class ColumnOrder:

@@ -27,6 +27,7 @@ from peerdisco.machine import PrintSink
 from peerdisco.spec.resources import Variables
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.process.handover import OWNER_VARIABLE, Descriptors, ProcessRequest, send
+from peerdisco.worker.process.stacks import ASK, INSIST
 
 FRAME_BYTES_MAX = 64 * 1024 * 1024
 """A longer frame means that the worker is broken."""
@@ -50,6 +51,12 @@ per core on import would use the cores of all other slots, and could not be fork
 
 OOM_COUNTERS = ("memory.events", "memory.oom_control")
 """The files with a control group's count of out-of-memory kills, in cgroup v2 and v1."""
+
+STACKS_WAIT_S = 1.5
+STACKS_POLL_S = 0.02
+"""How long a process has to write its stacks after each signal, and how often they are read."""
+STACKS_END = b" in run_tasks\n"
+"""The outermost frame that matters, of the thread that is written last."""
 
 SCANS_MAX = 10
 """Scans for leftover processes repeat, since one may start another just before it is killed."""
@@ -93,13 +100,15 @@ class HostProcesses:
         frames.setblocking(False)
         output, their_output = os.pipe()
         status, their_status = os.pipe()
-        descriptors = Descriptors(theirs.detach(), their_output, their_status)
+        stacks, their_stacks = os.pipe()
+        descriptors = Descriptors(theirs.detach(), their_output, their_status, their_stacks)
         try:
             send(parent.control, ProcessRequest(pack, path, fresh, variables), descriptors)
         except BaseException:
             frames.close()
             os.close(output)
             os.close(status)
+            os.close(stacks)
             raise
         finally:
             descriptors.close()
@@ -107,7 +116,7 @@ class HostProcesses:
         def on_fresh(why: str) -> None:
             self._fresh.setdefault(pack, {})[variables] = why
 
-        return HostProcess(frames, output, status, self._oom_kills, on_fresh)
+        return HostProcess(frames, output, status, stacks, self._oom_kills, on_fresh)
 
     def forget(self, pack: str) -> None:
         self._fresh.pop(pack, None)
@@ -196,6 +205,7 @@ class HostProcess:
         frames: The socket for messages.
         output: The pipe of what it prints.
         status: The pipe of its parent's reports about it; see `handover.py`.
+        stacks: The pipe to which it writes its stacks when it is asked.
         on_fresh: Called with the reason if the job's processes cannot be forked.
     """
 
@@ -204,6 +214,7 @@ class HostProcess:
         frames: socket.socket,
         output: int,
         status: int,
+        stacks: int,
         oom_kills: OomKills,
         on_fresh: Callable[[str], object],
     ) -> None:
@@ -213,6 +224,8 @@ class HostProcess:
         self._output = output
         self._printed: PrintSink | None = None
         self._status = status
+        self._stacks = stacks
+        self._asking = asyncio.Lock()
         self._partial_report = b""
         self._on_fresh = on_fresh
         self._pid = 0
@@ -222,6 +235,7 @@ class HostProcess:
         self._oom_kills_before = oom_kills.count()
         os.set_blocking(output, False)
         os.set_blocking(status, False)
+        os.set_blocking(stacks, False)
         self._loop.add_reader(status, self._read_status)
 
     async def send(self, frame: bytes, output: PrintSink) -> None:
@@ -260,6 +274,26 @@ class HostProcess:
 
     def memory_bytes(self) -> int:
         return memory_of_tree(self._pid) if self._pid and not self._ended.done() else 0
+
+    async def stacks(self) -> bytes:
+        async with self._asking:
+            self._read_stacks()  # a late response to an earlier request
+            dump = b""
+            for number in (ASK, INSIST):
+                if dump or not self._pid or self._ended.done():
+                    break
+                with contextlib.suppress(ProcessLookupError, PermissionError):
+                    os.kill(self._pid, number)
+                deadline = self._loop.time() + STACKS_WAIT_S
+                while STACKS_END not in dump and self._loop.time() < deadline:
+                    await asyncio.sleep(STACKS_POLL_S)
+                    dump += self._read_stacks()
+            return dump
+
+    def _read_stacks(self) -> bytes:
+        with contextlib.suppress(BlockingIOError):
+            return b"" if self._ended.done() else os.read(self._stacks, READ_BYTES)
+        return b""
 
     async def _exactly(self, size: int) -> bytes:
         """Receive exactly `size` bytes. Raises ConnectionError when the process sends no more."""
@@ -311,6 +345,7 @@ class HostProcess:
         self._loop.remove_reader(self._status)
         os.close(self._output)
         os.close(self._status)
+        os.close(self._stacks)
         self._output = -1
 
     def _kill_group(self) -> None:

@@ -13,6 +13,7 @@ from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.ranges import KeySample
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.segments import Segment, SegmentWriter
+from peerdisco.spec.timing import Phase
 from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.inputs.reduce_input import EXPANSION, ReduceInput
 from peerdisco.worker.messages import InputKind, LocalInput
@@ -82,9 +83,10 @@ class OrderedInput(ReduceInput):
         reading = self._reading
         segments = SegmentWriter(reading.files, f"{reading.directory}/{name}")
         collector = TableCollector(segments, reading.memory_bytes_max, target)
-        for table in tables:
-            collector.add([table])
-        return collector.finish()
+        with Phase.SORTING:
+            for table in tables:
+                collector.add([table])
+            return collector.finish()
 
     def _read(self, part: Segment) -> Entries:
         """Open a spilled part. Its size is left out, so that it is not split again."""

@@ -17,6 +17,7 @@ from peerdisco.dataflow.texts.streams import HEAD_BYTES, buffered
 from peerdisco.spec.disk_space import NO_SPACE
 from peerdisco.spec.input_versions import Checksums, FileChanged
 from peerdisco.spec.library_notes import WHERE_NEEDED
+from peerdisco.spec.timing import Phase
 from peerdisco_common.range_file import RangeFile
 
 if TYPE_CHECKING:
@@ -79,7 +80,8 @@ def check_whole(file: BinaryIO) -> None:
 def failures_naming(url: str) -> Iterator[None]:
     """Turn whatever an opener of the job or of a library raises into an InputError."""
     try:
-        yield
+        with Phase.FETCHING:
+            yield
     except Exception as error:
         if isinstance(error, InputError) or getattr(error, "errno", None) in NO_SPACE:
             raise  # a full disk is the fault of the local copy, not of the input

@@ -17,6 +17,7 @@ from peerdisco.dataflow.nan_keys import NAN_WARNING, has_nan
 from peerdisco.dataflow.ordering import gathered_records
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.segments import SegmentWriter
+from peerdisco.spec.timing import Phase
 from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.inputs.key_kinds import KeyKinds
 from peerdisco.worker.messages import InputKind, LocalInput
@@ -140,7 +141,8 @@ class ReduceInput:
                     f"parts() keeps rows with equal keys together, but {table!r} has no keys: "
                     "write it as Columns(table, keys=[...]) in the stage before"
                 )
-            collector.add([table])
+            with Phase.SORTING:
+                collector.add([table])
         for part in collector.parts():
             if isinstance(part, list):
                 yield ReduceInput(reading.entries([]).holding(part), reading)
@@ -180,4 +182,5 @@ class ReduceInput:
         table = joined(one.table for one in some)
         if self._reading.ordered is None or not some[0].keys:
             return table
-        return sorted_by(table, some[0].keys)
+        with Phase.SORTING:
+            return sorted_by(table, some[0].keys)

@@ -53,9 +53,11 @@ class ResultWriter:
         values: The results in the current frame. Append numbers and None to it, and `add` all else.
         size: Bytes so far, before compression.
         failures: Items that have no value.
+        counts: The task's counters.
+        counted: Their values before the frame and after each item; see `counts.py`.
     """
 
-    def __init__(self, file: BinaryIO, first: int) -> None:
+    def __init__(self, file: BinaryIO, first: int, counts: dict[str, int] | None = None) -> None:
         self._writer = RecordWriter(file, ITEMS_MAGIC)
         self._compressor = zstandard.ZstdCompressor(level=1)
         self._first = first
@@ -69,6 +71,8 @@ class ResultWriter:
         self._failed = bytearray()
         self.values: list[Any] = []
         self.size = self.failures = 0
+        self.counts = {} if counts is None else counts
+        self.counted = [tuple(self.counts.values())]
 
     @property
     def count(self) -> int:
@@ -128,6 +132,9 @@ class ResultWriter:
             return
         first = self._first + self._writer.records
         data = pickle.dumps((first, self.values, self._pickles, self._raised, self._classes), 5)
+        if len(self.counted) > 1:
+            data += pickle.dumps((list(self.counts), self.counted), 5)
+            del self.counted[:-1]
         count = len(self.values)
         for held in (self.values, self._pickles, self._raised, self._classes, self._reductions):
             held.clear()

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import io
 import pickle
 from bisect import bisect_right
 from collections import OrderedDict
@@ -18,7 +19,9 @@ from peerdisco.dataflow.errors import CorruptRecords
 from peerdisco.dataflow.record_stream import frame_at, frame_places
 from peerdisco.dataflow.values.item_results import Results
 from peerdisco.items.blocks import RUN, Entry, Plan, located
+from peerdisco.spec.counters import Counters
 from peerdisco.worker.inputs.ranged_file import InputError
+from peerdisco.worker.items.counts import FrameCounts, counted_by
 
 HELD_BYTES_MAX = 32 << 20
 """The most bytes of recently read frames to keep, since the items may have been shuffled."""
@@ -31,6 +34,7 @@ class KeptResult:
     value: Any
     pickled: bytes | None
     classes: dict[str, bytes]
+    counters: Counters
 
 
 class OldResults:
@@ -40,7 +44,7 @@ class OldResults:
         self._plan = plan
         self._open = open_blob
         self._places: dict[int, tuple[list[int], list[int]]] = {}
-        self._frames: OrderedDict[tuple[int, int], tuple[int, Results]] = OrderedDict()
+        self._frames: OrderedDict[tuple[int, int], tuple[int, Results, FrameCounts]] = OrderedDict()
         self._bytes = 0
 
     def entries(
@@ -56,15 +60,16 @@ class OldResults:
                 continue
             if not start <= place < end:
                 blob, position = located(place)
-                first, (_, values, pickles, raised, classes) = self._frame(blob, position)
+                first, (_, values, pickles, raised, classes), counts = self._frame(blob, position)
                 start = place - position + first
                 end = start + len(values)
             if place >= end or place - start in raised:
                 raise InputError("the map that is resumed lacks a value that it has reported")
-            yield KeptResult(values[place - start], pickles.get(place - start), classes)
+            counters = counted_by(counts, place - end)
+            yield KeptResult(values[place - start], pickles.get(place - start), classes, counters)
 
-    def _frame(self, blob: int, position: int) -> tuple[int, Results]:
-        """Return the first position and the content of the frame that contains a position."""
+    def _frame(self, blob: int, position: int) -> tuple[int, Results, FrameCounts]:
+        """Return the first position, results and counts of the frame that contains a position."""
         if blob not in self._places:
             self._places[blob] = self._read(blob, frame_places)
         firsts, offsets = self._places[blob]
@@ -73,10 +78,12 @@ class OldResults:
             while self._bytes > HELD_BYTES_MAX:
                 self._bytes -= self._frames.popitem(last=False)[1][0]
             data = self._read(blob, lambda file: frame_at(file, offsets[number]))
-            self._frames[key] = len(data), pickle.loads(data)  # noqa: S301 - a worker wrote it
+            results = pickle.load(file := io.BytesIO(data))  # noqa: S301 - a worker wrote it
+            counts = pickle.load(file) if file.tell() < len(data) else ([], [])  # noqa: S301
+            self._frames[key] = len(data), results, counts
             self._bytes += len(data)
         self._frames.move_to_end(key)
-        return firsts[number], self._frames[key][1]
+        return firsts[number], *self._frames[key][1:]
 
     def _read(self, blob: int, read: Callable[[BinaryIO], Any]) -> Any:
         url, _ = self._plan.results[blob]

@@ -7,6 +7,7 @@ map's function. Next: `loading.py`, `results.py`.
 
 from __future__ import annotations
 
+import math
 import pickle
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import chain, islice
@@ -14,6 +15,7 @@ from typing import Any, NamedTuple
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment
+from peerdisco.functions import task as current
 from peerdisco.items.blocks import Entry
 from peerdisco.items.splitting import SCALARS
 from peerdisco.program import memmaps
@@ -26,6 +28,7 @@ from peerdisco.spec.error_groups import (
     single,
     with_group,
 )
+from peerdisco.spec.timing import Phase
 from peerdisco.worker.failure import (
     add_note,
     is_transient,
@@ -34,6 +37,7 @@ from peerdisco.worker.failure import (
     traceback_of,
 )
 from peerdisco.worker.inputs.ranged_file import InputError
+from peerdisco.worker.items.counts import roll_back
 from peerdisco.worker.items.files import Listing, left_warning, missing_note
 from peerdisco.worker.items.loading import ItemLoader
 from peerdisco.worker.items.results import ResultWriter
@@ -103,18 +107,20 @@ class ItemsTask(Task):
         batch, loader, now = self._batch, self._loader, self._clock.now
         path = f"{self._request.output_directory}/0"
         try:
-            entries = loader.begin(self._request, batch, self._files)
+            with Phase.LOADING:
+                entries = loader.begin(self._request, batch, self._files)
             try:
                 # If all items reuse earlier results, an expensive setup would be wasted.
                 if batch.block.taken < batch.block.count:
-                    self._function = loader.prepare()
+                    with Phase.LOADING:
+                        self._function = loader.prepare()
             except FileNotFoundError as error:
                 add_note(error, missing_note(self._request.node))
                 raise
             self._has_failed = getattr(type(self._function), "is_failed_outcome", None)
             before = self._files_here()
             with self._files.open_write(path) as file:
-                results = ResultWriter(file, batch.first)
+                results = ResultWriter(file, batch.first, current.Task.counts)
                 # Exclude the batch's fixed costs from the timing, or one quick item would seem
                 # slow.
                 entries = chain([next(entries)], entries)
@@ -123,7 +129,8 @@ class ItemsTask(Task):
                     until = min(began + batch.slice_s, now() + STEP_S)
                     self._call_some(islice(entries, STEP_ITEMS_MAX), results, until)
                     self.work_s = max(0.0, now() - began - loader.loading_s)
-                    results.flush()
+                    with Phase.STORING:
+                        results.flush()
                     self._done, self.records_out = results.count, results.count - results.failures
                     is_over = now() >= began + batch.slice_s or results.size >= RESULTS_BYTES_MAX
                     if is_over or self._done == batch.count:
@@ -149,7 +156,7 @@ class ItemsTask(Task):
     def _call_some(self, entries: Iterator[Any], results: ResultWriter, until: float) -> None:
         """Call the function for items until the time `until`, or until a result frame is full."""
         function: Function = self._function
-        append, now = results.values.append, self._clock.now
+        append, now, counts = results.values.append, self._clock.now, results.counts
         for entry in entries:
             try:
                 value = function(*entry) if type(entry) is tuple else self._call(entry)
@@ -158,7 +165,9 @@ class ItemsTask(Task):
             if type(value) in SCALARS:
                 append(value)
             elif self._add(entry, value, results):
-                return
+                until = -math.inf
+            if counts:
+                results.counted.append(tuple(counts.values()))
             value = None  # the next item may need its memory
             if now() >= until:
                 return
@@ -169,6 +178,8 @@ class ItemsTask(Task):
         if isinstance(entry, bytearray):
             return self._function(*pickle.loads(entry))  # noqa: S301 - it runs the job's code anyway
         if isinstance(entry, KeptResult):
+            for name, count in entry.counters:
+                current.Task.counts[name] = current.Task.counts.get(name, 0) + count
             return entry.value if entry.pickled is None else entry
         try:
             function, arguments, keywords = self._loader.call_in(entry)
@@ -189,7 +200,7 @@ class ItemsTask(Task):
     def _add(self, entry: Entry, value: Any, results: ResultWriter) -> bool:
         """Add a call's value or error to the results, and return whether their frame is full."""
         if type(value) is _Raised:
-            value = self._retried(entry, value)
+            value = self._retried(entry, value, results)
         if type(value) is _Raised:
             if isinstance(value.error, FileNotFoundError):
                 add_note(value.error, missing_note(self._request.node))
@@ -211,12 +222,13 @@ class ItemsTask(Task):
             self._note_error(self._batch.first + results.count - 1, FAILED_COMMAND)
         return is_full
 
-    def _retried(self, entry: Entry, value: Any) -> Any:
+    def _retried(self, entry: Entry, value: Any, results: ResultWriter) -> Any:
         for retry in range(self._retries):
             is_own = type(value) is _Raised and not value.fails_task  # else the task is retried
             if not is_own or not is_transient(value.error, self._options.retry_on):
                 break
             self._clock.sleep(RETRY_PAUSES_S[min(retry, len(RETRY_PAUSES_S) - 1)])
+            roll_back(results.counts, results.counted[-1])
             try:
                 value = self._call(entry)
             except BaseException as error:

@@ -27,6 +27,7 @@ from peerdisco.dataflow.writing.texts import TextWriter
 from peerdisco.messages import JobSpec
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.library_notes import WHERE_NEEDED
+from peerdisco.spec.timing import Phase
 from peerdisco.spec.written_output import MANIFEST, PARQUET, is_tag, resumed_writers
 from peerdisco.spec.written_output import shown as shown_url
 from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed, WorkerOptions
@@ -110,7 +111,8 @@ class Parts:
     def add_records(self, records: Sequence[Any]) -> None:
         """Write records that need not be pairs. Raises BadRecord."""
         self._check_columns(self.columns)
-        self.writer.add_records(records, self.columns)
+        with Phase.STORING:
+            self.writer.add_records(records, self.columns)
 
     def add_table(self, table: Any) -> None:
         """Write the rows of an Arrow table. Raises BadRecord."""
@@ -142,7 +144,8 @@ class Parts:
                     self.add_records(chunk)
                     yield
             self._files.remove(segment.path)
-        manifest = self._manifest() if self._yielded else self._empty_manifest()
+        with Phase.STORING:
+            manifest = self._manifest() if self._yielded else self._empty_manifest()
         if self._formulas.warning():
             self._warn(FORMULAS)
         if self.folder is not None:

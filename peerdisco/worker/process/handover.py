@@ -1,7 +1,7 @@
 """How the node asks for processes: requests over a Unix socket that carry descriptors.
 
-Each task process gets one end of a socket for frames and one of a pipe for all that it prints. The
-third descriptor stays with its parent process, which writes lines to it:
+Each task process gets one end of a socket for frames, a pipe for all that it prints, and one for
+its stacks. The descriptor `status` stays with its parent process, which writes lines to it:
 
     started PID      the process runs
     fresh REASON     none was forked: ask again, for a fresh interpreter
@@ -32,6 +32,15 @@ class Descriptors(NamedTuple):
     frames: int
     output: int
     status: int
+    stacks: int
+
+    @property
+    def of_task(self) -> tuple[int, int, int]:
+        return self.frames, self.output, self.stacks
+
+    def close_of_task(self) -> None:
+        for descriptor in self.of_task:
+            os.close(descriptor)
 
     def close(self) -> None:
         for descriptor in self:

@@ -94,17 +94,15 @@ class Parent:
             self._templates.close()
             os.environ.update(request.variables)
             run_alone(self._root, descriptors)
-        os.close(descriptors.frames)
-        os.close(descriptors.output)
+        descriptors.close_of_task()
 
     def _start_fresh(self, request: ProcessRequest, descriptors: Descriptors) -> None:
         if self._children.fork(descriptors.status) is not None:
-            os.close(descriptors.frames)
-            os.close(descriptors.output)
+            descriptors.close_of_task()
             return
-        os.set_inheritable(descriptors.frames, True)
-        os.set_inheritable(descriptors.output, True)
-        numbers = (str(descriptors.frames), str(descriptors.output))
+        for descriptor in descriptors.of_task:
+            os.set_inheritable(descriptor, True)
+        numbers = map(str, descriptors.of_task)
         os.environ.update(request.variables)
         # No notice for a job that has asked for threads or a GPU.
         reason = "" if request.variables else request.fresh

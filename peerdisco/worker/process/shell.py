@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import ClassVar, TypedDict
 
 from peerdisco.functions.task import Task
+from peerdisco.worker.process.counter_lines import count_lines
 from peerdisco.worker.process.subprocesses import (
     READ_BYTES,
     environment,
@@ -99,6 +100,7 @@ class Shell:
                 error = self._wait(process, stdout, stderr)
             finally:
                 _stop(process)
+        count_lines(bytes(stderr) + b"\n")
         status = None if error else process.returncode
         return Outcome(
             command=command,

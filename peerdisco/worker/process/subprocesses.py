@@ -23,6 +23,7 @@ from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.functions.task import Task
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.loading import BadFunctions
+from peerdisco.worker.process.counter_lines import count_lines
 from peerdisco.worker.process.handover import OWNER_VARIABLE
 
 READ_BYTES = 1 << 16
@@ -118,7 +119,7 @@ def pipe(
     assert process.stdin
     assert process.stdout
     assert process.stderr
-    stderr_tail, rest = b"", memoryview(b"")
+    stderr_tail, uncounted, rest = b"", b"", memoryview(b"")
     try:
         with selectors.DefaultSelector() as pipes:
             pipes.register(process.stdin, selectors.EVENT_WRITE)
@@ -145,6 +146,7 @@ def pipe(
                         yield data
                     else:
                         os.write(2, data)
+                        uncounted = count_lines(uncounted + data)
                         stderr_tail = (stderr_tail + data)[-OUTPUT_TAIL_BYTES:]
         status = process.wait()
     finally:
@@ -152,6 +154,7 @@ def pipe(
         process.wait()
         for each in (process.stdin, process.stdout, process.stderr):
             each.close()
+    count_lines(uncounted + b"\n")
     if stderr_tail:
         for problem in filter(None, map(interpreter_problem, programs)):
             stderr_tail += (said := os.fsencode(f"{problem}\n"))

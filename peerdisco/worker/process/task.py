@@ -32,6 +32,7 @@ from peerdisco import functions as ready
 from peerdisco import native
 from peerdisco.dataflow import read_records
 from peerdisco.security.private_dirs import make_private
+from peerdisco.spec.timing import Phase
 from peerdisco.worker import call_warnings
 from peerdisco.worker.foreign.task import ForeignTask
 from peerdisco.worker.items.files import files_below
@@ -55,7 +56,9 @@ from peerdisco.worker.process.children import adopt_orphans
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco.worker.process.program import is_in_environment
 from peerdisco.worker.process.settings import process_settings
+from peerdisco.worker.process.stacks import serve_stacks
 from peerdisco.worker.process.subprocesses import given_variables, pipe
+from peerdisco.worker.process.usage import time_imports, usage
 from peerdisco.worker.process.waits import WAITS
 from peerdisco.worker.service import Service
 from peerdisco_common.codec import decode
@@ -81,7 +84,7 @@ _uncounted_bytes: list[int] = []
 
 
 def run_tasks(
-    root: Path, functions: FunctionCache, frames: int, output: int, *warnings: str
+    root: Path, functions: FunctionCache, frames: int, output: int, stacks: int, *warnings: str
 ) -> NoReturn:
     """Serve the node's frames until it closes the socket; every task reports the warnings."""
     adopt_orphans()
@@ -90,6 +93,8 @@ def run_tasks(
         native.loops.use_huge_pages()
     redirect_output(output)
     call_warnings.intercept()
+    serve_stacks(stacks)
+    time_imports()
     _reseed_random_states()
     # Disco's programs use these without importing them. The template of such a program has already
     # installed its own versions.
@@ -180,6 +185,7 @@ class _TaskProcess:
             clock=time.monotonic,
             sleep=time.sleep,  # noqa: TID251 - a task's own process
             cpu_clock=time.process_time,
+            usage=usage,
             warnings=warnings,
             foreign=ForeignTask,
             ask=self._ask_for_extent,
@@ -237,7 +243,7 @@ class _TaskProcess:
 
     def _call(self, request: Response) -> bytes | None:
         """Send a request and return the node's response; None if it has closed the socket."""
-        with self._talking:
+        with self._talking, Phase.FETCHING:
             self._send(request)
             return _read_frame(self._source)
 

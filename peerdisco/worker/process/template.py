@@ -73,15 +73,14 @@ def run_template(root: Path, control: socket.socket, request: ProcessRequest) ->
 def run_alone(root: Path, descriptors: Descriptors) -> NoReturn:
     """Be the first task process of a job, which loads the job's functions by itself."""
     functions = ProgramCache(root)
-    run_tasks(root, functions, descriptors.frames, descriptors.output)
+    run_tasks(root, functions, *descriptors.of_task)
 
 
 def _start(root: Path, tasks: Children, functions: FunctionCache, descriptors: Descriptors) -> None:
     is_parent = tasks.fork(descriptors.status) is not None
     if not is_parent:
-        run_tasks(root, functions, descriptors.frames, descriptors.output)
-    os.close(descriptors.frames)
-    os.close(descriptors.output)
+        run_tasks(root, functions, *descriptors.of_task)
+    descriptors.close_of_task()
 
 
 def _preload_imports(functions: Iterable[FunctionType]) -> None:

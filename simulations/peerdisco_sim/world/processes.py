@@ -242,6 +242,9 @@ class SimProcess:
     def ran_out_of_memory(self) -> bool:
         return self._leaked >= 1.0
 
+    async def stacks(self) -> bytes:
+        return b""
+
     def memory_bytes(self) -> int:
         return self.held_bytes + int(self._leaked * self._processes.memory_bytes)
 

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 import peerdisco
-from peerdisco import Job, JobError, Stage, increment_counter
+from peerdisco import Command, Job, JobError, Stage, increment_counter
 from peerdisco.functions import Task, sum_reduce
 from peerdisco.spec.counters import INTERNAL, NAMES_MAX, OTHERS
 
@@ -129,3 +129,32 @@ def test_a_wrong_call_fails_the_task(calls, message):
 
     with pytest.raises((TypeError, ValueError, OverflowError), match=message):
         ended(None, map=call, runner="inline")
+
+
+def test_a_command_counts_as_in_hadoop_streaming(cluster):
+    said = r"reporter:counter:a,b,2\nreporter:counter:wrong\nx reporter:counter:a,b,1\nreporter:"
+    job = ended(cluster, map=Command(f"printf '{said}' >&2; cat; printf 'counter:a,c,-1' >&2"))
+    assert job.counters() == {"a.b": 10, "a.c": -5}
+    assert any("lines are not counted" in one.text for one in cluster.events(job.name))
+
+
+def test_each_item_of_a_map_counts_once_although_it_is_retried_or_taken_over(cluster):
+    tried = set()
+
+    def call(item):
+        if item > 5:
+            increment_counter(f"rest {item % 3}", item)
+        if item % 7 == 0 and item not in tried:
+            tried.add(item)
+            raise ConnectionError
+        return item
+
+    before = None
+    for items in (range(300), range(400, 0, -2), range(200)):
+        before = peerdisco.map(call, items, peer=cluster, retries=1, resume=before, show=False)
+        assert list(items) == list(before)
+        sums = {
+            f"rest {n}": sum(one for one in items if one > 5 and one % 3 == n) for n in range(3)
+        }
+        assert sums == before.job.counters()
+    assert before.resumed.taken == 99

@@ -64,6 +64,9 @@ class Attempts:
             )
         return inputs
 
+    def running(self):
+        return []
+
     def printed(self, job):
         return self.lines.pop(job, {})
 

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from aiohttp import hdrs, web
+from msgspec.structs import replace
 
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.errors import ApiError, Unavailable
@@ -30,6 +31,7 @@ JOBS_PER_PAGE = 50
 EVENTS_PER_PAGE = 100
 BAD_RECORDS_SHOWN = 100
 INPUTS_PER_PAGE = 50
+OVERVIEW_ROWS_MAX = 5
 FILTERS = ("name", "owner", "state", "prefix")
 SEARCH_WAIT_S = 0.05
 PREVIEW_WAIT_S = 0.15
@@ -130,9 +132,13 @@ class JobPages:
         return known, False
 
     async def _overview(self, request: web.Request, job: JobView) -> Values:
-        """The first tab of a job: its progress, error or result, and then its stages."""
+        """The first tab of a job: its progress or error, timeline, results and stages."""
+        results = await self._preview(request, job)
+        if results and len(rows := results.preview.rows) > OVERVIEW_ROWS_MAX:
+            brief = replace(results.preview, rows=rows[:OVERVIEW_ROWS_MAX], has_more=True)
+            results = results._replace(preview=brief)
         return {
-            "results": await self._preview(request, job),
+            "results": results,
             "is_kept": await self._is_kept(job),
             "report": await self._reports.of(job),
         }

@@ -48,6 +48,7 @@ class Report:
     spans: int = 0
     is_missing: bool = False
     problem: str = ""
+    diagnosis: str = ""
 
     def skewed(self, only: int | None = None) -> list[tuple[int, SlowTaskView]]:
         """The tasks that stand out most, with the numbers of their stages; running ones first."""
@@ -89,8 +90,9 @@ class StageReports:
 def _report(times: JobTimeline, job: JobView) -> Report:
     return Report(
         stages={} if job.sampling else dict(enumerate(times.stages)),
-        timeline=Encoded(timeline_of(times, job).encode()) if times.spans else None,
+        timeline=Encoded(timeline_of(times, job).encode()) if times.spans or times.builds else None,
         spans=len(times.spans),
+        diagnosis=times.diagnosis.text if times.diagnosis else "",
     )
 
 
@@ -106,6 +108,7 @@ class StagePages:
         return (
             self._frame.route("/jobs/{name}/stages/{stage}", self.stage),
             self._frame.route("/jobs/{name}/stages/{stage}/tasks/{task}", self.task),
+            self._frame.route("/jobs/{name}/stages/{stage}/tasks/{task}/stack", self.stack),
         )
 
     async def stage(self, request: web.Request) -> Page:
@@ -131,6 +134,13 @@ class StagePages:
         if found is None or not found.tasks:
             raise NotFound(f"stage {number} of job {job.name} has no task {text[:20]}")
         return Page("task.html", job=job, number=number, task=found.tasks[0])
+
+    async def stack(self, request: web.Request) -> Page:
+        job, number = await self._stage(request)
+        if not _is_number(text := request.match_info["task"]):
+            raise NotFound(f"stage {number} of job {job.name} has no task {text[:20]}")
+        found = await self._views.tasks.stacks(job.name, number, int(text))
+        return Page("task_stack.html", job=job, number=number, task=int(text), stacks=found.stacks)
 
     async def _stage(self, request: web.Request) -> tuple[JobView, int]:
         name = request.match_info["name"]

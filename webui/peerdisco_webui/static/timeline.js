@@ -13,6 +13,8 @@ const SHAPES = {
   change: "M0 -5L5 0L0 5L-5 0Z",
   "": "M-2.5 0a2.5 2.5 0 1 0 5 0a2.5 2.5 0 1 0 -5 0",
 };
+// The tile, 4 by 4, for each part of a bar. A part without one keeps the bar's own colour.
+const PATTERNS = { loading: "M-1 1L1 -1M0 4L4 0M3 5L5 3", fetching: "M0 1.5H4", sorting: "M1.5 0V4", storing: "M1 2H3M2 1V3" };
 const STYLE = `
   :host { display: block; color: var(--text); }
   svg { display: block; width: 100%; touch-action: pan-y; cursor: grab; font: 12px system-ui, sans-serif; }
@@ -32,6 +34,9 @@ const STYLE = `
   .hued { fill: color-mix(in srgb, var(--hue) 38%, var(--panel)); stroke: var(--hue); }
   .hued.active { fill: color-mix(in srgb, var(--hue) 10%, var(--panel)); stroke-dasharray: 4 2; }
   .mark.good, .mark.active, .mark.quiet, .mark.absent { fill: var(--quiet); stroke: none; }
+  .part { stroke: none; }
+  pattern rect { fill: var(--panel); }
+  pattern path { stroke: var(--waiting); }
   .link { stroke: var(--link); opacity: 0.6; }
   .chosen { fill: none; stroke: var(--link); stroke-width: 2; }
   .tools { display: flex; flex-wrap: wrap; align-items: center; gap: 0.4rem 0.7rem; padding: 0.4rem 0.7rem; font-size: 0.86rem; }
@@ -157,6 +162,9 @@ class TimeLine extends HTMLElement {
     };
     const box = { x: 1, y: 1, width: 12, height: 10 };
     for (const [hue, text] of this.data.hues) tint(add(text, "rect", box), hue);
+    for (const name of this.data.parts) {
+      if (name in PATTERNS) add(name, "rect", { ...box, fill: `url(#${name})`, stroke: "var(--waiting)" });
+    }
     for (const [look, text] of Object.entries(this.data.legend)) {
       const sign = add(text, "rect", { ...box, class: look });
       if (look === "active" && this.data.hues.length) tint(sign, -1);
@@ -184,6 +192,7 @@ class TimeLine extends HTMLElement {
     picture.replaceChildren();
     picture.setAttribute("viewBox", `0 0 ${width} ${height}`);
     picture.setAttribute("height", height);
+    this.#definePatterns();
     this.#drawAxis();
     this.rows.forEach((row, index) => {
       make(picture, "line", { x1: 0, x2: width, y1: row.top, y2: row.top, class: "border" });
@@ -200,6 +209,14 @@ class TimeLine extends HTMLElement {
     if (this.#end < LONG) return `${at.toFixed(digits)} s`;
     const [hours, minutes, seconds] = [at / 3600, (at / 60) % 60, at % 60].map(Math.floor);
     return `${hours}:${`${minutes}`.padStart(2, "0")}:${`${seconds}`.padStart(2, "0")}`;
+  }
+
+  #definePatterns() {
+    for (const name of this.data.parts.filter((part) => part in PATTERNS)) {
+      const tile = make(this.picture, "pattern", { id: name, width: 4, height: 4, patternUnits: "userSpaceOnUse" });
+      make(tile, "rect", { width: 4, height: 4 });
+      make(tile, "path", { d: PATTERNS[name] });
+    }
   }
 
   #drawAxis() {
@@ -225,16 +242,24 @@ class TimeLine extends HTMLElement {
     }
   }
 
-  #drawBar([start, end, look, text, hue = -1], y) {
+  #drawBar([start, end, look, text, hue = -1, parts = [], details = ""], y) {
     if (!this.#sees(start, end)) return;
     const x = Math.max(this.#x(start), this.#left), width = Math.max(1, Math.min(this.#x(end), this.#left + this.#width) - x);
     const group = make(this.picture, "g", { class: "bar" });
-    make(group, "title", {}, `${text}\n${this.#clock(start, 2)} to ${this.#clock(end, 2)}`);
+    make(group, "title", {}, `${text}\n${this.#clock(start, 2)} to ${this.#clock(end, 2)}${details && "\n"}${details}`);
     const shape = make(group, "rect", { x, y, width, height: BAR, rx: 2, class: look });
     if (hue >= 0) tint(shape, hue);
-    const space = Math.floor((width - 8) / 6);
-    if (text.length <= space) make(group, "text", { x: x + 4, y: y + 10 }, text);
-    else if (space > 8) make(group, "text", { x: x + 4, y: y + 10 }, `${text.slice(0, space - 1)}…`);
+    let at = start, plain = { x, width }; // where the text is legible
+    parts.forEach((percent, number) => {
+      const left = Math.max(this.#x(at), x + 0.5), name = this.data.parts[number];
+      at += ((end - start) * percent) / 100;
+      const part = { x: left, width: Math.min(this.#x(at), x + width - 0.5) - left };
+      if (!(name in PATTERNS)) plain = part;
+      else if (part.width >= 1) make(group, "rect", { ...part, y: y + 0.5, height: BAR - 1, class: "part", fill: `url(#${name})` });
+    });
+    const space = Math.floor((plain.width - 8) / 6), place = { x: plain.x + 4, y: y + 10 };
+    if (text.length <= space) make(group, "text", place, text);
+    else if (space > 8) make(group, "text", place, `${text.slice(0, space - 1)}…`);
   }
 
   #drawMark(mark) {

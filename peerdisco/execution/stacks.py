@@ -1,0 +1,50 @@
+"""Makes a text for users of the stacks that a task's process has dumped. Pure.
+
+The dump has the format of Python's `faulthandler`; see `worker/process/stacks.py`.
+"""
+
+from __future__ import annotations
+
+import re
+
+from peerdisco.spec.timing import Phase
+
+WITHOUT_STACK = {
+    Phase.FETCHING: "The task has no process yet: its node is fetching its inputs.",
+    Phase.LOADING: "The task's process does not respond: it may still be loading imports.",
+    Phase.STORING: "The task's functions are done: its node is storing its outputs.",
+}
+"""What is said of an attempt without a stack, by the phase that its node is in."""
+OWN_FRAMES_MAX = 8
+"""How many of peerdisco's frames are shown if the task is in none of the job's functions."""
+
+_FRAME = re.compile(r'^  File "(.*)", line (\S+) in (.*)$', re.MULTILINE)
+_ESCAPE = re.compile(r"\\(?:x([a-f][0-9a-f])|u((?!d[89a-f])[0-9a-f]{4}))")
+_THREAD = re.compile(r"^(?:Current thread|Thread) (0x\w+)", re.MULTILINE)
+_TASK_FILE = "worker/process/task.py"
+
+
+def shown_stacks(dump: bytes) -> str:
+    """The stack of each thread in the order of a traceback, the task's own thread first."""
+    text = _ESCAPE.sub(lambda one: chr(int(one[1] or one[2], 16)), dump.decode(errors="replace"))
+    parts = _THREAD.split(text)
+    by_id = dict(zip(parts[1::2], parts[2::2], strict=True))  # both signals may have had an effect
+    shown: list[str] = []
+    for part in reversed(by_id.values()):  # the oldest thread comes last
+        frames = _FRAME.findall(part)[::-1]
+        if frames and frames[0][2] != "_await_stack_requests":
+            title = "\nAnother thread" if shown else "Stack"
+            shown.append(f"{title} (most recent call last):")
+            shown += ('  File "{}", line {}, in {}'.format(*one) for one in _of_the_job(frames))
+    return "\n".join(shown)
+
+
+def _of_the_job(frames: list[tuple[str, str, str]]) -> list[tuple[str, str, str]]:
+    """Leave out how peerdisco has come to call the job's function, and Python's import system."""
+    frames = [one for one in frames if not one[0].startswith("<frozen importlib")]
+    for place, (file, _, _) in enumerate(frames):
+        if file.endswith(_TASK_FILE):
+            ours = file.removesuffix(_TASK_FILE)
+            inner = (n for n in range(place, len(frames)) if not frames[n][0].startswith(ours))
+            return frames[next(inner, -OWN_FRAMES_MAX) :]
+    return frames

@@ -1,0 +1,36 @@
+"""What each item of a map has counted, so that a retry or a resumed map counts it once.
+
+The counts follow a frame of results as a second pickle, which clients do not read.
+"""
+
+from __future__ import annotations
+
+from itertools import zip_longest
+
+from peerdisco.spec.counters import Counters
+
+FrameCounts = tuple[list[str], list[tuple[int, ...]]]
+"""The names of a task's counters, and their values before a frame's first item and after each.
+
+Nothing is noted until the task has a counter, so the first rows may be missing.
+"""
+
+
+def counted_by(frame: FrameCounts, from_end: int) -> Counters:
+    """What one item has added to the counters; the frame's last item is -1."""
+    names, rows = frame
+    if len(rows) <= -from_end:
+        return ()
+    pairs = zip_longest(rows[from_end - 1], rows[from_end])
+    return tuple(
+        (name, after - (before or 0))
+        for name, (before, after) in zip(names, pairs, strict=False)
+        if after != before
+    )
+
+
+def roll_back(counts: dict[str, int], row: tuple[int, ...]) -> None:
+    """Give a task's counters the values of a row again."""
+    earlier = dict(zip(counts, row, strict=False))
+    counts.clear()
+    counts.update(earlier)

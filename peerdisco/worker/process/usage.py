@@ -1,0 +1,37 @@
+"""What a task's process measures of itself: CPU time, memory, and the time of its imports."""
+
+from __future__ import annotations
+
+import resource
+import sys
+from typing import Any
+
+from peerdisco.spec.timing import Phase
+
+RSS_UNIT_BYTES = 1 if sys.platform == "darwin" else 1024
+
+
+def usage() -> tuple[float, int]:
+    """The CPU seconds and the peak memory of this process, with the children that it waited for."""
+    both = list(map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)))
+    cpu_s = sum(one.ru_utime + one.ru_stime for one in both)
+    return cpu_s, max(one.ru_maxrss for one in both) * RSS_UNIT_BYTES
+
+
+def time_imports() -> None:
+    """Count imports within functions as loading.
+
+    No public hook sees an import's end, except `__import__`, which would slow down every `import`
+    statement. Python calls this private function only for modules that are not loaded yet.
+    """
+    machinery = vars(sys.modules["_frozen_importlib"])
+    if (load := machinery.get("_find_and_load")) is None:
+        return
+
+    def timed(*arguments: Any, **keywords: Any) -> Any:
+        with Phase.LOADING:
+            return load(*arguments, **keywords)
+
+    # Tracebacks and warnings skip the frames of importlib, which they know by the file's name.
+    timed.__code__ = timed.__code__.replace(co_filename=load.__code__.co_filename)
+    machinery["_find_and_load"] = timed
