@@ -188,7 +188,7 @@ def _resumed(cluster: Cluster, given: str, name: str, owner: str | None) -> str:
 @click.argument("name")
 @client_command
 def show(name: str, cluster: Cluster, output: Printer) -> None:
-    """Show a job's stages, counters and error, and where its time went."""
+    """Show the stages, counters, times and error of a job."""
     from peerdisco.client.errors import JobError, Unavailable
     from peerdisco.client.jobs.progress import may_reuse, reuse_tally
     from peerdisco_common.display import (
@@ -321,7 +321,7 @@ def tasks(
 @click.argument("name")
 @client_command
 def bad_records(name: str, cluster: Cluster, output: Printer) -> None:
-    """List the first 1,000 records that a job has skipped, as --max-bad-records allows."""
+    """List the first 1,000 records that a job has skipped."""
     found = cluster.bad_records(resolve_job(cluster, name))
     rows = [(one.file, one.line or one.row or "", one.error, one.text) for one in found.records]
     output.table(("File", "Line or row", "Error", "Record"), rows, found)
