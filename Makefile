@@ -71,7 +71,7 @@ format: $(STAMP)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-reference: $(STAMP)
+reference: $(DATA_STAMP)
 	$(BIN)/python docs/reference/generate.py
 
 screenshot: $(STAMP)

@@ -1,17 +1,14 @@
 """Join a large table with a small one: which country buys what?
 
-The small table travels to every task as `params`, so nothing has to be sorted. `docs/jobs.md`
-shows how to join two large tables.
+The small tables are sent to every task, so the large one is never shuffled.
 """
 
 import csv
 import random
-from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from peerdisco import Job, csv_reader, result_iterator
-from peerdisco.functions import Params, sum_combiner, sum_reduce
+from peerdisco import from_items, read
 
 COUNTRIES = {"ada": "Norway", "ben": "Switzerland", "cleo": "Norway", "dan": "Japan"}
 PRICES = {"tea": 4, "coffee": 7, "cocoa": 5}
@@ -30,25 +27,15 @@ def make_orders(path: Path, count: int) -> None:
             table.writerow([customer, product, chance.randint(1, 5)])
 
 
-def join(order: dict[str, str], params: Params) -> Iterator[tuple[tuple[str, str], int]]:
-    product = order["product"]
-    country = params.countries[order["customer"]]
-    yield (country, product), int(order["pieces"]) * params.prices[product]
-
-
 if __name__ == "__main__":
     with TemporaryDirectory() as folder:
         orders = Path(folder) / "orders.csv"
         make_orders(orders, 10_000)
-        job = Job("join").run(
-            input=[orders],
-            map_reader=csv_reader,
-            map=join,
-            combiner=sum_combiner,
-            reduce=sum_reduce,
-            params=Params(countries=COUNTRIES, prices=PRICES),
-        )
-        sales = dict(result_iterator(job.wait()))
+        customers = from_items({"customer": k, "country": v} for k, v in COUNTRIES.items())
+        prices = from_items({"product": k, "price": v} for k, v in PRICES.items())
+        bought = read(orders).join(customers, on="customer").join(prices, on="product")
+        totals = bought.group_by("country", "product").agg(total="sum(pieces * price)")
+        sales = {(row["country"], row["product"]): row["total"] for row in totals.collect()}
     print(f"{'':12}" + "".join(f"{product:>8}" for product in PRICES))
     for country in sorted(set(COUNTRIES.values())):
         amounts = (sales.get((country, product), 0) for product in PRICES)

@@ -51,6 +51,11 @@ if TYPE_CHECKING:
     from peerdisco.client.items.mapping import map as map  # noqa: A004 - see _NOT_STARRED
     from peerdisco.dataflow.columns.columns import Columns
     from peerdisco.dataflow.texts.csv_rows import csv_reader
+    from peerdisco.dataset.dataset import Dataset as Dataset
+    from peerdisco.dataset.dataset import from_items as from_items
+    from peerdisco.dataset.dataset import read as read
+    from peerdisco.dataset.expressions import sql as sql
+    from peerdisco.errors import BadQuery as BadQuery
     from peerdisco.functions.commands import Command
     from peerdisco.functions.counters import increment_counter as increment_counter
     from peerdisco.items.shared import shared as shared
@@ -89,10 +94,22 @@ __all__ = [
     "__version__",
 ]
 
-_NOT_STARRED = ["map", "increment_counter", "shared"]
+_NOT_STARRED = [
+    "map",
+    "increment_counter",
+    "shared",
+    "read",
+    "from_items",
+    "sql",
+    "Dataset",
+    "BadQuery",
+]
 """Public too, but `import *` must not hide a builtin, or a name that programs have used."""
 
 _HOMES = {
+    **dict.fromkeys(("read", "from_items", "Dataset"), "peerdisco.dataset.dataset"),
+    "sql": "peerdisco.dataset.expressions",
+    "BadQuery": "peerdisco.errors",
     "Backups": "peerdisco.client.backup.backups",
     "Incomplete": "peerdisco.client.errors",
     "map": "peerdisco.client.items.mapping",
@@ -108,13 +125,17 @@ _HOMES = {
 
 
 def __dir__() -> list[str]:
-    return [*__all__, *_NOT_STARRED]
+    from importlib.util import find_spec
+
+    # `help` and `inspect` get every name that is listed, and datasets need an extra.
+    has_extra = find_spec("duckdb") and find_spec("pyarrow") and find_spec("numpy")
+    return [*__all__, *(one for one in _NOT_STARRED if has_extra or ".dataset." not in _HOMES[one])]
 
 
 if not TYPE_CHECKING:  # hidden from type checkers, so that they still report unknown names
 
     def __getattr__(name: str) -> object:
-        if name not in __dir__():
+        if name not in (*__all__, *_NOT_STARRED):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         home = _HOMES.get(name, "peerdisco.client")
         value: object = getattr(import_module(home), name)

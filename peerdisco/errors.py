@@ -59,6 +59,12 @@ class TimedOut(PeerdiscoError):
     exit_code = 5
 
 
+class BadQuery(PeerdiscoError):
+    """A dataset's SQL, columns or types do not fit each other, or its rows."""
+
+    exit_code = 2
+
+
 class JoinFailed(PeerdiscoError):
     """The node could not become a member; its own data is unchanged."""
 

@@ -160,6 +160,8 @@ def new_spec(
         "options": RunOptions(**sent_to(Destination.RUN_OPTIONS, values), is_nested=is_nested),
     }
     wire = max(wire_version(values), wire_of_stages(stages), fields.pop("wire", 1))
+    if "pipeline" in values and derived["partitions"]:
+        wire = max(wire, Feature.DATASETS.since)
     if derived["partitions"] == AUTO:
         is_shuffled = any(stage.grouping is Grouping.GROUP_LABEL for stage in stages)
         derived |= {
@@ -209,6 +211,9 @@ def build(
         Feature.PER_PROCESS: is_named(PER_PROCESS_MODULE, pickles),
         Feature.COUNTERS: is_named("increment_counter", pickles),
         Feature.TABLES: STAGES in functions and any(map(_TABLE_WRITERS.search, pickles)),
+        Feature.DATASETS: any(
+            is_named(one, pickles[:1]) for one in ("peerdisco.dataset", "skip_unless")
+        ),
         Feature.ENVIRONMENTS: spec.environment is not None,
     }
     needed = [feature.since for feature, is_used in used.items() if is_used]

@@ -29,6 +29,7 @@ FOLDER = Path(__file__).parent
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
 RETURNED = (Records, peerdisco.Cluster)
 """Classes whose objects a program gets, but does not construct."""
+DATASETS = "dataset-methods.md"
 COMMON_MIN = 15
 """An option that at least this many commands share is described once."""
 MAIN_OPTIONS = (
@@ -64,6 +65,8 @@ def pages() -> dict[str, str]:
         "settings.md": settings,
         "environment.md": environment,
     }
+    if "read" in dir(peerdisco):  # it needs the extra `data`
+        makers[DATASETS] = datasets
     return {
         name: "\n\n".join(filter(None, [NOTICE, *make()])) + "\n" for name, make in makers.items()
     }
@@ -173,6 +176,24 @@ def python() -> Blocks:
             yield from _definition("###", name, value)
     yield "## peerdisco.util"
     yield from _definition("###", "kvgroup", util.kvgroup)
+
+
+def datasets() -> Blocks:
+    """The functions and methods of datasets."""
+    from peerdisco.dataset.dataset import Dataset, Groups
+    from peerdisco.dataset.results import Rows
+
+    yield from (
+        "# Methods of datasets",
+        "See the [guide](../datasets.md) and the [rules](datasets.md).",
+    )
+    for name in ("read", "from_items", "sql"):
+        yield from _definition("##", name, getattr(peerdisco, name))
+    for kind in (Dataset, Groups, Rows, peerdisco.BadQuery):
+        yield from (f"## {kind.__name__}", _markdown(_doc(kind)))
+        for name, method in vars(kind).items():
+            if name[0] != "_" and callable(method):
+                yield from _definition("###", f"{kind.__name__}.{name}", method)
 
 
 def _definition(level: str, name: str, value: Any) -> Blocks:

@@ -31,7 +31,7 @@ from peerdisco.coordination.state.kept_outputs import (
 )
 from peerdisco.coordination.state.messages import BundleRequest, StatusRequest
 from peerdisco.execution.shuffle.client import OutputsMissing
-from peerdisco.functions.task import SIDE_BYTES_MAX
+from peerdisco.functions.task import ANY, SIDE_BYTES_MAX, listed_keys
 from peerdisco.messages import (
     RECOMPUTING,
     Assignment,
@@ -158,7 +158,7 @@ class OutputReader:
             raise LookupError(f"job {job} keeps no outputs of this stage") from None
 
     async def side_result(self, assignment: Assignment, key: str) -> bytes | None:
-        """Read the record stream that has the last value `put` under a key.
+        """Read the record stream that has the last value `put` under a key, or list keys.
 
         A task that runs again does not see what later stages have put meanwhile.
         """
@@ -166,6 +166,9 @@ class OutputReader:
             status = await self._leader_client.call(calls.STATUS, StatusRequest(assignment.job))
         except (JobOver, NoSuchJob):
             return None
+        if key.endswith(ANY):
+            earlier = (kept for kept in status.side_results if kept.stage < assignment.stage)
+            return listed_keys(key, (one for kept in earlier for one in kept.keys))
         for kept in reversed(status.side_results):
             if key in kept.keys and kept.stage <= assignment.stage:
                 blob = blob_id(kept.url)

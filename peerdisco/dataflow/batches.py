@@ -47,7 +47,7 @@ def batches_in(stored: Batch | Columns, order: ColumnOrder) -> Iterator[Batch]:
         return iter((stored,))
     from peerdisco.dataflow.columns.tables import rows
 
-    return rows(order.table(stored.table, stored.keys, stored.name), stored.keys)
+    return rows(order.table(stored.table, stored.keys, stored.name, stored.join), stored.keys)
 
 
 def read_tables(file: BinaryIO, *, trusted: bool) -> Iterator[Columns]:

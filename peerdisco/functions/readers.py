@@ -9,10 +9,12 @@ from __future__ import annotations
 import io
 import json
 from collections.abc import Generator, Iterator, Sequence
+from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 from peerdisco.dataflow.batches import read_tables
+from peerdisco.dataflow.columns.statistics import may_hold
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import RECORD_STREAM, TABLE_STREAM, detect, text_of
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
@@ -91,6 +93,7 @@ def parquet_reader(
     batch_rows: int = BATCH_ROWS,
     text_partitions: Sequence[str] = (),
     split: tuple[int, int] = (0, 1),
+    skip_unless: Sequence[tuple[str, str, Any]] = (),
 ) -> Generator[pa.RecordBatch, None, Any]:
     """A `map_reader` for Parquet: each entry is a `pyarrow.RecordBatch` of up to `batch_rows` rows.
 
@@ -102,6 +105,9 @@ def parquet_reader(
 
     If the input is a folder, subfolders such as `year=2026` are columns too: of integers if the
     values are digits, unless `text_partitions` names them. `_SUCCESS` and checksums are skipped.
+
+    `skip_unless=[("year", ">=", 2026)]` leaves out the row groups whose statistics show that no row
+    meets all these comparisons (`=`, `<`, `<=`, `>`, `>=`). The others come whole: filter them.
     """
     from peerdisco.dataflow.columns.parquet import read_parquet
 
@@ -109,7 +115,10 @@ def parquet_reader(
         constants = partition_values(url, _names(text_partitions))
         wanted = None if columns is None else _names(columns)
         name, warn = url or "a file", Task.unasked.warn if Task.unasked else None
-        return (yield from read_parquet(fd, name, wanted, constants, batch_rows, split, warn))
+        needed = partial(may_hold, skip_unless, constants) if skip_unless else None
+        return (
+            yield from read_parquet(fd, name, wanted, constants, batch_rows, split, warn, needed)
+        )
     return None
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
@@ -13,6 +13,8 @@ from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.functions.counters import count_into
 
 KEY = re.compile(r"[A-Za-z0-9_\-@:]{1,256}")
+ANY = "*"
+"""Ends a request for the keys with a prefix, whose answer has blanks between them."""
 KEYS_MAX = 1000
 """The maximum number of side results per task."""
 SIDE_BYTES_MAX = 32 << 20
@@ -178,4 +180,14 @@ def get(key: str) -> bytes | None:
     All tasks of earlier stages have succeeded.
     """
     kept: dict[str, bytes] = Task.side_results
-    return kept[key] if key in kept else Task.ask(key)
+    return kept[key] if key in kept else None if str(key).endswith(ANY) else Task.ask(key)
+
+
+def keys_with(prefix: str) -> list[str]:
+    """The keys with a prefix under which tasks of earlier stages have `put` side results."""
+    return (Task.ask(prefix + ANY) or b"").decode().split()
+
+
+def listed_keys(request: str, keys: Iterable[str]) -> bytes:
+    """The answer to a request of `keys_with`."""
+    return " ".join(sorted({key for key in keys if key.startswith(request[:-1])})).encode()

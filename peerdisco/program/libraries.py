@@ -28,6 +28,7 @@ IMPORTED_BY_OURS = {
     "parquet_reader": _ARROW,
     "arrow_reader": _ARROW,
     "Columns": _ARROW,
+    **dict.fromkeys(("DatasetStage", "by_sort_key"), ("duckdb", *_ARROW)),
     "partitioned_output": _ARROW,
 }
 """What our own functions and classes import when they run."""

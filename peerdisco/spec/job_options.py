@@ -188,7 +188,7 @@ _TABLE = (
     Option(
         "partitions",
         "Number of partitions of the map output, and so of reduce tasks. `'auto'` chooses it by "
-        "how much the maps write.",
+        "how much the maps write. In a pipeline, those of `partitioned_output()`.",
         Destination.SPEC,
         checks.partitions,
         default=1,
@@ -642,4 +642,4 @@ FUNCTION_OPTIONS = tuple(option.name for option in _TABLE if option.is_function)
 PASSED_ONLY = ("inputs", "output", "output_format", "output_columns", "split_size", "cpus", "gpus")
 """Options that must be passed to `run`, although users expect them to be found like `input`."""
 CLASSIC_OPTIONS = (*of_stage("map", "reduce"), "partitions")
-"""Options that a job with a pipeline cannot have."""
+"""Options that a job with a pipeline cannot have; but `partitions` may be passed to `run`."""

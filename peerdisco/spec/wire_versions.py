@@ -50,6 +50,7 @@ class Feature(enum.Enum):
 
     SNAPSHOTS = 4, "A call gets its own copy of its arguments and of the variables sent with it."
     REGISTER_SETS = 4, "Registers may have other replicas than blobs: more, or in more zones."
+    DATASETS = 4, "Pipelines have `partitions`, and nodes have the package `peerdisco.dataset`."
     HOLDERS = 4, "A job that gets no slot says what holds them."
     EVICTIONS = 4, "A node ends a task that spends its memory, and the task's stage reserves more."
     COUNTERS = 4, "Nodes have `increment_counter`."

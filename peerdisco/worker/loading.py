@@ -79,6 +79,7 @@ class StageOptions:
     combine: bool = False
     sort: bool = False
     repeats_input: bool = False
+    reads_range: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from peerdisco import functions as ready
 from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.segments import Segment
+from peerdisco.functions.task import ANY, listed_keys
 from peerdisco.jobpack import Payload
 from peerdisco.messages import WIRE, Assignment, Input, JobSpec
 from peerdisco.program.per_process import Objects
@@ -218,11 +219,15 @@ class LocalRunner:
         added = {name: getattr(ready, name) for name in ready.__all__ if name not in known}
         known.update(added)
         try:
-            with chdir(work), ready.Task.lent(self.side_results.get, pipe):
+            with chdir(work), ready.Task.lent(self._side_result, pipe):
                 yield
         finally:
             for name in added:
                 del known[name]
+
+    def _side_result(self, key: str) -> bytes | None:
+        known = self.side_results
+        return listed_keys(key, known) if key.endswith(ANY) else known.get(key)
 
     def _staged(self, one: Input, copy_path: Path) -> LocalInput:
         """Make an input readable for the task, as `execution/staging.py` does on a node."""

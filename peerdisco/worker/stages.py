@@ -31,6 +31,7 @@ from peerdisco.dataflow.collect import (
 from peerdisco.dataflow.columns import ManyRecords, is_table
 from peerdisco.dataflow.errors import BadRecord, shown
 from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.heavy_keys import HeavyKeys
 from peerdisco.dataflow.keys import default_partition
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import PLAIN, snapshot
@@ -87,9 +88,14 @@ class StageTask(Task):
         self._added: defaultdict[int, list[tuple[Any, Any]]] = defaultdict(list)
         self._added_count = 0
         self._tables: TableCollector | TableParts | None = None
+        self._keyed: HeavyKeys | None = None
+
+    @property
+    def heavy_keys(self) -> tuple[tuple[str, int], ...]:
+        return self._keyed.heaviest() if self._keyed and not self._assignment.final else ()
 
     def run(self) -> Generator[None, None, list[Segment]]:
-        interface = Interface(self._add, self._by_key)
+        interface = Interface(self._add, self._by_key, self._request)
         state = self._call("init", interface, self._params)
         if self._stage.combine or self._stage.input_hook:
             yield from self._wait_for_all()
@@ -125,8 +131,9 @@ class StageTask(Task):
     def _calls(self, state: Any) -> Iterator[tuple[int, Sequence[LocalInput]]]:
         """The label and inputs of each call of `process`, in the order given by `input_hook`."""
         labelled: dict[int, list[LocalInput]] = {}
+        is_range = self._stage.reads_range
         for label, local in self.arrived:
-            labelled.setdefault(label, []).append(local)
+            labelled.setdefault(self._assignment.label if is_range else label, []).append(local)
         self.arrived = []
         hook = self._stage.input_hook
         for label in list(labelled) if hook is None else hook(state, list(labelled)):
@@ -180,6 +187,8 @@ class StageTask(Task):
     def _add_by_key(self, partitions: int, key: Any, value: Any = _NoValue) -> None:
         if value is _NoValue:
             self._add_table(key, partitions=partitions)
+            self._keyed = self._keyed or HeavyKeys()
+            self._keyed.add([key], 0)
         else:
             self._add(default_partition(key, partitions), key, value)
 
@@ -246,11 +255,23 @@ class RepeatedInput:
 
 
 class Interface:
-    """The outputs of a task, for the functions of its stage."""
+    """The outputs of a task, for the functions of its stage.
+
+    Attributes:
+        partitions: The number of labels that the job's option `partitions` stands for; else 0.
+        memory_bytes: The task's `memory`; 0 without one.
+        buffer_bytes: How much the task holds of its records before it spills them.
+    """
 
     def __init__(
-        self, add: Callable[..., None], by_key: Callable[[int], Callable[..., None]]
+        self,
+        add: Callable[..., None],
+        by_key: Callable[[int], Callable[..., None]],
+        request: RunTask,
     ) -> None:
+        self.partitions = request.assignment.partitions
+        self.memory_bytes = request.assignment.memory_bytes
+        self.buffer_bytes = request.memory_bytes_max
         self._add = add
         self._by_key = by_key
         self._outputs: dict[int, LabelOutput] = {}
@@ -264,8 +285,10 @@ class Interface:
             output = self._outputs[label] = LabelOutput(partial(self._add, label))
         return output
 
-    def partitioned_output(self, partitions: int) -> LabelOutput:
-        """Return an output that partitions by key, as a map does, into `partitions` labels."""
+    def partitioned_output(self, partitions: int | None = None) -> LabelOutput:
+        """Return an output that partitions by key into so many labels, or else the job's."""
+        if partitions is None and not (partitions := self.partitions):
+            raise BadRecord("partitioned_output needs a number, or a job with partitions='auto'")
         if not isinstance(partitions, Integral) or partitions < 1:
             raise BadRecord(f"partitions must be an integer of 1 or more; got {shown(partitions)}")
         return LabelOutput(self._by_key(int(partitions)))

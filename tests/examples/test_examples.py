@@ -46,6 +46,7 @@ def test_the_readme_shows_the_word_count_and_then_a_map_with_its_result(run):
 
 
 def test_join(run, tmp_path):
+    pytest.importorskip("duckdb")
     example = parts_of("join.py")
     example["make_orders"](tmp_path / "orders.csv", 10_000)
     sales = Counter()
@@ -57,19 +58,6 @@ def test_join(run, tmp_path):
     assert ["Japan", "Norway", "Switzerland"] == [country for country, *_ in rows]
     for country, *amounts in rows:
         assert [sales[country, product] for product in header] == [*map(int, amounts)]
-
-
-def test_parquet(run, tmp_path):
-    parquet = pytest.importorskip("pyarrow.parquet")
-    parts_of("parquet.py")["make_tables"](tmp_path, 1000, 40_000)
-    customers = parquet.read_table(tmp_path / "customers.parquet").to_pydict()
-    cities = dict(zip(customers["name"], customers["city"], strict=True))
-    spent = Counter()
-    for path in tmp_path.glob("orders-*"):
-        for order in parquet.read_table(path).to_pylist():
-            spent[cities[order["name"]] or "elsewhere"] += order["price"]
-    printed = map(str.split, run(EXAMPLES / "parquet.py").splitlines())
-    assert spent == {city: int(total) for city, total in printed}
 
 
 def test_log_analytics(run):

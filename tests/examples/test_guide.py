@@ -15,10 +15,6 @@ import pytest
 from peerdisco.host.free_ports import free_ports
 
 GUIDE = Path(__file__).parents[2] / "docs/jobs.md"
-LIBRARIES = {
-    "numpy and pandas": ["pandas"],
-    "Whole tables: group and join Parquet": ["pandas", "pyarrow"],
-}
 WAIT_S = 60
 
 
@@ -41,8 +37,6 @@ def folder(run, tmp_path):
 
 @pytest.mark.parametrize("name", RECIPES)
 def test_a_recipe_prints_what_the_guide_shows(run, folder, name):
-    for library in LIBRARIES.get(name, ()):
-        pytest.importorskip(library)
     # The programs have no file, like the cells of a notebook.
     printed = run("-", stdin=blocks(RECIPES[name], "python"))
     assert printed
@@ -55,6 +49,18 @@ def test_the_pipeline_on_tables_prints_what_its_page_shows(run):
     page = GUIDE.with_name("pipelines.md").read_text(encoding="utf-8")
     (section,) = (one for one in page.split("\n## ") if one.startswith("Tables\n"))
     assert blocks(section, "text") == run("-", stdin=blocks(section, "python"))
+
+
+def test_the_datasets_of_the_guide_and_the_readme_give_what_they_show(run, tmp_path):
+    pytest.importorskip("duckdb")
+    pandas = pytest.importorskip("pandas")
+    page = GUIDE.with_name("datasets.md").read_text(encoding="utf-8")
+    assert blocks(page, "text").replace("\n\n", "\n") == run("-", stdin=blocks(page, "python"))
+    (tmp_path / "orders").mkdir()
+    pandas.read_csv(tmp_path / "orders.csv").to_parquet(tmp_path / "orders/1.parquet")
+    readme = (GUIDE.parents[1] / "README.md").read_text(encoding="utf-8")
+    run("-", stdin=blocks(readme.partition("For tables there are")[2], "python"))
+    assert "city,total\nOslo,42\nZürich,20\n" == (tmp_path / "cities.csv").read_text("utf-8")
 
 
 def test_the_recipes_of_map_print_what_their_page_shows(run):

@@ -37,7 +37,7 @@ from peerdisco.coordination.state.grouping import TaskOutput, group
 from peerdisco.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import Pack, parse, payload
-from peerdisco.messages import Input, JobSpec
+from peerdisco.messages import Grouping, Input, JobSpec
 from peerdisco.spec.bad_records import TooManyBadRecords
 from peerdisco.spec.counters import visible
 from peerdisco.spec.job_options import AUTO, is_total
@@ -68,7 +68,7 @@ class InlineJob:
 
     def __init__(self, peer: Peer, name: str, arguments: dict[str, Any]) -> None:
         has_reduce = arguments["reduce"] is not None or is_total(arguments["sort"])
-        if arguments["partitions"] in (1, AUTO) and has_reduce:
+        if arguments["partitions"] in (1, AUTO) and (has_reduce or arguments.get("pipeline")):
             arguments = arguments | {"partitions": TASKS_MIN}
         plan = planned(arguments)
         if plan.values.pop("packages", None) is not None:
@@ -230,7 +230,7 @@ def _task_inputs(
         places = [(output_address(url), url) for url in cluster.stage_outputs(spec.name, stage - 1)]
         parts = [TaskOutput(one.task, one.label, node_of(url)) for one, url in places]
         read = [Input((url,), one.label, producer=one.task) for one, url in places]
-        if spec.auto_partitions:
+        if spec.auto_partitions and spec.stages[stage].grouping is Grouping.GROUP_LABEL:
             for task in cluster.tasks(spec.name, stage, first=number, limit=1).tasks:
                 first, last = task.labels or (0, -1)
                 return first, [one for one in read if first <= one.label <= last]
@@ -270,7 +270,7 @@ def _loaded(data: bytes, pack: Pack) -> dict[str, Any]:
     return functions | {"params": loader.load(pickled.params, pickled.modules)}
 
 
-class _LazyCluster(Cluster):
+class LazyCluster(Cluster):
     """A cluster that is looked for at the first request, since that may start an embedded node."""
 
     def __init__(self, peer: Peer) -> None:
@@ -284,7 +284,7 @@ class _LazyCluster(Cluster):
         return connect(self._peer).session
 
 
-class _Workspace(_LazyCluster):
+class _Workspace(LazyCluster):
     """A cluster with a temporary folder, which is deleted once no result URL refers to it."""
 
     def __init__(self, peer: Peer) -> None:
@@ -298,7 +298,7 @@ class _Workspace(_LazyCluster):
         return LocalRunner(spec, lambda: loaded, self.folder, fetch=fetch, warn=warn)
 
 
-class _LocalUploads(_LazyCluster):
+class _LocalUploads(LazyCluster):
     """A cluster for packing an inline job: it stores input files in the workspace's folder."""
 
     def __init__(self, workspace: _Workspace) -> None:

@@ -70,6 +70,10 @@ OnTableFile = Callable[[str], object]
 """Called with the path or URL of each file that is found in the folder of a table."""
 
 
+class TableFile(str):
+    """The path or URL of one file in the folder of a table, which keeps its partition columns."""
+
+
 @dataclass(frozen=True, slots=True)
 class PackInputs:
     """The inputs of a job pack.
@@ -256,6 +260,8 @@ def _find(
     cluster: Cluster, entry: Input, protected: OnProtectedTag, in_table: OnTableFile
 ) -> list[Location]:
     """Resolve one input to local files, or to the URLs of inputs elsewhere."""
+    if isinstance(entry, TableFile):
+        in_table(entry := str(entry))
     if isinstance(entry, Path):
         return _local_files(entry, in_table)
     if not isinstance(entry, str):

@@ -22,6 +22,7 @@ from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.messages import Grouping, RunOptions, StageSpec
 from peerdisco.program.per_process import PerProcess
 from peerdisco.spec.job_options import (
+    AUTO,
     CLASSIC_OPTIONS,
     DISCO_PACK,
     OPTIONS,
@@ -237,13 +238,22 @@ def _plan_foreign(arguments: Mapping[str, Any]) -> JobPlan:
 
 
 def _plan_pipeline(arguments: Mapping[str, Any]) -> JobPlan:
-    if classic := [name for name in CLASSIC_OPTIONS if arguments.get(name) not in (None, ())]:
+    classic = [name for name in CLASSIC_OPTIONS if arguments.get(name) not in (None, ())]
+    if classic and classic != ["partitions"]:
         raise BadJob(
             f"a job with a pipeline cannot have {' and '.join(classic)}: its stages have the "
             "functions"
         )
     values = checked(arguments)
     stages, by_stage = described_stages(values["pipeline"])
+    for stage in stages[1:] if values.get("partitions") == AUTO else ():
+        if stage.grouping is Grouping.GROUP_LABEL and stage.concurrent:
+            raise BadJob(
+                f"stage {stage.name!r} cannot be concurrent: partitions='auto' sizes its tasks by "
+                "all that the stage before has written"
+            )
+        if stage.grouping is Grouping.GROUP_LABEL:
+            by_stage[stage.name]["reads_range"] = True
     functions = {**sent_to(Destination.WORKER, values), "stages": by_stage}
     first = by_stage[stages[0].name]
     if "inputs" in values and _is_ready_reader(first.get("input_stream", ())):

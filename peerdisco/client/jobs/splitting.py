@@ -105,10 +105,8 @@ class _Survey:
 
     @contextmanager
     def _opened(self, url: str) -> Iterator[_File]:
-        if url.startswith(BLOB):
-            yield _blob(self._cluster, blob_id(url))
-        elif url.startswith(WEB):
-            yield _document(url)
+        if url.startswith((BLOB, *WEB)):
+            yield opened_in_ranges(self._cluster, url)
         elif url.startswith(FILE) and (path := Path(file_path(url))).is_file():
             with path.open("rb") as file:
                 yield _File(path.stat().st_size, "", reading_at(file))
@@ -126,6 +124,11 @@ class _Survey:
                 yield _File(info["size"], validator_of_info(info), reading_at(file))
         else:
             yield _File(0, "", _nothing)
+
+
+def opened_in_ranges(cluster: Cluster, url: str) -> _File:
+    """Open a blob or a web document; its size is 0 if it cannot be read in ranges."""
+    return _blob(cluster, blob_id(url)) if url.startswith(BLOB) else _document(url)
 
 
 def _blob(cluster: Cluster, blob: str) -> _File:

@@ -551,8 +551,8 @@ class CoordinatorCore:
                 stage, size = attempt.stage, None if outcome.made_by else outcome.bytes_in
                 self._compare(attempt)
                 self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
-                if stage == 0 and not (draft.ended or draft.is_sampling or draft.items):
-                    self._warn(self._forecasts.map_finished(outcome))
+                if not (draft.ended or draft.is_sampling or draft.items):
+                    self._warn(self._forecasts.task_finished(stage, outcome))
             elif attempt is not None:
                 outcome = self._without_doubtful(attempt, self._unbundled(attempt, outcome))
                 self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))

@@ -68,16 +68,21 @@ class Forecasts:
         given = (text.removeprefix(FORECAST) for text in forecasts_in(draft.history.warnings))
         self._subjects = dict.fromkeys(text.partition(":")[0] for text in given)
         self._keys = Counter[str]()
-        self._sampled = 0
-        """The records of the maps whose keys are counted."""
+        self._stage = self._sampled = 0
+        """The stage whose keys are counted, and the records of its tasks so far."""
 
-    def map_finished(self, outcome: Finished) -> list[str]:
-        """New warnings after the success of a task of the first stage."""
+    def task_finished(self, stage: int, outcome: Finished) -> list[str]:
+        """New warnings after the success of a task."""
+        if stage > self._stage and outcome.heavy_keys:
+            self._stage, self._keys = stage, Counter()
+            self._sampled = self._draft.totals(stage).records_out - outcome.records_out
+        if stage != self._stage:
+            return []
         self._sampled += outcome.records_out
         self._keys.update(dict(outcome.heavy_keys))
         if len(self._keys) > 2 * KEYS_COUNTED_MAX:
             self._keys = Counter(dict(self._keys.most_common(KEYS_COUNTED_MAX)))
-        size, records = expected(self._draft, 0)
+        size, records = expected(self._draft, stage)
         if not self._is_too_much(size, records):
             return []
         return self._new((*self._single_reduce(size, records), *self._heavy_keys(size, records)))
@@ -129,8 +134,8 @@ class Forecasts:
         if heavy and self._is_too_much(size * heavy[0][1], records * heavy[0][1]):
             named = (f"{key} ({_count(records * share)}, {share:.0%})" for key, share in heavy)
             yield (
-                f"the keys are skewed: {self._basis(0)}, the heaviest and their records are "
-                f"{', '.join(named)}. All records of a key go to one reduce task, with any "
+                f"the keys are skewed: {self._basis(self._stage)}, the heaviest and their records "
+                f"are {', '.join(named)}. All records of a key go to one reduce task, with any "
                 "partitions. If that is too much for it, aggregate them in the map or with a "
                 "combiner, leave the key out, or split it into several"
             )

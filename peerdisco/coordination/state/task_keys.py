@@ -104,6 +104,8 @@ def _common_inputs(state: JobState, stage: int) -> bytes:
     if stage not in state.common_inputs:
         putters = (state.task(key) for key in sorted(state.with_side_results) if key[0] < stage)
         versions = [task.side_results.url for task in putters if task.side_results]
+        if supports(state.wire, Feature.DATASETS):  # so that a further task may put the same
+            versions = list(dict.fromkeys(reversed(versions)))
         if stage and state.grouping(stage) in READING_ALL:
             before = state.stages[stage - 1]
             digests = (before.tasks[number].digest for number in before.numbers)

@@ -77,13 +77,13 @@ class ColumnOrder:
         check: Gets the arguments of each call of `table`.
     """
 
-    def __init__(self, check: Callable[[Any, Sequence[str], str], None] | None = None) -> None:
+    def __init__(self, check: Callable[[Any, Sequence[str], str, str], None] | None = None) -> None:
         self._check = check
         self._first: dict[tuple[Any, ...], list[str]] = {}
 
-    def table(self, table: Any, keys: Sequence[str], name: str) -> Any:
+    def table(self, table: Any, keys: Sequence[str], name: str, join: str = "") -> Any:
         if self._check:
-            self._check(table, keys, name)
+            self._check(table, keys, name, join)
         names = table.column_names
         first = self._first.setdefault((name, tuple(keys), *sorted(names)), names)
         return table if first == names else table.select(first)

@@ -197,7 +197,7 @@ def _compact(table: Any, size: int) -> Any:
 
 
 def _with(columns: Columns, table: Any) -> Columns:
-    return uncopied(table, columns.keys, columns.name)
+    return uncopied(table, columns.keys, columns.name, columns.join)
 
 
 def _shape(one: Columns) -> _Shape:
@@ -205,4 +205,4 @@ def _shape(one: Columns) -> _Shape:
     schema = one.table.schema
     ordered = (one.table[each.name] for each in schema if is_ordered(each.type))
     categories = [column.chunk(0).dictionary for column in ordered if column.num_chunks]
-    return one.name, one.keys, schema, [each.metadata for each in schema], categories
+    return one.name, one.join, one.keys, schema, [each.metadata for each in schema], categories

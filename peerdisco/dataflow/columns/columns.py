@@ -25,6 +25,8 @@ class Columns(ManyRecords):
             equal values there meet in one reduce task. Needed if the job has several reduce tasks.
         name: Distinguishes tables if a reduce reads several, such as the two sides of a join.
             Default: the name of the input that the task reads, if the job has named `inputs`.
+        join: Names the join that the table is for, if a task reads those of several. Only the
+            tables of one join need keys of the same kinds.
 
     Where rows are read one by one, each is a (key, value) pair: the values of the key columns (else
     of the first column), and those of the others. Several values make a tuple; a single one does
@@ -34,17 +36,19 @@ class Columns(ManyRecords):
         table: The `pyarrow.Table`.
     """
 
-    __slots__ = ("keys", "name", "table")
+    __slots__ = ("join", "keys", "name", "table")
 
-    def __init__(self, table: Any, keys: str | Sequence[str] = (), name: str = "") -> None:
+    def __init__(
+        self, table: Any, keys: str | Sequence[str] = (), name: str = "", *, join: str = ""
+    ) -> None:
         with arrow_needed():
             from peerdisco.dataflow.columns.tables import as_table, copied
-        self._set(copied(as_table(table)), keys, name)
+        self._set(copied(as_table(table)), keys, name, join)
 
-    def _set(self, table: Any, keys: str | Sequence[str], name: str) -> None:
+    def _set(self, table: Any, keys: str | Sequence[str], name: str, join: str) -> None:
         self.table = table
         self.keys = (keys,) if isinstance(keys, str) else tuple(keys)
-        self.name = name
+        self.name, self.join = name, join
         names = self.table.column_names
         for key in self.keys:
             if key not in names:
@@ -52,7 +56,7 @@ class Columns(ManyRecords):
 
     def renamed(self, name: str) -> Columns:
         """A copy with the same rows and keys under another name."""
-        return uncopied(self.table, self.keys, name)
+        return uncopied(self.table, self.keys, name, self.join)
 
     def __len__(self) -> int:
         return int(self.table.num_rows)
@@ -63,8 +67,8 @@ class Columns(ManyRecords):
         return f"<Columns {named}{len(self)} rows: {columns}>"
 
 
-def uncopied(table: Any, keys: Sequence[str], name: str) -> Columns:
+def uncopied(table: Any, keys: Sequence[str], name: str, join: str = "") -> Columns:
     """Wrap a table in Columns without copying; it must have passed `as_table`, and not change."""
     columns = Columns.__new__(Columns)
-    columns._set(table, keys, name)  # noqa: SLF001 - its second constructor
+    columns._set(table, keys, name, join)  # noqa: SLF001 - its second constructor
     return columns

@@ -30,12 +30,14 @@ def read_parquet(
     batch_rows: int,
     split: tuple[int, int] = (0, 1),
     warn: Callable[[str], None] | None = None,
+    is_needed: Callable[[Any], bool] | None = None,
 ) -> Generator[Any, None, Any]:
     """The batches of a split, with these columns or all. Raises BadRow.
 
     With `warn`, columns that the file lacks are left out: other files of the job may have them.
     The first split has at least one batch; a later one without rows returns its empty batch.
     `constants` are further columns with one value each; those that the file has too are ignored.
+    A row group may be left out if `is_needed` is false for its metadata.
     """
     try:
         file = parquet.ParquetFile(fd, pre_buffer=True)
@@ -58,7 +60,11 @@ def read_parquet(
             columns = [column for column in columns if column not in unknown]
             stored = [column for column in stored if column not in unknown]
     first, groups = _row_groups(file.metadata, *split)
-    if index and (stored is None or index.name in stored):
+    has_index = index and (stored is None or index.name in stored)
+    if is_needed is not None:
+        needed = [group for group in groups if is_needed(file.metadata.row_group(group))]
+        groups = groups if has_index and needed else needed  # an index counts the rows in between
+    if index and has_index:
         stored = stored and [column for column in stored if column != index.name]
         index = index._replace(values=index.values[first:])
         batches = with_index(_batches(file, groups, stored, batch_rows), index)

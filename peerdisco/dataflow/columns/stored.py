@@ -27,7 +27,7 @@ from peerdisco.dataflow.record_stream import (
 
 ipc: Any = import_module("pyarrow.ipc")
 
-NAMES = b"peerdisco"
+NAMES, JOIN = b"peerdisco", b"peerdisco.join"
 EMPTY_TABLES_MAX, EMPTY_BYTES_MAX = 64, 1 << 16
 """How many tables without rows are remembered, of up to which stored size."""
 
@@ -40,7 +40,8 @@ _READING = ipc.IpcReadOptions(use_threads=False)
 def encoded(columns: Columns) -> Framed:
     """A table as a frame. Raises BadRecord for one that is too large."""
     names = json.dumps([columns.name, columns.keys])
-    table = columns.table.replace_schema_metadata({NAMES: names})
+    join = {JOIN: columns.join} if columns.join else {}
+    table = columns.table.replace_schema_metadata({NAMES: names, **join})
     buffer = pa.BufferOutputStream()
     with ipc.new_stream(buffer, table.schema, options=_WRITING) as stream:
         for batch in batches_of(table):
@@ -75,8 +76,8 @@ def _decoded(frame: Frame, *, trusted: bool) -> Columns:
         table = ipc.open_stream(frame.stored, options=_READING).read_all()
         if not trusted:
             table.validate(full=True)
-        name, keys = json.loads(table.schema.metadata[NAMES])
-        columns = uncopied(as_table(table), keys, name)
+        name, keys = json.loads((notes := table.schema.metadata)[NAMES])
+        columns = uncopied(as_table(table), keys, name, notes.get(JOIN, b"").decode())
     except (pa.ArrowException, OSError, ValueError, TypeError, KeyError) as error:
         raise CorruptRecords(f"the record stream is damaged: {error}") from error
     if table.num_rows != frame.records:

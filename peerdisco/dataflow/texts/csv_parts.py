@@ -39,6 +39,7 @@ class Layout:
 
     Attributes:
         header_end: The offset after the first row below any notes; 0 if the sample lacks it.
+        notes: The number of lines up to the end of these notes.
     """
 
     def __init__(self, sample: bytes, dialect: Dialect | None = None) -> None:
@@ -57,6 +58,8 @@ class Layout:
         self._notes_end = sum(map(len, lines[: dialect.skip or 0]))
         rows = list(_rows(self._table, text[self._table.passed :]))
         padded = _padded_notes([fields for fields, _ in rows]) if dialect.skip is None else 0
+        self.notes = self._table.passed + rows[padded - 1][1] if padded else skip
+        self.delimiter = self._table.delimiter
         del rows[:padded]
         self._has_notes = skip + padded > 0
         self._rows = [fields for fields, _ in rows]

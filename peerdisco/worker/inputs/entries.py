@@ -128,6 +128,8 @@ class Entries:
         stream: All entries, counted.
         url: The input being read; empty before the first and after the last.
         shuffled: The formats of the previous stage's outputs that were read so far.
+        pointed: For a function that reads ahead, the row of the last entry that it is at, or -1 if
+            it is at an earlier entry.
         gauge: Follows how far the input has been read; it must be set before the first entry.
     """
 
@@ -161,6 +163,7 @@ class Entries:
         self.shuffled: dict[FileFormat, None] = {}
         self._order = ColumnOrder(self._on_table)
         self._begun: Iterator[Any] | None = None
+        self.pointed: int | None = None
         self.gauge: Gauge | None = None
         self._opening = self._opened(self._entries)
         self.stream = self._counter.through(chain.from_iterable(self._followed(self._opening)))
@@ -172,12 +175,17 @@ class Entries:
     @property
     def position(self) -> int:
         """Number of the last entry in the current input, from 0; -1 when there is none."""
-        return self.count - self._input_began - 1 if self.url else -1
+        return self.count - self._input_began - 1 if self.url and self.pointed != -1 else -1
 
     @property
     def place(self) -> Place:
         """Where the last entry is in its file."""
-        return self._position.of_entry(self.position + 1) if self.url else Place()
+        place = self._position.of_entry(self.position + 1) if self.url else Place()
+        if self.pointed == -1:
+            return Place(origin_of(self._position.name)[0])
+        if self.pointed is not None and place.row:
+            return Place(place.file, row=place.row + self.pointed)
+        return place
 
     def follow(self, name: str, line: Callable[[], int] | None) -> None:
         """See `RowWatcher`. A function may use a reader for other files, too."""
@@ -233,7 +241,7 @@ class Entries:
         for one in self._begun or chain.from_iterable(self._opening):
             table = table_of(one) if isinstance(one, Batch) else one
             if self._on_table:
-                self._on_table(table.table, table.keys, table.name)
+                self._on_table(table.table, table.keys, table.name, table.join)
             if counted:
                 self._counter.add(len(table))
             yield table

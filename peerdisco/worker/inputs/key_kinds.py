@@ -31,24 +31,24 @@ class KeyKinds:
     def __init__(self, warn: Callable[[str], None], *, is_strict: bool) -> None:
         self._warn = warn
         self._is_strict = is_strict
-        self._tables: dict[tuple[str, _Kinds], str] = {}
+        self._tables: dict[tuple[str, str, _Kinds], str] = {}
         self._of_pairs: set[str] = set()
 
-    def add_table(self, table: Any, keys: Sequence[str], name: str) -> None:
-        """Check a table's key types against those of tables with other names. Raises BadRecord."""
+    def add_table(self, table: Any, keys: Sequence[str], name: str, join: str = "") -> None:
+        """Check a table's key types against those of the others of its join. Raises BadRecord."""
         kinds = tuple(_column_kind(table[key]) for key in keys)
-        if not kinds or (name, kinds) in self._tables:
+        if not kinds or (join, name, kinds) in self._tables:
             return
         columns = ", ".join(f"{key} ({table[key].type})" for key in keys)
         described = f"the table {name!r} has the keys {columns}"
-        for (other, its_kinds), its_words in self._tables.items():
-            if other != name and not _may_meet(kinds, its_kinds):
+        for (its_join, other, its_kinds), its_words in self._tables.items():
+            if its_join == join and other != name and not _may_meet(kinds, its_kinds):
                 remedy = REMEDY if len(kinds) == len(its_kinds) else "give both as many keys"
                 message = f"{KEYS_APART}: {', but '.join(sorted([its_words, described]))}; {remedy}"
                 if self._is_strict:
                     raise BadRecord(f"{message} (an error since 0.3.0)")
                 self._warn(message)
-        self._tables[name, kinds] = described
+        self._tables[join, name, kinds] = described
 
     def add_pairs(self, keys: Sequence[Any]) -> None:
         """Sample a batch's first and last key. Mixed kinds may be intended, so they only warn."""

@@ -56,7 +56,7 @@ class Position:
         function, options = getattr(reader, "func", reader), getattr(reader, "keywords", {})
         if function is arrow_reader:
             self._first_row = int
-        elif function is parquet_reader and options.get("filters") is None:
+        elif function is parquet_reader and not options.get("skip_unless"):
             self._first_row = cache(lambda: _rows_before(file, *options.get("split", (0, 1))))
 
     def through(

@@ -120,6 +120,14 @@ class ReduceInput:
 
         return pl.DataFrame(self.to_arrow(name))
 
+    def arriving(self) -> Iterator[Columns]:
+        """The tables one by one as they arrive, with their names and keys; none is held."""
+        return self._entries.tables()
+
+    def point_at(self, row: int | None) -> None:
+        """Say which row of the last entry errors are about; None if they are about none."""
+        self._entries.pointed = -1 if row is None else row
+
     def parts(self) -> Iterator[ReduceInput]:
         """This input in parts that fit into memory, one after the other.
 

@@ -32,7 +32,8 @@ MODULES = {
     "polars": ("polars",),
     "pyarrow": _TABLES,
     "peerdisco.dataflow.columns": _TABLES,
-    "peerdisco.dataset": (*_TABLES, "duckdb"),
+    # Arrow imports pandas, if it is there, with the first array that it makes of a list.
+    "peerdisco.dataset": (*_TABLES, "duckdb", "pandas", "peerdisco.dataset.tasks"),
     "to_polars": (*_TABLES, "polars"),
     **dict.fromkeys(
         ("parquet", "parquet_reader", "arrow_reader", "to_arrow", "to_pandas"), _TABLES

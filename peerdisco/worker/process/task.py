@@ -31,6 +31,7 @@ import msgspec
 from peerdisco import functions as ready
 from peerdisco import native
 from peerdisco.dataflow import read_records
+from peerdisco.functions.task import ANY
 from peerdisco.security.private_dirs import make_private
 from peerdisco.spec.timing import Phase
 from peerdisco.worker import call_warnings
@@ -255,8 +256,8 @@ class _TaskProcess:
         found = decode(self._call(SideResultWanted(key)) or b"", SideResultFound)
         if found.error:
             raise ConnectionError(found.error)
-        if found.records is None:
-            return None
+        if found.records is None or key.endswith(ANY):
+            return found.records
         return dict(read_records(BytesIO(found.records))).get(key)
 
     def _enter_directory(self, request: RunTask) -> None:

@@ -61,7 +61,9 @@ def test_the_version_is_that_of_the_package():
 
 
 def test_completion_and_help_show_public_names_and_real_defaults():
-    assert sorted([*peerdisco.__all__, "increment_counter", "map", "shared"]) == dir(peerdisco)
+    names = {*dir(peerdisco)} - {"read", "from_items", "sql", "Dataset"}  # these need an extra
+    assert {*peerdisco.__all__, "BadQuery", "increment_counter", "map", "shared"} == names
+    assert all(getattr(peerdisco, name) for name in dir(peerdisco))
     parameters = signature(peerdisco.Job.run).parameters.values()
     defaults = {parameter.name: parameter.default for parameter in parameters}
     assert ((), None, 1, False) == tuple(

@@ -1,0 +1,38 @@
+"""Whether a row group of Parquet may have a row within some bounds, judged by its statistics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Any
+
+Bound = tuple[str, str, Any]
+"""A column, an operator and a value."""
+
+_EXCLUDES: dict[str, Callable[[Any, Any, Any], bool]] = {
+    "=": lambda least, most, value: value < least or most < value,
+    "<": lambda least, _, value: least >= value,
+    "<=": lambda least, _, value: least > value,
+    # Statistics leave NaN out, which in SQL is above all numbers.
+    ">": lambda _, most, value: most <= value and not isinstance(most, float),
+    ">=": lambda _, most, value: most < value and not isinstance(most, float),
+}
+
+
+def may_hold(bounds: Iterable[Bound], constants: Mapping[str, object], group: Any) -> bool:
+    """False if no row can be within all bounds; `constants` are the columns of folders."""
+    chunks = (group.column(number) for number in range(group.num_columns))
+    by_path: dict[str, Any] = {}
+    for chunk in chunks:  # the column "a.b" and the field b of a have the same path
+        by_path[chunk.path_in_schema] = None if chunk.path_in_schema in by_path else chunk
+    for column, operator, value in bounds:
+        if operator not in _EXCLUDES:
+            raise ValueError(f"unknown operator {operator!r}: use one of {', '.join(_EXCLUDES)}")
+        with suppress(AttributeError, KeyError, TypeError, ValueError, ArithmeticError):
+            if column in by_path:
+                least, most = (known := by_path[column].statistics).min, known.max
+            else:
+                least = most = constants[column]
+            if _EXCLUDES[operator](least, most, value):
+                return False
+    return True

@@ -1,0 +1,9 @@
+"""Datasets: lazy tables that compile to pipelines, with DuckDB in each task. Next: `README.md`."""
+
+from importlib.util import find_spec
+
+if not all(map(find_spec, ("duckdb", "numpy", "pyarrow"))):
+    raise ImportError(
+        "datasets need DuckDB, pyarrow and numpy, here and on the nodes that run them: "
+        "pip install '.[data]' in your clone of peerdisco"
+    )

@@ -1,0 +1,155 @@
+"""`Engine`: DuckDB as the evaluator of SQL over streams of Arrow tables."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import lru_cache
+from itertools import chain, islice
+from typing import Any, NamedTuple
+
+import duckdb
+import pyarrow as pa
+
+from peerdisco.dataset.schemas import conformed, empty
+from peerdisco.errors import BadQuery
+
+BATCH_ROWS, BATCH_BYTES = 1 << 16, 8 << 20
+"""The size of the tables that pass from step to step."""
+
+_OPTIMIZERS = "expression_rewriter unused_columns column_lifetime common_subexpressions top_n"
+"""The others would reorder the user's steps, or scan a stream twice."""
+
+
+class Stream(NamedTuple):
+    """Tables of one schema, which can be read once, and their bytes if those are known."""
+
+    schema: pa.Schema
+    tables: Iterable[pa.Table]
+    size: float = math.inf
+
+
+class Query(NamedTuple):
+    """A statement that has not run yet, with the streams that it reads by their names."""
+
+    schema: pa.Schema
+    text: str
+    streams: Mapping[str, Stream]
+
+    @property
+    def size(self) -> float:
+        return sum(stream.size for stream in self.streams.values())
+
+
+def quoted(name: str) -> str:
+    """A name as an identifier of SQL. Raises BadQuery."""
+    if not name or "\0" in name:
+        raise BadQuery(f"SQL cannot name the column {name!r}: rename it with map or map_batches")
+    return '"' + name.replace('"', '""') + '"'
+
+
+def batch_rows(sample: pa.Table) -> int:
+    """How many rows like these make a batch."""
+    if not (size := sample.nbytes) or not len(sample):
+        return BATCH_ROWS
+    return int(max(1, min(BATCH_ROWS, BATCH_BYTES * len(sample) // size)))
+
+
+class Engine:
+    """A database without tables. It starts no thread, so the caller's reads the streams.
+
+    Its methods raise BadQuery, MemoryError and OSError.
+    """
+
+    def __init__(self, **settings: str) -> None:
+        fixed: dict[str, Any] = {
+            "threads": 1,
+            "async_threads": 0,
+            "autoinstall_known_extensions": False,
+            "python_enable_replacements": False,
+        }
+        self._database = duckdb.connect(config=fixed | settings)
+        known = (name for (name,) in self._database.execute("FROM duckdb_optimizers()").fetchall())
+        others = ",".join(name for name in known if name not in _OPTIMIZERS.split())
+        self._database.execute(
+            f"SET GLOBAL disabled_optimizers = '{others}'; SET GLOBAL TimeZone = 'UTC'"
+        )
+
+    def rows(self, text: str, *parameters: object) -> list[tuple[Any, ...]]:
+        """Run a statement that reads no table."""
+        with self._cursor() as cursor:
+            return cursor.execute(text, parameters).fetchall()
+
+    def columns(self, text: str, schemas: Mapping[str, pa.Schema]) -> list[tuple[pa.Field, str]]:
+        """The columns of a statement over tables of these schemas, with their types in SQL."""
+        with self._cursor() as cursor:
+            for name, schema in schemas.items():
+                cursor.register(name, empty(schema).to_reader())
+            relation = cursor.sql(text)
+            kinds = list(map(str, relation.types))
+            return list(zip(relation.limit(0).to_arrow_table().schema, kinds, strict=True))
+
+    def run(self, query: Query) -> Iterator[pa.Table]:
+        """Yield a query's rows. What its streams raise is raised as it is."""
+        failures: list[BaseException] = []
+        readers, rows = {}, BATCH_ROWS
+        for name, stream in query.streams.items():
+            tables = iter(stream.tables)
+            first = list(islice(tables, 1))
+            rows = min([rows, *map(batch_rows, first)])
+            readers[name] = _reader(stream.schema, chain(first, tables), failures)
+        try:
+            with self._cursor() as cursor:
+                for name, reader in readers.items():
+                    cursor.register(name, reader)
+                for batch in cursor.sql(query.text).to_arrow_reader(rows):
+                    yield conformed(pa.Table.from_batches([batch]), query.schema)
+        except Exception:
+            if not failures:
+                raise
+        if failures:
+            raise failures[0]
+
+    @contextmanager
+    def _cursor(self) -> Iterator[duckdb.DuckDBPyConnection]:
+        try:
+            with self._database.cursor() as cursor:
+                cursor.execute("SET enable_progress_bar = false")
+                yield cursor
+        except (duckdb.Error, OSError) as error:  # within a stream, Arrow makes an OSError of all
+            message = str(error).partition("\nLINE ")[0].strip()  # the excerpt is not the user's
+            if message.startswith("Out of Memory") or "bad_alloc" in message:
+                raise MemoryError(message.partition("\n")[0]) from None
+            raise (OSError if message.startswith("IO Error") else BadQuery)(message) from None
+
+
+def _reader(
+    schema: pa.Schema, tables: Iterable[pa.Table], failures: list[BaseException]
+) -> pa.RecordBatchReader:
+    # DuckDB would cut nanoseconds off in silence; this cast refuses to.
+    fed = pa.schema(
+        field.with_type(pa.duration("us")) if field.type == pa.duration("ns") else field
+        for field in schema
+    )
+
+    def batches() -> Iterator[pa.RecordBatch]:
+        try:
+            for table in filter(len, tables):
+                yield from conformed(table, fed).to_batches()
+        except (Exception, KeyboardInterrupt, SystemExit) as error:
+            failures.append(error)
+            raise OSError("a step before this one has failed") from None
+
+    return pa.RecordBatchReader.from_batches(fed, batches())
+
+
+def planning_engine() -> Engine:
+    """The engine with which this process parses and checks SQL."""
+    return _engine_of(os.getpid())
+
+
+@lru_cache(1)
+def _engine_of(_process: int) -> Engine:
+    return Engine()

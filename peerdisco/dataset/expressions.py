@@ -1,0 +1,306 @@
+"""SQL expressions: what they refer to, and whether a task that sees some rows can evaluate them.
+
+DuckDB parses and prints them; this module only looks at its syntax trees, on the client.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cache
+from typing import Any
+
+import duckdb
+import pyarrow as pa
+
+from peerdisco.dataset.engine import planning_engine, quoted
+from peerdisco.dataset.schemas import field_of
+from peerdisco.errors import BadQuery
+
+Tree = dict[str, Any]
+
+_ONE_PART = "would see only the rows of one task: use group_by and join, or map_groups"
+_REFUSED = {
+    "WINDOW": f"a window function {_ONE_PART}",
+    "SUBQUERY": f"a subquery {_ONE_PART}",
+    "STAR": "name each column; with_columns keeps all the others",
+    "POSITIONAL_REFERENCE": "call the column by its name",
+    "COLLATE": "tasks compare texts by their bytes: use lower() or strip_accents()",
+}
+_CLOCKS = re.compile(r"(get_)?current_(local)?(date|time|timestamp)|localtimestamp")
+_CLOCK_FUNCTIONS = ("now", "today", "transaction_timestamp", "ago")
+_DIVISIBLE = ("count_star", "count", "sum", "min", "max", "avg", "mean")
+_COMPARISONS = {
+    "COMPARE_EQUAL": ("=", "="),
+    "COMPARE_LESSTHAN": ("<", ">"),
+    "COMPARE_LESSTHANOREQUALTO": ("<=", ">="),
+    "COMPARE_GREATERTHAN": (">", "<"),
+    "COMPARE_GREATERTHANOREQUALTO": (">=", "<="),
+}
+"""The operator of each comparison, and that with its sides swapped."""
+
+
+@dataclass(frozen=True)
+class Sql:
+    """SQL with values, as `sql` returns it."""
+
+    text: str
+    values: Mapping[str, Any]
+
+
+def sql(text: str, /, **values: Any) -> Sql:
+    """SQL in which each `$name` stands for a value, as in `sql("city = $c", c="O'Fallon")`.
+
+    A dataset takes it wherever it takes SQL. A value is never read as SQL, whatever it contains.
+    """
+    return Sql(text, values)
+
+
+@dataclass(frozen=True)
+class Expression:
+    """A checked expression.
+
+    Attributes:
+        text: The expression with its values, ready to be a part of a statement.
+        shown: As the user wrote it, without the values, which may be secret.
+        columns: The names that may refer to columns.
+        is_column: Whether it is only the name of a column.
+        unnests: Whether it may make several rows of one.
+        order: For a term of an order, its direction and the place of nulls.
+    """
+
+    text: str
+    shown: str
+    columns: tuple[str, ...]
+    is_column: bool = False
+    unnests: bool = False
+    order: str = ""
+
+
+@dataclass(frozen=True)
+class Division:
+    """Aggregates that tasks compute in part, before the shuffle.
+
+    Attributes:
+        calls: The function of each distinct aggregate, and the text that follows its name.
+        results: The expressions, in which `aggregate N` stands for a call.
+        is_plain: Whether they only count, add and compare columns. Then parts with different
+            types give what the whole gives.
+    """
+
+    calls: tuple[tuple[str, str], ...]
+    results: tuple[str, ...]
+    is_plain: bool
+
+
+def column(name: str) -> Expression:
+    """The expression for a column. Raises BadQuery and TypeError."""
+    if not isinstance(name, str):
+        raise TypeError(f"expected the name of a column; got {name!r:.100}")
+    return Expression(quoted(name), name, (name,), is_column=True)
+
+
+def expression(given: str | Sql, *, aggregates: bool = False) -> Expression:
+    """Parse and check an expression. Raises BadQuery and TypeError."""
+    given = _as_sql(given)
+    return _checked(_parsed(given.text), given, aggregates=aggregates)
+
+
+def order_terms(given: str | Sql) -> list[Expression]:
+    """Parse what may follow `ORDER BY`. Raises BadQuery and TypeError."""
+    given = _as_sql(given)
+    node = _statement(f"SELECT 1 ORDER BY {given.text}", given.text)["statements"][0]["node"]
+    if len(node["modifiers"]) > 1:
+        raise BadQuery(f"{given.text!r} is more than an order: take(n) gives the first rows")
+    terms = []
+    for one in node["modifiers"][0]["orders"]:
+        if one["expression"]["class"] in ("CONSTANT", "PARAMETER"):
+            raise BadQuery(f"{given.text!r} orders by a constant: name a column, as in 'n desc'")
+        direction = "DESC" if one["type"] == "DESCENDING" else "ASC"
+        nulls = "FIRST" if one["null_order"] == "NULLS FIRST" else "LAST"
+        terms.append(_checked(one["expression"], given, order=f"{direction} NULLS {nulls}"))
+    return terms
+
+
+def _as_sql(given: object) -> Sql:
+    if not isinstance(given, str | Sql):
+        raise TypeError(f"expected SQL, as a string or sql(...); got {given!r:.100}")
+    return Sql(given, {}) if isinstance(given, str) else given
+
+
+def _checked(tree: Tree, given: Sql, *, aggregates: bool = False, order: str = "") -> Expression:
+    columns: dict[str, None] = {}
+    unnests = False
+    for node in _nodes(tree):
+        function = node.get("function_name", "").lower()
+        path = node.get("column_names") or node.get("qualified_name", {}).get("path", [])[:-1]
+        columns |= dict.fromkeys(path[:1])  # `name.lower()` refers to a column, too
+        unnests |= function in _functions("unnest")
+        problem = _REFUSED.get(node["class"])
+        word = function or "".join(path).lower()
+        if function in _CLOCK_FUNCTIONS or (
+            _CLOCKS.fullmatch(word) and quoted(word) not in given.text.lower()
+        ):
+            problem = "each task would read its own clock: pass the time, as in sql('$t', t=now)"
+        if not problem and not aggregates and function in _functions("aggregate"):
+            problem = "an aggregate belongs in group_by(...).agg(...), which needs no keys"
+        if problem:
+            raise BadQuery(f"cannot use {given.text!r}: {problem}")
+    text = _printed(_replaced(tree, lambda node: _value(node, given)))
+    shown = " ".join(given.text.split())
+    return Expression(text, shown, tuple(columns), _is_column(tree), unnests, order)
+
+
+def _value(node: Tree, given: Sql) -> Tree | None:
+    if node["class"] != "PARAMETER":
+        return None
+    if (name := node["identifier"]) not in given.values:
+        raise BadQuery(f"{given.text!r} needs a value for ${name}: pass sql(text, {name}=...)")
+    value = given.values[name]
+    value = sorted(value, key=repr) if isinstance(value, set | frozenset) else value
+    try:
+        return _parsed(str(duckdb.ConstantExpression(value)))
+    except (duckdb.Error, BadQuery):
+        raise BadQuery(f"SQL has no value for {name}={value!r:.100}") from None
+
+
+def divided(results: list[Expression]) -> Division | None:
+    """Take the aggregates out of expressions; None unless all can be computed in parts."""
+    calls: dict[str, Tree] = {}
+
+    def reference(node: Tree) -> Tree | None:
+        if node.get("function_name", "").lower() not in _functions("aggregate"):
+            return None
+        calls[text := _printed(node)] = node
+        return _parsed(quoted(f"aggregate {list(calls).index(text)}"))
+
+    texts = tuple(_printed(_replaced(_parsed(one.text), reference)) for one in results)
+    found, is_plain = [], True
+    for text, node in calls.items():
+        function = node["function_name"].lower().replace("mean", "avg")
+        arguments = [one["expression"] for one in node["arguments"]]
+        has_options = node["distinct"] or node["schema"] or node["export_state"]
+        if (
+            function not in _DIVISIBLE
+            or has_options
+            or node["order_bys"]["orders"]
+            or arguments[1:]
+        ):
+            return None
+        found.append((function, text[text.index("(") :]))
+        is_plain &= function != "avg" and not node["filter"] and all(map(_is_column, arguments))
+    return Division(tuple(found), texts, is_plain) if found else None
+
+
+def bounds(condition: Expression, schema: pa.Schema) -> Iterator[tuple[str, str, Any]]:
+    """Yield comparisons of a column with a value that hold wherever the condition does."""
+    for left, operator, right in _comparisons(_parsed(condition.text)):
+        if _is_column(left) and all(map(_is_constant, _nodes(right))):
+            with suppress(BadQuery):
+                field = field_of(schema, left["column_names"][0])
+                if (value := _exactly_as(_printed(right), field)) is not None:
+                    yield field.name, operator, value
+
+
+def _comparisons(node: Tree) -> Iterator[tuple[Tree, str, Tree]]:
+    if node["type"] == "CONJUNCTION_AND":
+        for child in node["children"]:
+            yield from _comparisons(child)
+    elif node["type"] == "COMPARE_BETWEEN":
+        yield from ((node["input"], ">=", node["lower"]), (node["input"], "<=", node["upper"]))
+    elif operators := _COMPARISONS.get(node["type"]):
+        yield node["left"], operators[0], node["right"]
+        yield node["right"], operators[1], node["left"]
+
+
+def _is_constant(node: Tree) -> bool:
+    is_arithmetic = re.fullmatch(r"[-+*]|trunc|to_\w+s", node.get("function_name", ""))
+    return node["class"] in ("CONSTANT", "CAST", "TYPE") or bool(
+        is_arithmetic and not node["schema"]
+    )
+
+
+def _exactly_as(constant: str, field: pa.Field) -> Any:
+    """A constant as a value of a column; None if the column would be converted to compare it."""
+    engine, view = planning_engine(), {"t": pa.schema([field.with_name("x")])}
+    (_, kind), (_, own) = engine.columns(f"SELECT x, {constant} FROM t", view)
+    is_rounded = own in ("FLOAT", "DOUBLE") and kind not in (own, "DOUBLE")
+    is_parsed = kind == "VARCHAR" != own
+    if is_rounded or is_parsed or field.type.num_fields or kind.endswith(("_NS", "INTERVAL")):
+        return None
+    value = f"CAST({constant} AS {kind})"
+    is_finite = f"{value}::VARCHAR NOT SIMILAR TO '-?(nan|inf|infinity)'"
+    return engine.rows(f"SELECT if({value} = {constant} AND {is_finite}, {value}, NULL)")[0][0]
+
+
+def _is_column(node: Tree) -> bool:
+    return len(node.get("column_names", ())) == 1
+
+
+def _statement(text: str, shown: str) -> Tree:
+    tree: Tree = json.loads(planning_engine().rows("SELECT json_serialize_sql(?)", text)[0][0])
+    if tree["error"] or len(tree["statements"]) != 1 or "\0" in text:
+        raise BadQuery(
+            f"{shown!r} is no expression of SQL: {tree.get('error_message', 'it has more')}. Texts "
+            "need 'single quotes', and names that are keywords or have blanks \"double quotes\""
+        )
+    return tree
+
+
+@cache
+def _frame() -> Tree:
+    return _statement("SELECT 1", "")
+
+
+def _parsed(text: str) -> Tree:
+    node = _statement(f"SELECT {text}", text)["statements"][0]["node"]
+    frame, selected = _frame()["statements"][0]["node"], node.get("select_list", [])
+    if node != frame | {"select_list": selected} or len(selected) != 1 or selected[0]["alias"]:
+        raise BadQuery(
+            f"{text!r} is not one expression: name each result by a keyword, as in "
+            "total='a + b', and put names with blanks in \"double quotes\""
+        )
+    return dict(selected[0])
+
+
+def _printed(tree: Tree) -> str:
+    statement = _frame()["statements"][0]
+    statement = statement | {"node": statement["node"] | {"select_list": [tree | {"alias": ""}]}}
+    whole = json.dumps(_frame() | {"statements": [statement]})
+    text: str = planning_engine().rows("SELECT json_deserialize_sql(?)", whole)[0][0]
+    return text.removeprefix("SELECT ")
+
+
+def _nodes(part: Any) -> Iterator[Tree]:
+    if isinstance(part, dict) and "class" in part:
+        yield part
+    if isinstance(part, dict | list):
+        for child in part.values() if isinstance(part, dict) else part:
+            yield from _nodes(child)
+
+
+def _replaced(part: Any, replacement: Callable[[Tree], Tree | None]) -> Any:
+    if isinstance(part, list):
+        return [_replaced(child, replacement) for child in part]
+    if not isinstance(part, dict):
+        return part
+    if "class" in part and (other := replacement(part)) is not None:
+        return other | {"alias": part["alias"]}
+    return {key: _replaced(child, replacement) for key, child in part.items()}
+
+
+@cache
+def _functions(kind: str) -> frozenset[str]:
+    """The names of the functions that `aggregate` or `unnest`, with the macros that call them."""
+    rows = planning_engine().rows(
+        "SELECT DISTINCT function_name, macro_definition FROM duckdb_functions() "
+        "WHERE function_type IN ('aggregate', 'macro')"
+    )
+    calls = [(name, re.findall(r'(\w+)"?\(', body)) for name, body in rows if body]
+    found = {"unnest", "unlist"} if kind == "unnest" else {name for name, body in rows if not body}
+    while more := {name for name, called in calls if found.intersection(called)} - found:
+        found |= more
+    return frozenset(found)

@@ -1,0 +1,76 @@
+"""The files behind a source, as the client lists and opens them to learn their columns."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from pathlib import Path
+from typing import IO, Any
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.jobs.inputs import Input, TableFile, find_inputs
+from peerdisco.client.jobs.splitting import opened_in_ranges
+from peerdisco.client.opening import open_any
+from peerdisco.client.tagging.walking import expand
+from peerdisco.spec.table_folders import is_marker, name_in_table
+from peerdisco.stores.urls import locate
+from peerdisco_common.range_file import RangeFile, ReadAt
+from peerdisco_common.rest.file_names import file_name, readable
+from peerdisco_common.urls import BLOB, FILE, WEB, file_path, is_foreign
+
+
+@dataclass(frozen=True)
+class File:
+    """One input of a job: a file, or a chunk of one.
+
+    Attributes:
+        given: What names it alone among a job's inputs.
+        name: As its reader is told it, with the lines of a chunk and the columns of its folders.
+    """
+
+    given: Input
+    name: str
+    place: Path | Sequence[str]
+
+    def open(self, cluster: Cluster) -> IO[bytes]:
+        """Open it, seekable if possible. It may raise anything: some only the nodes can read."""
+        if isinstance(self.place, Path):
+            return self.place.open("rb")
+        url = readable(self.place)[0]
+        if url.startswith(FILE):
+            return Path(file_path(url)).open("rb")
+        if is_foreign(url):
+            system, path = locate(url)
+            return system.open(path)  # type: ignore[no-any-return]  # fsspec has no types
+        if url.startswith((BLOB, *WEB)):
+            size, _, read_at = opened_in_ranges(cluster, url)
+            if size:
+                return io.BufferedReader(_Ranges(size, read_at))
+        return open_any(cluster, self.place)
+
+
+class _Ranges(RangeFile):
+    def __init__(self, size: int, read_at: ReadAt) -> None:
+        self.size, self._read_at = size, read_at
+
+    def read_at(self, offset: int, size: int) -> bytes:
+        size = min(size, self.size - offset)
+        return self._read_at(offset, size) if size > 0 else b""
+
+
+def files_of(cluster: Cluster, given: Iterable[Input], count: int | None = None) -> list[File]:
+    """List the first files of some inputs, or all. Raises BadInput and NotFound."""
+    in_tables: set[str] = set()
+
+    def each(place: Any) -> Iterator[File]:
+        for one in [place] if isinstance(place, Path) else expand(cluster, [place]):
+            name = str(one if isinstance(one, Path) else file_name(one) or one[0])
+            if name in in_tables:
+                yield File(TableFile(name), name_in_table(name), one)
+            elif not is_marker(name):
+                yield File(one, name, one)
+
+    places = find_inputs(cluster, given, in_table=in_tables.add)
+    return list(islice((file for place in places for file in each(place)), count))

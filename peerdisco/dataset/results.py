@@ -1,0 +1,50 @@
+"""`Rows`: the result of a dataset, which stays in the cluster until it is read."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import chain
+from typing import Any
+
+import pyarrow as pa
+
+from peerdisco.client.job import Job
+from peerdisco.client.jobs.first_rows import FirstRows
+from peerdisco.client.jobs.records import COLUMNS, Records
+from peerdisco.client.results import ResultUrls, result_iterator
+from peerdisco.dataflow.records import result_tables
+from peerdisco.dataflow.writing.cells import with_columns
+from peerdisco.dataset.rows import rows_of
+from peerdisco.dataset.schemas import VALUE, conformed, empty, visible
+
+
+class Rows(Records):
+    """What `Dataset.collect` returns: `Records` that are rows, as a dataset's functions get them.
+
+    Attributes:
+        schema: The columns, as a schema of Arrow.
+        jobs: The jobs of the query that were kept, for their counters, bad records and pages. The
+            last one holds the rows, until it is purged.
+    """
+
+    def __init__(self, urls: ResultUrls, schema: pa.Schema, jobs: Sequence[Job]) -> None:
+        super().__init__(jobs[-1].cluster, lambda _: map(rows_of, self._tables()))
+        self._urls = urls
+        self.schema = visible(schema)
+        self.jobs = tuple(jobs)
+        is_bare = self.schema.names == [VALUE]
+        self._first_rows = FirstRows(lambda _: [({VALUE: row} if is_bare else row for row in self)])
+
+    def rows(self, columns: Sequence[str] = COLUMNS) -> Iterator[tuple[Any, ...]]:
+        """The rows as tuples of all columns, or of these."""
+        for table in self._tables():
+            yield from (tuple(row.values()) for row in with_columns(table, columns).to_pylist())
+
+    def _tables(self) -> Iterator[pa.Table]:
+        return chain(stored_tables(self._urls, self.schema), [empty(self.schema)])
+
+
+def stored_tables(urls: ResultUrls, schema: pa.Schema) -> Iterator[pa.Table]:
+    """Read the results of a query's job."""
+    stored = result_iterator(urls, reader=result_tables)
+    return (conformed(one.table, schema) for one in stored if one)

@@ -1,0 +1,364 @@
+"""`DatasetStage`: the `process` function of a dataset's stages.
+
+A task pulls each of its outputs through the steps. Adjacent SQL becomes one statement, adjacent
+functions pass objects one by one, and only what is read twice or arrives mixed is held.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from functools import lru_cache, partial
+from itertools import chain, count, groupby, islice
+from typing import Any
+
+import pyarrow as pa
+
+from peerdisco.dataflow.columns.columns import Columns, uncopied
+from peerdisco.dataflow.columns.frames import NULLABLE
+from peerdisco.dataflow.columns.tables import as_table
+from peerdisco.dataflow.heavy_keys import HeavyKeys
+from peerdisco.dataflow.keys import default_partition
+from peerdisco.dataset.engine import Engine, Query, Stream
+from peerdisco.dataset.learning import learnt, noting, prefix_of
+from peerdisco.dataset.nodes import Binding, Node, bound
+from peerdisco.dataset.python_steps import (
+    BatchFunction,
+    Broadcast,
+    Exchange,
+    Limit,
+    Read,
+    RowFunction,
+    Tabulate,
+)
+from peerdisco.dataset.rows import pickled, rows_of, unpickled
+from peerdisco.dataset.schemas import (
+    UNKNOWN,
+    conformed,
+    empty,
+    field_of,
+    narrowed,
+    unified,
+    visible,
+)
+from peerdisco.dataset.spool import Spools, deserialized
+from peerdisco.dataset.steps import EVERY, KEY, Join, SqlStep, lowered, over
+from peerdisco.errors import BadQuery
+from peerdisco.functions.bad_records import set_aside
+from peerdisco.functions.task import Task, get, keys_with, this_input_name
+from peerdisco.worker.failed_record import VALUE_CHARACTERS_MAX, record_text
+
+SQL_BYTES_DEFAULT = 1 << 30
+SQL_SHARE, HELD_SHARE = 1 / 3, 1 / 2
+"""DuckDB's share of a task's `memory`, and that of the spools in what a task may buffer."""
+NOTES_MAX = 1024
+"""How many notes of types a process remembers."""
+NO_ROWS = " (no rows)"
+"""Ends the name of an input that only gives a source without content a task."""
+OTHER_QUERY = (
+    "the stage before has written its rows for another query: a dataset can resume a job only if "
+    "its SQL and its shuffles are the same. Run it without resume="
+)
+
+
+class Session:
+    """What a process keeps for all its tasks of a stage, as a `per_process`."""
+
+    engine: Engine
+
+    def __init__(self) -> None:
+        self.note = lru_cache(NOTES_MAX)(get)
+        self.broadcasts: dict[Node, pa.Table] = {}
+
+    def __call__(self, memory_bytes: int) -> Session:
+        if not hasattr(self, "engine"):
+            limit = int(memory_bytes * SQL_SHARE) or SQL_BYTES_DEFAULT
+            self.engine = Engine(memory_limit=f"{limit}B", temp_directory=os.path.abspath("spill"))
+        return self
+
+
+@dataclass(frozen=True, eq=False)
+class DatasetStage:
+    """One stage of a query.
+
+    Attributes:
+        graph: Its nodes and all before them, each after its inputs, so that pickles stay flat.
+        nodes: Its own nodes.
+        inputs: The sources and exchanges that it reads or carries, by their names.
+        outputs: The exchanges that begin here, or the result.
+        shuffled: If a shuffle follows, the exchanges that end there; else None.
+        is_written: Whether the result is the job's `output`.
+    """
+
+    graph: Sequence[Node]
+    nodes: Sequence[Node]
+    inputs: Mapping[str, Node]
+    outputs: Sequence[Node]
+    shuffled: Sequence[Node] | None
+    is_written: bool
+    session: Callable[[int], Session]
+
+    def __call__(self, interface: Any, _state: None, _label: int, records: Any) -> None:
+        with closing(Spools(int(interface.buffer_bytes * HELD_SHARE))) as spools:
+            _Task(self, interface, records, spools).run()
+
+
+class _Task:
+    def __init__(self, stage: DatasetStage, interface: Any, records: Any, spools: Spools) -> None:
+        self._stage, self._interface, self._records = stage, interface, records
+        self._spools = spools
+        self._session = stage.session(interface.memory_bytes)
+        self._bindings: dict[Node, Binding] = {}
+        self._views = count()
+        self._row = 0
+        """The row of the source's last table that functions are at."""
+        self._live: set[Node] = set()
+        self._held: set[Node] = set()
+        readers = (node for node in stage.nodes if not isinstance(node.step, Exchange))
+        self._readers = Counter(one for node in readers for one in node.inputs)
+        self._readers.update(map(_written, stage.outputs))
+
+    def run(self) -> None:
+        self._records.point_at(None)
+        self._receive()
+        for node in self._stage.nodes:
+            if self._live.intersection(node.inputs):
+                self._live.add(node)
+        try:
+            for output in self._stage.outputs:
+                if _written(output) in self._live:
+                    self._send(output)
+        except MemoryError as error:
+            error.add_note(" ".join([*self._heavy_keys(), "Give the query more memory=."]))
+            raise
+
+    def _receive(self) -> None:
+        inputs = self._stage.inputs
+        if isinstance(self._stage.nodes[0].step, Read):
+            self._live.add(inputs[this_input_name().removesuffix(NO_ROWS)])
+            return
+        for one in self._records.arriving():
+            if (node := inputs.get(one.name)) is None:
+                raise BadQuery(OTHER_QUERY)
+            if node in self._stage.nodes:
+                self._spools.add(node, one.table)
+                self._live.add(node)
+            else:
+                self._write(node, one.table)
+
+    def _send(self, output: Node) -> None:
+        node, has_rows = _written(output), False
+        for table in filter(len, self._packed(node)):
+            self._write(output, table)
+            has_rows = True
+        if not has_rows:  # so that a task of the next stage runs the steps after it
+            is_known = node.is_typed and not node.is_learning
+            self._write(output, empty(self._schema(node) if is_known else unified([])))
+
+    def _write(self, output: Node, table: pa.Table) -> None:
+        step, interface, shuffled = output.step, self._interface, self._stage.shuffled
+        if not isinstance(step, Exchange):
+            if self._stage.is_written:
+                table = _as_result(table)
+            interface.output(0).add(uncopied(as_table(table), (), ""))
+            return
+        if output.is_typed:
+            table = conformed(table, narrowed(table.schema, output.wanted))
+        keys: list[str] = []
+        if shuffled is None or (output in shuffled and step.keys == ()):
+            target = interface.output(0)
+        elif output in shuffled and step.keys:
+            target = interface.partitioned_output()
+            table, keys = _keyed(table, step)
+        else:  # any task may take these rows
+            assert Task.unasked is not None
+            target = interface.output(Task.unasked.taskid % interface.partitions)
+        target.add(uncopied(as_table(table), keys, step.name, join=step.name))
+
+    def _schema(self, node: Node) -> pa.Schema:
+        return self._binding(node).schema
+
+    def _binding(self, node: Node) -> Binding:
+        if (binding := node.binding or self._bindings.get(node)) is not None:
+            return binding
+        if isinstance(node.step, Tabulate):
+            notes = map(self._session.note, keys_with(prefix_of(node)))
+            binding = Binding(learnt(filter(None, notes)))
+        else:
+            binding = bound(node, self._session.engine, self._schema)
+        assert binding is not None
+        return self._bindings.setdefault(node, binding)
+
+    def _packed(self, node: Node) -> Iterable[pa.Table]:
+        return pickled(self._read(node)) if node.gives_rows else self._read(node)
+
+    def _read(self, node: Node) -> Iterable[Any]:
+        """The rows or the tables of a node, for one of its readers."""
+        if isinstance(node.step, Broadcast):
+            if node not in self._session.broadcasts:
+                self._session.broadcasts[node] = deserialized(node.step.data)
+            return [self._session.broadcasts[node]]
+        if node not in self._live:
+            return ()
+        if isinstance(node.step, Exchange):
+            if node.is_typed:
+                return map(partial(conformed, schema=self._schema(node)), self._spools.read(node))
+        elif self._readers[node] == 1:
+            return self._computed(node)
+        elif node not in self._held:
+            self._held.add(node)
+            for table in pickled(self._computed(node)) if node.gives_rows else self._computed(node):
+                self._spools.add(node, table)
+        return unpickled(self._spools.read(node)) if node.gives_rows else self._spools.read(node)
+
+    def _computed(self, node: Node) -> Iterable[Any]:
+        step, reject = node.step, partial(self._reject, node)
+        if isinstance(step, Read):
+            entries = iter(() if this_input_name().endswith(NO_ROWS) else self._records)
+            read = step.decode(entries, node.wanted, reject)
+            return (
+                map(partial(conformed, schema=self._schema(node)), read) if node.is_typed else read
+            )
+        given = node.inputs[0]
+        match step:
+            case SqlStep():
+                return self._by_types(node) if node.is_learning else self._run(self._query(node))
+            case RowFunction():
+                return step.apply(self._rows(given), reject)
+            case BatchFunction():
+                return step.apply(self._read(given), reject)
+            case Tabulate():
+                convert = step.of_rows if given.gives_rows else step.of_tables
+                tables = convert(self._read(given), node.wanted, reject)
+                return noting(node, tables) if node.is_learning else tables
+            case Limit():
+                read = self._read(given)
+                return islice(read, step.count) if node.gives_rows else step.of_tables(read)
+        tables = chain.from_iterable(map(self._read, node.inputs))
+        return map(partial(conformed, schema=self._schema(node)), tables)
+
+    def _rows(self, node: Node) -> Iterable[Any]:
+        if node.gives_rows:
+            return self._read(node)
+        convert = self._numbered if isinstance(node.step, Read) else rows_of
+        return chain.from_iterable(map(convert, self._read(node)))
+
+    def _numbered(self, table: pa.Table) -> Iterator[Any]:
+        for self._row, row in enumerate(rows_of(table)):
+            yield row
+
+    def _run(self, query: Query) -> Iterator[pa.Table]:
+        return self._session.engine.run(query)
+
+    def _query(self, node: Node) -> Query:
+        """The statement of a node, with those of its inputs that nothing else reads."""
+        binding, step = self._binding(node), node.step
+        inputs = list(map(self._subquery, node.inputs, binding.inputs))
+        # DuckDB holds the second side in memory, and cannot know the sizes of streams.
+        is_symmetric = isinstance(step, Join) and step.how in ("inner", "full")
+        swapped = is_symmetric and inputs[0].size < inputs[1].size
+        text = over(binding.statement, [f"({one.text})" for one in inputs], swapped=swapped)
+        return Query(binding.schema, text, {k: v for one in inputs for k, v in one.streams.items()})
+
+    def _subquery(self, node: Node, schema: pa.Schema) -> Query:
+        is_fused = isinstance(node.step, SqlStep) and self._readers[node] == 1
+        if is_fused and node in self._live and UNKNOWN not in schema.names:
+            return self._query(node)
+        name, stream = f"t{next(self._views)}", Stream(schema, self._read(node))
+        size = len(node.step.data) if isinstance(node.step, Broadcast) else stream.size
+        stream = stream._replace(size=self._spools.sizes.get(node, size))
+        return Query(schema, f"FROM {name}", {name: stream})
+
+    def _by_types(self, node: Node) -> Iterator[pa.Table]:
+        """Aggregate rows whose types are still being learnt, and begin anew when these widen."""
+        schema = seen = pa.schema([])
+
+        def widened(table: pa.Table) -> pa.Schema:
+            nonlocal schema, seen
+            if table.schema != seen:
+                schema, seen = unified([schema, table.schema]), table.schema
+            return schema
+
+        for known, tables in groupby(self._read(node.inputs[0]), widened):
+            given = {node.inputs[0]: known.append(pa.field(UNKNOWN, pa.null()))}
+            binding = bound(node, self._session.engine, given.get)
+            assert binding is not None
+            streams = {"t": Stream(binding.inputs[0], tables)}
+            yield from self._run(Query(binding.schema, over(binding.statement, ["t"]), streams))
+
+    def _reject(self, node: Node, error: Exception, record: Any) -> None:
+        """Set a record aside, or raise; with its line or row, unless a step has read ahead."""
+        first = node
+        while isinstance(first.step, RowFunction) and self._readers[first.inputs[0]] == 1:
+            first = first.inputs[0]
+        self._records.point_at(self._row if isinstance(first.step, Read) else None)
+        rows = len(record) if isinstance(record, pa.Table) else 1
+        record = next(rows_of(record[:1])) if isinstance(record, pa.Table) else record
+        try:
+            set_aside(error, record, count=rows)
+        except Exception:
+            which = "row" if rows == 1 else f"the first of {rows} rows"
+            error.add_note(f"{which} = {record_text(record, VALUE_CHARACTERS_MAX)}")
+            raise
+        self._records.point_at(None)
+
+    def _heavy_keys(self) -> Iterator[str]:
+        for node in self._stage.nodes:
+            if isinstance(node.step, Exchange) and node.step.keys not in (None, (), EVERY):
+                sample, keys = HeavyKeys(), node.step.keys or ()
+                for table in self._spools.read(node):
+                    names = [name for name in table.column_names if name.lower() in lowered(keys)]
+                    sample.add([uncopied(table, names, "")], 0)
+                for key, rows in sample.heaviest()[:1]:
+                    yield f"About {rows:,} rows of this task have {', '.join(keys)} = {key}."
+
+
+def _written(output: Node) -> Node:
+    return output.inputs[0] if isinstance(output.step, Exchange) else output
+
+
+def _as_result(table: pa.Table) -> pa.Table:
+    """Integers are marked as nullable in all parts: if only some had nulls, all were rewritten."""
+    schema = pa.schema(
+        one.with_metadata({NULLABLE: b""}) if pa.types.is_integer(one.type) else one
+        for one in visible(table.schema)
+    )
+    return pa.Table.from_arrays(conformed(table, schema).columns, schema=schema)
+
+
+def _keyed(table: pa.Table, exchange: Exchange) -> tuple[pa.Table, list[str]]:
+    """A table for a shuffle, and the columns by which it is partitioned."""
+    keys: list[str] = []
+    for key in table.column_names if exchange.keys == EVERY else exchange.keys or ():
+        if key.lower() not in lowered(table.column_names):  # the next stage judges that
+            table = table.append_column(key, pa.nulls(len(table)))
+        name = field_of(table.schema, key).name
+        if exchange.drops_nulls and table[name].null_count:
+            table = table.filter(table[name].is_valid())
+        if pa.types.is_nested(table[name].type):
+            hashes = pa.array(map(_hash, table[name].to_pylist()), pa.int64())
+            table = table.append_column(name := f"{KEY} {len(keys)}", hashes)
+        keys.append(name)
+    return table, keys
+
+
+def _hash(value: Any) -> int | None:
+    """Hash a list or a struct, which Arrow cannot, alike whatever its type is widened to."""
+    if isinstance(value, dict):
+        return sum(filter(None, map(_hash, value.values())))
+    value = tuple(map(_hash, value)) if isinstance(value, list | tuple) else value
+    return None if value is None else default_partition(value, 1 << 31)
+
+
+def by_sort_key(batch: pa.RecordBatch, _params: object) -> Iterator[Columns]:
+    """The map of the job that sorts."""
+    yield uncopied(as_table(batch), [KEY], "")
+
+
+def without_sort_key(records: Any, _params: object) -> Iterator[Columns]:
+    """The reduce of the job that sorts."""
+    for one in records.tables():
+        yield uncopied(_as_result(one.table.drop_columns(KEY)), (), "")
