@@ -1,0 +1,32 @@
+"""The tables of TPC-H, one Parquet file each, and how answers are compared."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterable
+from datetime import date
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+GENERATOR = Path(sys.executable).with_name("tpchgen-cli")
+TABLES = ("region", "nation", "supplier", "customer", "part", "partsupp", "orders", "lineitem")
+TIMED = ("q1", "q3", "q5", "q6", "q10", "q18")
+"""The queries that all systems have."""
+
+
+def generate(folder: Path, scale: float) -> None:
+    """Write all tables; scale 1 has six million line items."""
+    subprocess.run([GENERATOR, "parquet", "-q", "-s", str(scale), "-o", folder], check=True)
+
+
+def cells(rows: Iterable[Iterable[Any]]) -> list[Any]:
+    """All values of an answer in their order, as JSON can hold them."""
+    return [_plain(value) for row in rows for value in row]
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, date):
+        return f"{value:%Y-%m-%d}"
+    return float(value) if isinstance(value, Decimal) else value

@@ -1,0 +1,46 @@
+"""The benchmark's 22 queries of TPC-H, as datasets, give what DuckDB gives for their SQL."""
+
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+pytest.importorskip("duckdb")
+pytest.importorskip("pyarrow")
+pytestmark = pytest.mark.slow
+
+SCALE = 0.02
+"""With half as much, query 17 finds nothing."""
+
+
+@pytest.fixture(scope="module")
+def check(tmp_path_factory):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(Path(__file__).parents[3] / "benchmarks")
+        names = "data", "queries", "systems.duckdb"
+        data, queries, judge = (import_module(f"datasets_parts.{name}") for name in names)
+    if not data.GENERATOR.exists():
+        pytest.skip("needs tpchgen-cli")
+    data.generate(folder := tmp_path_factory.mktemp("tpch"), SCALE)
+
+    def compare(number, **options):
+        expected = answers[f"q{number}"]()
+        assert any(expected)
+        rows = queries.QUERIES[f"q{number}"](queries.Database(folder, **options))
+        about = [pytest.approx(x, rel=1e-13) if isinstance(x, float) else x for x in expected]
+        assert about == data.cells(rows)
+
+    with judge.session(folder) as answers:
+        yield compare
+
+
+@pytest.mark.parametrize("hints", [True, False], ids=["broadcast", "shuffled"])
+@pytest.mark.parametrize("number", range(1, 23))
+def test_a_query_equals_duckdb(check, monkeypatch, number, hints):
+    monkeypatch.setattr("peerdisco.dataset.running.SMALL_BYTES", 0)  # as if the files were large
+    check(number, hints=hints, runner="inline", partitions=3)
+
+
+@pytest.mark.parametrize(("number", "hints"), [(3, True), (15, True), (17, False)])
+def test_a_query_on_daemons_equals_duckdb(check, cluster, number, hints):
+    check(number, hints=hints, peer=cluster)
