@@ -46,8 +46,11 @@ def skipping_watcher() -> RowWatcher | None:
 
 
 @contextmanager
-def at_lines(name: str, line: Callable[[], int]) -> Iterator[None]:
-    """Let the task ask for a reader's line, which unlike telling it costs nothing for each row."""
+def at_lines(name: str, line: Callable[..., int]) -> Iterator[None]:
+    """Let the task ask for a reader's line, which unlike telling it costs nothing for each row.
+
+    If the entries are tables, `line` may be given the number of a row in the last one.
+    """
     watcher = WATCHER.get()
     if watcher is not None:
         watcher.follow(name, line)

@@ -6,7 +6,7 @@ A guess never chooses between two readings of the same text: then it asks for `s
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -16,8 +16,6 @@ from typing import Any
 import pyarrow as pa
 from pyarrow import types
 
-from peerdisco.dataset.python_steps import Reject
-from peerdisco.dataset.schemas import VALUE, Wanted, is_wanted
 from peerdisco.errors import BadQuery
 
 MISSING = frozenset({"", "NA", "N/A", "n/a", "#N/A", "null", "NULL", "None", "\\N"})
@@ -38,6 +36,11 @@ _DIGITS = {
     POINT: str.maketrans("", "", ",' \xa0\u202f"),
     COMMA: str.maketrans(",", ".", ".' \xa0\u202f"),
 }
+_WHOLE = r"0|-?[1-9]\d{0,14}"
+_FRACTIONS = {POINT: rf"{_WHOLE}|-?\d+\.\d+", COMMA: rf"{_WHOLE}|-?\d+,\d+"}
+_DAY = r"[12]\d{3}-\d\d-\d\d"
+_MOMENT = _DAY + r"[ T]\d\d:\d\d:\d\d(\.\d{1,6})?"
+_AMOUNT = re.compile(r"-?[$€£¥] ?-?[\d.,]+|-?[\d.,]+ ?[$€£¥%]")
 _CODE = re.compile(r"0\d+|\+\d{7,}|-?\d{19,}")
 """Digits that a number would not keep, such as those of postcodes and telephones."""
 _BOOLEANS = {"true": True, "false": False}
@@ -52,11 +55,16 @@ _TIMES = ("", " %H:%M", " %H:%M:%S", " %H:%M:%S.%f", " %I:%M %p", " %I:%M:%S %p"
 
 @dataclass(frozen=True)
 class Spelling:
-    """A type, and the function that reads its texts or raises ValueError."""
+    """A type, and the function that reads its texts or raises ValueError.
+
+    Attributes:
+        plain: Matches texts of which a cast of Arrow, with a point for a comma, makes the same.
+    """
 
     name: str
     kind: pa.DataType
     parse: Callable[[str], Any]
+    plain: str = ""
 
     def fits(self, text: str) -> bool:
         try:
@@ -75,7 +83,7 @@ def _integer(text: str) -> int:
 
 
 def _number(name: str, make: Callable[[str], Any], text: str) -> Any:
-    if not _NUMBERS[name].fullmatch(text):
+    if not _NUMBERS[name].fullmatch(text := text.replace("\N{MINUS SIGN}", "-")):
         raise ValueError(text)
     return make(text.translate(_DIGITS[name]))
 
@@ -114,7 +122,7 @@ _strptime = lru_cache(DATES_MAX)(datetime.strptime)
 def named(name: str) -> Spelling | None:
     """The spelling that `schema=` means by a sample number or a pattern of `strptime`."""
     if name in _NUMBERS:
-        return Spelling(name, pa.float64(), partial(_number, name, float))
+        return Spelling(name, pa.float64(), partial(_number, name, float), _FRACTIONS[name])
     if "%" not in name:
         return None
     has_time = re.search("%[HIMSXcz]", name) is not None
@@ -124,15 +132,21 @@ def named(name: str) -> Spelling | None:
 
 TEXT = Spelling("text", pa.string(), str)
 _PLAIN = (
-    Spelling("integer", pa.int64(), _integer),
+    Spelling("integer", pa.int64(), _integer, _WHOLE),
     Spelling("boolean", pa.bool_(), _boolean),
-    Spelling("date", pa.date32(), _iso_date),
-    Spelling("timestamp", pa.timestamp("us"), partial(_iso_moment, False)),
-    Spelling("timestamp with a zone", pa.timestamp("us", "UTC"), partial(_iso_moment, True)),
+    Spelling("date", pa.date32(), _iso_date, _DAY),
+    Spelling("timestamp", pa.timestamp("us"), partial(_iso_moment, False), _MOMENT),
+    Spelling(
+        "timestamp with a zone",
+        pa.timestamp("us", "UTC"),
+        partial(_iso_moment, True),
+        _MOMENT + "Z",
+    ),
 )
 """Spellings with one reading; the first that fits is taken."""
 _FLOATS = [
-    Spelling(name, pa.float64(), partial(_number, name, _guessed_float)) for name in _NUMBERS
+    Spelling(name, pa.float64(), partial(_number, name, _guessed_float), _FRACTIONS[name])
+    for name in _NUMBERS
 ]
 _DATES = [one for day in _DAYS for time in _TIMES if (one := named(day + time))]
 
@@ -169,7 +183,7 @@ def guessed(
         elif kind is not None:
             found[name] = _as_type(kind, [*options, *_mostly(values[name]), *marks])
         else:
-            found[name] = options[0] if options else TEXT
+            found[name] = _narrowest(options[0], values[name]) if options else TEXT
             if not options and (doubt := _doubt(name, values[name])):
                 warn(doubt)
     return found
@@ -183,6 +197,12 @@ def _fitting(texts: Sequence[str]) -> list[Spelling]:
         return [plain]
     others = _FLOATS + (_DATES if re.search(r"\d{4}", texts[0]) else [])
     return [one for one in others if all(map(one.fits, texts))]
+
+
+def _narrowest(spelling: Spelling, texts: Sequence[str]) -> Spelling:
+    """Numbers with marks between their thousands may be integers, too."""
+    whole = Spelling("integer", pa.int64(), partial(_number, spelling.name, _integer), _WHOLE)
+    return whole if spelling in _FLOATS and all(map(whole.fits, texts)) else spelling
 
 
 def _mostly(texts: Sequence[str]) -> list[Spelling]:
@@ -203,6 +223,8 @@ def _doubt(name: str, texts: Sequence[str]) -> str:
             f"the column {name!r} is read as text, because of {odd!r:.100}. Name its type in "
             "schema=; max_bad_records= can then set such rows aside"
         )
+    if texts and all(map(_AMOUNT.fullmatch, texts[:PROBES])):
+        return f"the column {name!r} is read as text, because of the unit in {texts[0]!r}"
     if texts and all(map(_LIKE_DATE.fullmatch, texts[:PROBES])):
         return (
             f"the column {name!r} is read as text. If {texts[0]!r} is a date, give its pattern, "
@@ -214,54 +236,24 @@ def _doubt(name: str, texts: Sequence[str]) -> str:
 def _as_type(kind: pa.DataType, likely: Sequence[Spelling]) -> Spelling:
     """A declared type, in the first likely spelling that suits it."""
     parse: Callable[[str], Any] = str
+    plain = ""
     if types.is_integer(kind) or types.is_floating(kind) or types.is_decimal(kind):
         name = next((one.name for one in likely if one in _FLOATS), POINT)
         make = int if types.is_integer(kind) else float if types.is_floating(kind) else Decimal
-        parse = partial(_number, name, make)
+        parse, plain = partial(_number, name, make), _FRACTIONS[name] * (kind != pa.float32())
     elif types.is_date(kind) or types.is_timestamp(kind):
         parse = next((one.parse for one in likely if types.is_temporal(one.kind)), str)
-    is_exact = kind in (pa.int64(), pa.float64())
-    return Spelling(str(kind), kind, parse if is_exact else partial(_cast, parse, kind))
+    return Spelling(str(kind), kind, partial(_cast, parse, kind), plain)
 
 
 def _cast(parse: Callable[[str], Any], kind: pa.DataType, text: str) -> Any:
     try:
-        return pa.scalar(parse(text)).cast(kind).as_py()
+        value = (given := pa.scalar(parse(text))).cast(kind)
     except (OverflowError, TypeError) as error:
         raise ValueError(text) from error
-
-
-def typed_rows(
-    spellings: Mapping[str, Spelling],
-    rows: Iterator[dict[str, str]],
-    wanted: Wanted,
-    reject: Reject,
-) -> Iterator[Any]:
-    """The `Decode` of CSV, for the rows of `csv_reader`."""
-    parsers = [
-        (column_name(key), key, one.parse)
-        for key, one in spellings.items()
-        if is_wanted(column_name(key), wanted)
-    ]
-    is_bare = list(spellings) == [VALUE] and bool(parsers)
-    for row in rows:
-        typed = {}
-        try:
-            for name, key, parse in parsers:
-                text = row.get(key, "")
-                if parse is str:
-                    typed[name] = text or None
-                else:
-                    typed[name] = None if (text := text.strip()) in MISSING else parse(text)
-        except ValueError:
-            problem = (
-                f"{text!r:.100} does not fit the column {name!r}, which is read as "
-                f"{spellings[key].name}: correct it, or name another type in schema="
-            )
-        else:
-            yield typed[VALUE] if is_bare else typed
-            continue
-        reject(BadQuery(problem), row)
+    if types.is_timestamp(given.type) and value.cast(given.type) != given:  # a date has no time
+        raise ValueError(text)
+    return value.as_py()
 
 
 def column_name(header: str) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, groupby, pairwise
@@ -23,8 +23,8 @@ from peerdisco.program.per_process import built
 
 Reject = Callable[[Exception, Any], None]
 """Sets a row or a table aside as a bad record, or raises the error."""
-Decode = Callable[[Iterator[Any], Wanted, Reject], Iterable[Any]]
-"""Makes rows or tables of a task's entries; it may leave out the columns that are not wanted."""
+Decode = Callable[[Iterator[Any]], Iterable[Any]]
+"""Makes rows or tables of a task's entries."""
 
 
 @dataclass(frozen=True)
@@ -34,6 +34,7 @@ class Read(Step):
     decode: Decode
     gives_rows: bool
     schema: pa.Schema | None = None
+    spellings: Sequence[str] = ()
 
 
 @dataclass(frozen=True)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import io
 import math
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
@@ -29,10 +30,11 @@ from peerdisco.dataflow.errors import BadRow, CorruptRecords, NoText, Unreadable
 from peerdisco.dataflow.formats import text_of, unpacked
 from peerdisco.dataflow.reader_kinds import Dialect
 from peerdisco.dataflow.texts.csv_parts import Layout
-from peerdisco.dataflow.texts.csv_rows import DELIMITERS, TableParser, csv_reader
+from peerdisco.dataflow.texts.csv_rows import DELIMITERS, TableParser
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.lines import START_BYTES_MAX
 from peerdisco.dataset import csv_types, decoding
+from peerdisco.dataset.csv_tables import csv_tables
 from peerdisco.dataset.engine import planning_engine
 from peerdisco.dataset.files import File, files_of
 from peerdisco.dataset.python_steps import Read
@@ -62,6 +64,10 @@ MEASURED_MAX = 256
 SAMPLE_BYTES, SAMPLE_ROWS, FILE_ROWS_MIN = 2 << 20, 20_000, 5
 """The types of CSV are guessed from so much, which is divided among the files."""
 
+DOUBTS_MAX = 3
+"""The most warnings about the files of one source."""
+
+_TOTAL = re.compile(r'"?((grand )?total|sum|summe|gesamt):?"?[,;\t|]', re.IGNORECASE)
 _PYTHON_TYPES: dict[type, str] = {
     int: "BIGINT",
     float: "DOUBLE",
@@ -80,6 +86,7 @@ class Source:
     Attributes:
         schema: The columns, if they are known; `read` has them only if it gives such tables.
         stored: The columns of Parquet files whose statistics have the types of `schema`.
+        selects: Whether the reader takes `columns`.
         is_files: Whether `inputs` are the user's, and may be patterns, folders or tags.
     """
 
@@ -90,15 +97,16 @@ class Source:
     schema: pa.Schema | None = None
     stored: pa.Schema | None = None
     encoding: str | None = None
+    selects: bool = False
     is_files: bool = True
     size: float = math.inf
     bounds: Sequence[tuple[str, str, Any]] = ()
 
     def reader_for(self, wanted: Wanted) -> Callable[..., Any] | None:
-        if self.stored is None or self.reader is None:
+        if not self.selects or self.reader is None:
             return self.reader
-        columns = None if wanted is None else self._columns(wanted)
-        return partial(self.reader, columns=columns, skip_unless=self.bounds)
+        reader = partial(self.reader, columns=None if wanted is None else self._columns(wanted))
+        return partial(reader, skip_unless=self.bounds) if self.bounds else reader
 
     def _columns(self, wanted: Wanted) -> list[str]:
         return [name for name in names_of(self.schema) if is_wanted(name, wanted)]
@@ -260,7 +268,7 @@ def _parquet(cluster: Cluster, source: Source, files: Sequence[File], declared: 
     schema = unified([*fitted, own] if declared else fitted)
     stored = pa.schema(one for one in schema if one.name not in declared)
     read = Read(decoding.tables, False, schema)
-    return replace(source, read=read, reader=reader, schema=schema, stored=stored)
+    return replace(source, read=read, reader=reader, schema=schema, stored=stored, selects=True)
 
 
 @dataclass(frozen=True)
@@ -269,6 +277,7 @@ class _Sample:
     dialect: tuple[str, int]
     names: Sequence[str]
     rows: Sequence[Sequence[str]]
+    doubts: Sequence[str]
 
 
 def _csv(
@@ -294,6 +303,8 @@ def _csv(
             )
             + ": read them one by one, and join them with union"
         )
+    for doubt in islice((doubt for one in samples for doubt in one.doubts), DOUBTS_MAX):
+        warn(doubt)
     texts: dict[str, list[str]] = {}
     for one in samples:
         for place, name in enumerate(one.names):
@@ -307,12 +318,13 @@ def _csv(
         csv_types.column_name(name): one.kind if has_rows or name in kinds else pa.null()
         for name, one in spellings.items()
     }
-    return replace(
-        source,
-        read=Read(partial(csv_types.typed_rows, spellings), True),
-        reader=partial(csv_reader, **{**options, "delimiter": delimiter, "skip": skip}),
-        schema=unified([pa.schema(fields)]),
+    schema, dialect = (
+        unified([pa.schema(fields)] if fields else []),
+        {**options, "delimiter": delimiter, "skip": skip},
     )
+    read = Read(decoding.tables, False, schema, [one.name for one in spellings.values()])
+    reader = partial(csv_tables, spellings=spellings, **dialect)
+    return replace(source, read=read, reader=reader, schema=schema, selects=True)
 
 
 def _sample(
@@ -331,13 +343,14 @@ def _sample(
             f"{name}, line {line}: not valid UTF-8. Pass its encoding, as in encoding='cp1252'"
         ) from None
     delimiter, skip, quoting = options.get("delimiter"), options.get("skip"), options.get("quoting")
+    doubts: list[str] = []
     if is_part(name.rpartition("/")[2]):
         delimiter, skip = ",", 0
     elif delimiter is None or skip is None:
         layout = Layout(data[:START_BYTES_MAX], Dialect(delimiter, None, quoting is not False))
         delimiter = layout.delimiter if layout.delimiter in DELIMITERS else delimiter
         if skip is None and "header" not in options:
-            skip = _title_lines(name, layout, text)
+            skip = _title_lines(name, layout, text, doubts)
     parser = TableParser(name, lines := list(io.StringIO(text, newline="")), quoting)
     if not parser.begin(skip or 0, delimiter):
         return None
@@ -346,17 +359,21 @@ def _sample(
         islice(parser.parser(lines[parser.passed :]), max(FILE_ROWS_MIN, SAMPLE_ROWS // count))
     )
     whole = _whole(rows[:-1] if is_cut else rows, len(names))
-    return _Sample(name, (parser.delimiter, skip or 0), names, list(whole))
+    if not is_cut and len(rows) > 1 and _TOTAL.match(last := text.rstrip().rpartition("\n")[2]):
+        doubts.append(
+            f"{name}: the last row, {last!r:.60}, counts as data; filter it out if it is a total"
+        )
+    return _Sample(name, (parser.delimiter, skip or 0), names, list(whole), doubts)
 
 
-def _title_lines(name: str, layout: Layout, text: str) -> int:
+def _title_lines(name: str, layout: Layout, text: str, doubts: list[str]) -> int:
     if not layout.has_header()[0]:
         raise BadRow(
             f"{name} seems to have no header, since its first row has numbers: pass the names of "
             f"its columns as header=[...], or skip={layout.notes} if that row is the header"
         )
     if layout.notes:
-        warn(
+        doubts.append(
             f"{name}: the header is taken from line {layout.notes + 1}, below "
             f"{text.strip().splitlines()[0]!r:.60}; pass skip={layout.notes} to confirm that"
         )

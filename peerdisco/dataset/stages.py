@@ -9,14 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from hashlib import blake2b
 from typing import Any
 
 from peerdisco.dataset.engine import planning_engine
 from peerdisco.dataset.nodes import Node, bound, walk
 from peerdisco.dataset.python_steps import Broadcast, Exchange, Function, Read
 from peerdisco.dataset.schemas import is_wanted
-from peerdisco.dataset.steps import EVERY, Join, PartialAggregate, Partitioning, SqlStep, lowered
+from peerdisco.dataset.steps import EVERY, Join, PartialAggregate, Partitioning, lowered
 
 
 @dataclass(eq=False)
@@ -137,10 +136,7 @@ class _Cutter:
         keys, needed = step.shuffle_keys(side), step.needs(side, node.wanted)
         wanted = None if needed is None else sorted(needed)
         drops_nulls = isinstance(step, Join) and bool(keys) and not step.keeps_unmatched(side)
-        # By its name, a resumed job notices rows that were prepared for another query.
-        made_by = [repr(one.step) for one in walk(given) if isinstance(one.step, SqlStep)][-1:]
-        digest = blake2b(repr((keys, wanted, drops_nulls, made_by)).encode(), digest_size=4)
-        name = f"{first}.{len(self.stages[first].sent)}-{digest.hexdigest()}"
+        name = f"{first}.{len(self.stages[first].sent)}"
         exchange = Node(Exchange(name, keys, drops_nulls), (given,), wanted=wanted)
         self.stages[first].sent.append(exchange)
         for between in self.stages[first + 1 : last]:

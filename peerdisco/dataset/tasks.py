@@ -46,7 +46,6 @@ from peerdisco.dataset.schemas import (
 )
 from peerdisco.dataset.spool import Spools, deserialized
 from peerdisco.dataset.steps import EVERY, KEY, Join, SqlStep, lowered, over
-from peerdisco.errors import BadQuery
 from peerdisco.functions.bad_records import set_aside
 from peerdisco.functions.task import Task, get, keys_with, this_input_name
 from peerdisco.worker.failed_record import VALUE_CHARACTERS_MAX, record_text
@@ -58,10 +57,6 @@ NOTES_MAX = 1024
 """How many notes of types a process remembers."""
 NO_ROWS = " (no rows)"
 """Ends the name of an input that only gives a source without content a task."""
-OTHER_QUERY = (
-    "the stage before has written its rows for another query: a dataset can resume a job only if "
-    "its SQL and its shuffles are the same. Run it without resume="
-)
 
 
 class Session:
@@ -100,6 +95,16 @@ class DatasetStage:
     shuffled: Sequence[Node] | None
     is_written: bool
     session: Callable[[int], Session]
+
+    @property
+    def peerdisco_trait(self) -> object:
+        """What must be the same for another job's tasks to be resumed: all but the functions."""
+        tables = (one for n in self.nodes for one in n.inputs if isinstance(one.step, Broadcast))
+        nodes = (*self.nodes, *tables, *self.inputs.values(), *self.outputs, *(self.shuffled or ()))
+        return [
+            (getattr(node.step, "method", node.step), node.wanted, [n.number for n in node.inputs])
+            for node in nodes
+        ]
 
     def __call__(self, interface: Any, _state: None, _label: int, records: Any) -> None:
         with closing(Spools(int(interface.buffer_bytes * HELD_SHARE))) as spools:
@@ -141,9 +146,7 @@ class _Task:
             self._live.add(inputs[this_input_name().removesuffix(NO_ROWS)])
             return
         for one in self._records.arriving():
-            if (node := inputs.get(one.name)) is None:
-                raise BadQuery(OTHER_QUERY)
-            if node in self._stage.nodes:
+            if (node := inputs[one.name]) in self._stage.nodes:
                 self._spools.add(node, one.table)
                 self._live.add(node)
             else:
@@ -218,7 +221,7 @@ class _Task:
         step, reject = node.step, partial(self._reject, node)
         if isinstance(step, Read):
             entries = iter(() if this_input_name().endswith(NO_ROWS) else self._records)
-            read = step.decode(entries, node.wanted, reject)
+            read = step.decode(entries)
             return (
                 map(partial(conformed, schema=self._schema(node)), read) if node.is_typed else read
             )

@@ -266,7 +266,8 @@ def _position(request: RunTask, task: Task, error: Exception) -> str:
         for given, local in zip(assignment.inputs, request.inputs, strict=True)
     }
     where = ", ".join(filter(None, [names[entries.url], entries.rows]))
-    return f"{place}, at record {entries.position + 1} of {where}"
+    at = f"at record {entries.position + 1} of" if entries.position >= 0 else "reading"
+    return f"{place}, {at} {where}"
 
 
 class _ParamsCopier:

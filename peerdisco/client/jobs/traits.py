@@ -46,6 +46,10 @@ def traits_of(
     for number, stage in enumerate(spec.stages[: last + 1]):
         if (stages := plan.functions.get(STAGES)) is not None:
             found = _of_pipeline(stages[stage.name])
+            if hasattr(type(process := stages[stage.name]["process"]), "peerdisco_trait"):
+                found["a dataset's SQL, types and tables"] = (
+                    _hash(process.peerdisco_trait) or spec.name
+                )
         else:
             found = _of_map(spec, plan) if stage.name == "map" else _of_reduce(plan.functions)
         found["encoding='bytes'"] = not number and plan.values.get("encoding") == BYTES

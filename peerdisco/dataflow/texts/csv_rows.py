@@ -83,6 +83,25 @@ def csv_reader(
 
     Raises BadRow, UnreadableKind and CorruptRecords.
     """
+    table, columns = opened_table(fd, url, header, delimiter, skip, encoding, quoting)
+    with at_lines(url, table.line):
+        if columns is None:
+            yield from table.rows()
+            return None
+        yield from table.records(columns)
+    return Header(tuple(columns)) if any(columns) else None
+
+
+def opened_table(
+    fd: BinaryIO,
+    url: str,
+    header: bool | Sequence[str] = True,
+    delimiter: str | None = None,
+    skip: int = 0,
+    encoding: str | None = None,
+    quoting: bool | None = None,
+) -> tuple[TableParser, list[str] | None]:
+    """A parser that is at the first row of data, and the names of the columns; see `csv_reader`."""
     name = url or str(getattr(fd, "name", "a table"))
     form, fd = unpacked(fd, name)
     stored = form.is_chunk or isinstance(getattr(fd, "raw", None), LinesFile)
@@ -111,12 +130,7 @@ def csv_reader(
         table.begin(skip, delimiter)
     columns = top.columns() if header is True else header
     table.watcher = skipping_watcher()  # only now, since a bad header cannot be skipped
-    with at_lines(url, table.line):
-        if columns is False:
-            yield from table.rows()
-            return None
-        yield from table.records(list(columns))
-    return Header(tuple(columns)) if any(columns) else None
+    return table, None if columns is False else list(columns)
 
 
 def _without_header(name: str, *, is_table: bool) -> str:
@@ -179,6 +193,24 @@ class TableParser:
     def line(self) -> int:
         """The line of the file on which the current row begins."""
         return origin_of(self._name)[1] + self._begin + 1
+
+    @property
+    def has_quoting(self) -> bool:
+        return has_quoting(self._quoting)
+
+    def take_lines(self, characters: int) -> list[str]:
+        """Pass about so much text, for another parser; `line` is then the first of these."""
+        taken = []
+        for line in self._text:
+            taken.append(line)
+            if (characters := characters - len(line)) <= 0:
+                break
+        self._begin, self.passed = self.passed, self.passed + len(taken)
+        return taken
+
+    def put_back(self, taken: list[str]) -> None:
+        """Undo `take_lines`."""
+        self._text, self.passed = chain(taken, self._text), self.passed - len(taken)
 
     def begin(self, skip: int, delimiter: str | None) -> bool:
         """Go to the first row, and find out what separates the fields. False if there is none."""

@@ -183,6 +183,8 @@ class Entries:
         place = self._position.of_entry(self.position + 1) if self.url else Place()
         if self.pointed == -1:
             return Place(origin_of(self._position.name)[0])
+        if self.pointed and self._position.line:
+            return Place(place.file, line=self._position.line(self.pointed))
         if self.pointed is not None and place.row:
             return Place(place.file, row=place.row + self.pointed)
         return place

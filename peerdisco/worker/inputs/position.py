@@ -45,7 +45,7 @@ class Position:
     def __init__(self, name: str) -> None:
         self.name = name
         self.has_lines = False
-        self.line: Callable[[], int] | None = None
+        self.line: Callable[..., int] | None = None
         self._has_reader = self._is_streamed = self._has_ended = False
         self._first_row: Callable[[], int] | None = None
         self._start = self._end = 0

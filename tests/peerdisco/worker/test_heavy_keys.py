@@ -62,3 +62,14 @@ def test_rows_of_tables_count_as_records(bench, names):
     common = Counter(keys).most_common(2)
     truth = {repr(key if len(names) == 1 else (key, 7)): count for key, count in common}
     assert found == pytest.approx(truth, rel=0.2)
+
+
+def test_the_tables_that_a_stage_partitions_are_sampled(bench):
+    table = pytest.importorskip("pyarrow").table({"k": [7] * RECORDS})
+
+    def process(interface, state, label, lines):
+        interface.partitioned_output(2).add(Columns(table, "k"))
+
+    pack = bench.pack({"stages": {"step": {"process": process}}})
+    found = bench.run(bench.request(pack, "step", [bench.text("one line\n")])).heavy_keys
+    assert dict(found) == pytest.approx({"7": RECORDS}, rel=0.05)

@@ -58,6 +58,19 @@ async def test_the_heaviest_keys_are_named(world, pack):
     assert "'the' (50 million, 50%), None (10 million, 10%)." in warning
 
 
+async def test_the_heaviest_keys_of_a_later_stage_are_named(world, pack):
+    def finished(node, task):
+        output, keys = Output(0, f"segment://{node}/x", 1000, 10**8), (("'bot'", 10**8),)
+        return Finished((output,), 1, 10**8, heavy_keys=keys * task.stage)
+
+    world.gates["reduce"], world.misbehave = asyncio.Event(), finished
+    await world.start(*NODES)
+    stages = MANY[0], StageSpec("join", Grouping.SPLIT), MANY[1]
+    await world.nodes["n0"].jobs.submit(pack(inputs=["raw://a"], stages=stages))
+    (warning,) = await warnings(world, "n0")
+    assert "1 of 1 join tasks, the heaviest and their records are 'bot' (100 million" in warning
+
+
 @pytest.mark.parametrize(("stages", "records"), [(SINGLE, 100_000), (MANY, 1_000_000)])
 async def test_nothing_is_said_if_no_task_gets_too_much(world, pack, stages, records):
     assert not await first_maps(world, pack, stages, 1000, records, (("'the'", 100_000),))

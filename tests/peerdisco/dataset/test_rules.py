@@ -1,0 +1,400 @@
+"""Each rule of `docs/reference/datasets.md`, with the tasks in this process."""
+
+import json
+import math
+from dataclasses import dataclass
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from fractions import Fraction
+from zoneinfo import ZoneInfo
+
+import pytest
+
+pytest.importorskip("duckdb")
+
+import numpy as np
+import pyarrow as pa
+from pyarrow import parquet
+
+from peerdisco import BadInput, BadQuery, from_items, per_process, read, sql
+from peerdisco.dataflow.columns import parquet as reading
+from peerdisco.dataflow.columns.collect import TableCollector
+from peerdisco.dataset import running
+
+HERE = {"runner": "inline"}
+
+
+def rows(dataset, **options):
+    return list(dataset.collect(**HERE, **options))
+
+
+def unordered(dataset, **options):
+    return sorted(dataset.collect(**HERE, **options).rows(), key=repr)
+
+
+def table(**columns):
+    return from_items(pa.table(columns), tasks=2)
+
+
+@pytest.fixture
+def jsonl(tmp_path):
+    def write(*files, **options):
+        for number, values in enumerate(files):
+            lines = (f"{json.dumps(one)}\n" for one in values)
+            (tmp_path / f"{number:02}.jsonl").write_text("".join(lines))
+        return read(f"{tmp_path}/*.jsonl", **options)
+
+    return write
+
+
+@pytest.fixture
+def moved(monkeypatch):
+    """The number of rows in each table that a task writes for a later stage."""
+    counts, add = [], TableCollector.add
+
+    def counted(collector, tables):
+        counts.extend(len(one) for one in tables if one.join)
+        return add(collector, tables)
+
+    monkeypatch.setattr(TableCollector, "add", counted)
+    return counts
+
+
+def test_rows_keep_their_order_through_stages_without_a_shuffle():
+    numbers = from_items(range(9000), tasks=3).map(lambda n: 9000 - n).filter("value % 7 > 0")
+    made = numbers.map(str, cpus=2).map_batches(lambda batch: batch, rows=1000)
+    assert [str(n) for n in range(9000, 0, -1) if n % 7] == rows(made)
+
+
+def test_a_sort_is_total_and_later_steps_keep_it():
+    values = [n * 7919 % 500 for n in range(500)]
+    ordered = from_items([*values, None], tasks=2).sort("value % 2", "value desc").map(repr)
+    expected = [*sorted(values, key=lambda n: (n % 2, -n)), None]
+    assert list(map(repr, expected)) == rows(ordered, partitions=3)
+
+
+@pytest.mark.parametrize("broadcast", [True, False])
+def test_nulls_are_a_group_that_joins_nothing_and_nan_is_one_that_joins(broadcast):
+    keys = table(k=[None, math.nan, 1.0, None, -math.nan, 0.0, -0.0])
+    counts = keys.group_by("k").agg(n="count(*)")
+    assert "[(0.0, 2), (1.0, 1), (None, 2), (nan, 2)]" == repr(unordered(counts, partitions=5))
+    joined = counts.join(table(k=[None, math.nan]), "k", broadcast=broadcast)
+    assert "[(nan, 2)]" == repr(unordered(joined, partitions=5))
+    assert [(1.0, 1)] == unordered(counts.join(table(k=[1]), "k", broadcast=broadcast))
+
+
+def test_joins_that_cannot_be_meant_are_refused_at_the_call():
+    with pytest.raises(BadQuery, match="k is int64 and k is string, so they never match"):
+        table(k=[7]).join(table(k=["7"]), "k")
+    with pytest.raises(BadQuery, match="both sides have the column 'X'"):
+        table(k=[7], x=[1]).join(table(k=[7], X=[2]), "k")
+    with pytest.raises(BadQuery, match="a full join cannot broadcast"):
+        table(k=[7]).join(table(k=[7]), "k", "full", broadcast=True)
+
+
+def test_a_table_with_keys_of_text_is_carried_past_a_join_of_numbers():
+    first = table(k=[1, 2]).join(table(k=[2, 3], name=["b", "c"]), "k", broadcast=False)
+    both = first.join(table(name=["b"], x=[9]), "name", broadcast=False)
+    assert "carry the rows that shuffle by name" in both.explain()
+    assert [(2, "b", 9)] == unordered(both)
+
+
+def test_what_is_empty_keeps_its_columns(jsonl):
+    nothing = table(k=[1], x=["a"]).filter("k > 1")
+    assert pa.schema({"k": "int64", "x": "string"}) == nothing.collect(**HERE).to_arrow().schema
+    assert [(5, None)] == unordered(table(k=[5]).join(nothing, "k", "left", broadcast=False))
+    assert [(0, None)] == unordered(jsonl([]).group_by().agg(n="count(*)", most="max(x)"))
+    with pytest.raises(BadQuery, match="its columns are unknown: pass schema="):
+        rows(table(k=[5]).join(jsonl([]), "k", "left"))
+    declared = jsonl([], schema={"k": int, "x": str})
+    assert [(5, None)] == unordered(table(k=[5]).join(declared, "k", "left"))
+
+
+def test_types_are_those_of_all_rows_before_sql_sees_any(jsonl):
+    drifting = jsonl([{"x": 3}] * 2, [{"x": None, "late": "a"}, {"x": 0.5}])
+    assert [("3.0", None), ("3.0", None), (None, "A"), ("0.5", None)] == list(
+        drifting.select(x="x::varchar", late="upper(late)").collect(**HERE).rows()
+    )
+    assert [("a", None), (None, 6.5)] == unordered(drifting.group_by("late").agg(x="sum(x)"))
+
+
+def test_a_column_that_no_row_has_is_an_error_and_not_nulls(jsonl):
+    found = jsonl([{"city": "Oslo"}])
+    for misspelt in (found.filter("ciy = 'Oslo'"), found.group_by("ciy").agg(n="count(*)")):
+        with pytest.raises(BadQuery, match='"ciy" not found'):
+            rows(misspelt)
+
+
+def test_types_that_cannot_widen_are_named(jsonl):
+    with pytest.raises(BadQuery, match="'x' is int64 in some rows and string in others"):
+        rows(jsonl([{"x": 1}], [{"x": "1"}]))
+    with pytest.raises(BadQuery, match="'x' is double, and a value of the type int64 does not"):
+        rows(jsonl([{"x": 2**53 + 1}], [{"x": 0.5}]))
+
+
+def test_parquet_files_and_unions_are_matched_by_name(tmp_path):
+    parquet.write_table(pa.table({"a": [1], "b": ["x"]}), tmp_path / "1.parquet")
+    parquet.write_table(pa.table({"c": [True], "a": [0.5]}), tmp_path / "2.parquet")
+    files = read(tmp_path)
+    assert "<Dataset: a double, b string, c bool>" == repr(files)
+    expected = [(0.5, None, True), (1.0, "x", None), (None, "y", None)]
+    assert expected == unordered(files.union(table(b=["y"])))
+
+
+def test_types_come_through_sql_as_they_went_in():
+    moment = datetime(2026, 7, 1, tzinfo=ZoneInfo("Europe/Oslo"))
+    given = pa.table({"t": [moment], "d": [timedelta(2, 1)], "m": [Decimal("1.5")], "n": [3]})
+    both = from_items(given).union(from_items(given))
+    assert given == both.distinct().collect(**HERE).to_arrow()
+    made = both.group_by("m").agg(t="max(t)", d="max(d)", n="sum(n)").collect(**HERE)
+    assert given.set_column(3, "n", [[6]]) == made.to_arrow(given.column_names)
+
+
+def test_nothing_runs_before_an_action():
+    lazy = from_items([0]).map(lambda n: 1 / n).filter("value > 0").sort("value")
+    assert "when it has run" in repr(lazy)
+    assert "filter value > 0" in lazy.join(lazy, "value").explain()
+    for ask in (len, bool, list):
+        with pytest.raises(TypeError, match="has not been computed"):
+            ask(lazy)
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("x +", "syntax error"),
+        ("y + 1", '"y" not found'),
+        ("lower(x)", "No function matches"),
+        ("rank() over (order by x)", "window function would see only"),
+        ("x in (select 1)", "subquery would see only"),
+        ("sum(x)", "belongs in group_by"),
+        ("geometric_mean(x)", "belongs in group_by"),
+        ("now()", "its own clock"),
+        ("current_date", "its own clock"),
+        ("columns(*)", "name each column"),
+        ("x from elsewhere", "not one expression"),
+        ("x; select 1", "no expression"),
+        ("x + $n", r"needs a value for \$n"),
+    ],
+)
+def test_sql_is_checked_at_the_call(text, problem):
+    with pytest.raises(BadQuery, match=problem):
+        table(x=[1]).select(z=text)
+
+
+def test_values_stay_values_and_names_stay_names():
+    text, name = "x' or 1=1 -- $n \\", 'a "b", {c}; select'
+    given = table(**{name: [text, "other"], "self": [1, 2], "t": [text, ""]})
+    chosen = given.filter(sql("t = $t and self in $some", t=text, some={1, 2}))
+    made = chosen.distinct(name, keep=sql("self * $n", n=-1)).group_by(name)
+    made = made.agg(self=sql("sum(self -$n)", n=-2), day=sql("$d", d=date(2026, 1, 2)))
+    ordered = made.sort(sql("self + $n", n=0.1))
+    assert [{name: text, "self": 3, "day": date(2026, 1, 2)}] == ordered.take(2, **HERE)
+    assert text not in ordered.explain()
+
+
+def test_steps_are_not_reordered():
+    given = table(k=[1, 2], text=["1", "one"]).join(table(k=[1]), "k", "semi")
+    assert [(1, "1")] == unordered(given.filter("text::int = 1"))
+
+
+@pytest.mark.parametrize("broadcast", [True, False])
+def test_a_function_is_called_once_for_a_row_in_each_action_until_it_is_persisted(broadcast):
+    calls = []
+    made = from_items(range(4), tasks=2).map(lambda n: calls.append(n) or {"n": n})
+    twice = made.filter("n > 0").join(made.select(n="n + 2"), "n", broadcast=broadcast)
+    assert [(2,), (3,)] == unordered(twice)
+    assert [0, 1, 2, 3] == calls
+    stored = made.persist(**HERE)
+    assert (4, [{"n": 0}]) == (stored.count(**HERE), stored.take(1, **HERE))
+    assert [0, 1, 2, 3] * 2 == calls
+
+
+def test_any_object_passes_between_functions_but_only_arrow_is_a_result():
+    thirds = from_items([1, 2]).map(lambda n: Fraction(n, 3))
+    assert ["1/3", "2/3"] == rows(thirds.map(str, memory="1G"))
+    assert 2 == thirds.count(**HERE)
+    with pytest.raises(BadQuery, match="'value' has Fraction"):
+        rows(thirds)
+
+
+def test_a_row_is_as_it_was_when_it_was_yielded():
+    @dataclass
+    class Seen:
+        items: list
+
+    def growing(count):
+        row = Seen([])
+        for number in range(count):
+            row.items.append(number)
+            yield row
+
+    assert [([0, 1, 2],), ([0, 1],), ([0],)] == unordered(from_items([3]).flat_map(growing))
+
+
+def test_functions_cannot_end_or_split_their_input_by_mistake():
+    with pytest.raises(RuntimeError, match="StopIteration"):
+        rows(from_items([1]).map(lambda _: next(iter(()))))
+    with pytest.raises(BadQuery, match="flat_map needs a list or a generator of rows; got 'AB'"):
+        rows(from_items(["ab"]).flat_map(str.upper))
+    with pytest.raises(BadQuery, match="schema= has no column 'b'"):
+        rows(from_items([1]).map(lambda n: {"b": n}, schema={"a": int}))
+
+
+@pytest.mark.parametrize("form", ["arrow", "pandas", "polars", "numpy", "rows"])
+def test_batches_come_back_unchanged_in_every_format(form):
+    pytest.importorskip(form if form.startswith("p") else "numpy")
+    given = [{"n": 2**60 + 1, "t": "a"}, {"n": None, "t": None}, {"n": 1, "t": None}]
+    made = from_items(given, tasks=1).map_batches(lambda batch: batch, rows=2, format=form)
+    assert given == rows(made)
+
+
+def test_a_model_is_built_once_and_its_matrices_are_vectors():
+    built = []
+
+    class Model:
+        def __init__(self):
+            built.append(True)
+            self.buffer = np.zeros((2, 2), "f4")
+
+        def __call__(self, batch):
+            self.buffer[:] = batch["value"][:, None]
+            return {"vector": self.buffer}
+
+    made = from_items(range(8), tasks=2).map_batches(per_process(Model), rows=2, format="numpy")
+    assert [{"vector": [n, n]} for n in range(8)] == rows(made)
+    assert [True] == built
+
+
+def test_a_function_gets_each_group_whole():
+    numbers = table(n=range(150_000)).with_columns(k="nullif(n % 2, 0)")
+    sizes = numbers.group_by("k").map_groups(lambda t: [{"k": t["k"][0].as_py(), "n": len(t)}])
+    assert [(1, 75_000), (None, 75_000)] == unordered(sizes)
+
+
+def test_take_reads_one_file_then_eight(jsonl):
+    seen = []
+    files = jsonl(*([n] for n in range(10))).map(lambda n: seen.append(n) or n)
+    assert [0, 1, 2] == files.take(3, **HERE)
+    assert [0, *range(8)] == seen
+
+
+def test_take_keeps_the_columns_of_folders(tmp_path):
+    parquet.write_to_dataset(pa.table({"x": [1, 2], "year": [2025, 2026]}), tmp_path, ["year"])
+    assert [{"x": 1, "year": 2025}] == read(tmp_path).take(1, **HERE)
+
+
+@pytest.mark.parametrize(
+    ("action", "expected", "count"),
+    [
+        (lambda d: d.sort("n desc").select(value="n").take(2, **HERE), [999, 998], 4),
+        (lambda d: unordered(d.group_by("k").agg(m="avg(n)")), [(1, 0.0), (None, 500.0)], 3),
+        (lambda d: unordered(d.distinct("k", keep="n desc")), [(1, 0), (None, 999)], 3),
+        (lambda d: unordered(d.join(table(k=[1]), "k", broadcast=False)), [(1, 0)], 2),
+        (lambda d: unordered(d.join(table(k=[1]), "k")), [(1, 0)], 0),
+    ],
+    ids=["best", "aggregate", "distinct", "null keys", "broadcast"],
+)
+def test_few_of_a_thousand_rows_are_shuffled(moved, action, expected, count):
+    assert expected == action(table(k=[1] + [None] * 999, n=range(1000)))
+    assert count == sum(moved)
+
+
+def test_a_key_that_overflows_its_task_is_named():
+    def overflow(group):
+        raise MemoryError
+
+    with pytest.raises(MemoryError, match=r"About [\d,]+ rows of this task have user = 'bot'"):
+        rows(table(user=["bot"] * 5000).group_by("user").map_groups(overflow))
+
+
+def test_a_side_is_broadcast_if_it_is_small_and_shuffled_if_it_turns_out_large(monkeypatch, moved):
+    monkeypatch.setattr(running, "SMALL_BYTES", 1000)
+    large, small = table(k=range(1000)), table(k=[1])
+    joins = [(large, small, "left"), (small, large, "inner"), (small, large, "left")]
+    joins += [(large, large, "inner"), (small, small, "full")]
+    is_broadcast = ["broadcast" in a.join(b, "k", how).explain() for a, b, how in joins]
+    assert [True, True, False, False, False] == is_broadcast
+    asked = small.join(large, "k", "left", broadcast=True)
+    assert ([(1,)], 0) == (unordered(asked), sum(moved))
+    monkeypatch.setattr(running, "BROADCAST_BYTES_MAX", 1000)
+    assert ([(1,)], 1001) == (unordered(asked), sum(moved))
+
+
+def test_a_shuffle_is_skipped_only_while_the_keys_are_unchanged():
+    given = table(a=[1], b=[2])
+    by_a = given.distinct("a")
+    before = [by_a, by_a.with_columns(a="b"), by_a.map(dict), given.distinct("a", "b")]
+    before.append(by_a.join(table(a=[1]), "a", "left"))
+    plans = (one.group_by("a").agg(n="count(*)").explain() for one in before)
+    assert [1, 2, 2, 2, 2] == [plan.count("shuffle by") for plan in plans]
+
+
+@pytest.mark.parametrize(
+    ("condition", "expected", "groups"),
+    [
+        ("n >= 4", [4, 5], [2]),
+        ("3 > n and n between 2 and 9", [2], [1]),
+        ("n < 2.5", [0, 1, 2], [0, 1, 2]),
+        ("day <= date '2026-01-03' - interval 1 day", [0, 1], [0]),
+        ("day = '2026-01-03'", [2], [1]),
+        ("n = 0 or n = 5", [0, 5], [0, 1, 2]),
+        ("x > 100", [1], [0, 1, 2]),
+        ("n = 9", [], []),
+    ],
+)
+def test_only_needed_columns_and_row_groups_are_read(
+    tmp_path, monkeypatch, condition, expected, groups
+):
+    days = [date(2026, 1, 1 + n) for n in range(6)]
+    columns = {"n": range(6), "day": days, "x": [0, math.nan, 2, 3, 4, 5], "unused": range(6)}
+    parquet.write_table(pa.table(columns), tmp_path / "t.parquet", row_group_size=2)
+    chosen = read(tmp_path / "t.parquet").filter(condition).select(value="n")
+    asked, batches = [], reading._batches
+    monkeypatch.setattr(reading, "_batches", lambda *a: asked.append(a[1:3]) or batches(*a))
+    assert expected == rows(chosen)
+    assert [(groups, False)] == [(some, "unused" in names) for some, names in asked]
+
+
+def test_bad_rows_are_set_aside_with_their_places(tmp_path):
+    def inverse(row):
+        yield "begun"
+        yield str(1 / row["n"])
+
+    (tmp_path / "t.jsonl").write_text('{"n": 1}\n{"n":\n\n{"n": 0}\n')
+    parquet.write_table(pa.table({"n": [1, 0]}), tmp_path / "t.parquet")
+    lines, stored = read(tmp_path / "t.jsonl"), read(tmp_path / "t.parquet")
+    cases = {lines: [(2, 0), (4, 0)], stored: [(0, 2)], stored.filter("n <> 7"): [(0, 0)]}
+    for source, places in cases.items():
+        found = source.flat_map(inverse).collect(**HERE, max_bad_records=2)
+        assert ["begun", "1.0"] == list(found)
+        assert places == [(one.line, one.row) for one in found.jobs[-1].bad_records()]
+
+
+def test_a_failed_batch_loses_only_its_bad_rows():
+    numbers = from_items([1, 2, 0, 4, 5], tasks=1)
+    made = numbers.map_batches(lambda some: [20 // n for n in some], format="rows")
+    assert [20, 10, 5, 4] == rows(made, max_bad_records=1)
+
+
+def test_whole_files_and_lines(tmp_path):
+    (path := tmp_path / "notes").write_bytes(b"one\r\n\r\ntwo")
+    assert ["one", "", "two"] == rows(read(path, "text"))
+    assert [{"name": str(path), "content": path.read_bytes()}] == rows(read(path, "files"))
+    with pytest.raises(BadInput, match="do not tell one format"):
+        read(path)
+
+
+def test_a_result_shows_its_first_rows():
+    shown = table(name=["<b>"] * 11).collect(**HERE)
+    assert "<Records: the first 10 rows>\nname\n<b>\n" in repr(shown)
+    assert 10 == shown._repr_html_().count("<td>&lt;b&gt;</td>")
+
+
+def test_the_longest_chain_runs_and_a_longer_one_is_refused():
+    chain = table(n=[0])
+    for _ in range(99):
+        chain = chain.with_columns(n="n + 1")
+    assert [{"n": 99}] == rows(chain, cache=True)
+    with pytest.raises(BadQuery, match="can have 100 steps"):
+        chain.filter("true")
