@@ -84,6 +84,10 @@ class TaskContext:
             asked=functions.kept.setdefault(TaskFacts, {}),
         )
 
+    def counted(self) -> Counters:
+        """The counters now, also within a step. Raises OverflowError."""
+        return counters.reported(self._facts.counts)
+
     def add_inputs(self, inputs: Sequence[LocalInput]) -> None:
         known = (*self._facts.inputs, *(local.origin or local.url for local in inputs))
         self._facts = replace(self._facts, inputs=known)
@@ -177,7 +181,7 @@ class TaskContext:
             WATCHER.reset(outer)
             if task.bad_records.count:
                 self._facts.counts[bad_records.COUNTER] = task.bad_records.count
-            self.counters = counters.reported(self._facts.counts)
+            self.counters = self.counted()
 
     def _write_required_files(self) -> None:
         for path, content in self._required_files.items():

@@ -69,6 +69,7 @@ class Service:
 
     Attributes:
         persistent: What a persistent process keeps for its next task.
+        progress: Says how far the running task is; any thread may call it.
     """
 
     def __init__(
@@ -98,6 +99,7 @@ class Service:
         self._ask = ask
         self._listing = listing
         self.persistent: Persistent | None = None
+        self.progress: Callable[[], Progress] | None = None
 
     def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
         """Run the task of a request frame; yields the response frames, the last being Completed.
@@ -134,6 +136,7 @@ class Service:
             kept = self.persistent.functions
             request = replace(request, work_directory=self.persistent.work_directory)
         attempt = _Attempt(request, self._functions, files, self._task_for, kept)
+        self.progress = lambda: attempt.progress(timing())
         cpu_start = self._cpu_clock()
         steps, reported = 0, self._clock()
         try:
@@ -225,6 +228,8 @@ class _Attempt:
         self._files = files
         self._loaded = kept
         self._task: Task | None = None
+        self._records = 0, 0
+        """Those read and written until the last pause."""
         self._context: TaskContext | None = None
         self._steps: Generator[None, None, list[Segment]] | None = None
 
@@ -244,6 +249,7 @@ class _Attempt:
         except StopIteration as end:
             segments: list[Segment] = end.value
             return segments
+        self._records = self.task.records_in, self.task.records_out
         return None
 
     def close(self) -> None:
@@ -274,8 +280,7 @@ class _Attempt:
         self.task.add_inputs(arrived)
 
     def progress(self, timing: Timing | None) -> Progress:
-        assert self._context is not None
-        return Progress(self.task.records_in, self.task.records_out, self._context.counters, timing)
+        return Progress(*self._records, self._context.counted() if self._context else (), timing)
 
     def write_index(self, segments: list[Segment]) -> tuple[tuple[Output, ...], str]:
         """Write an index if the job needs one, and return the outputs and its digest, or ""."""

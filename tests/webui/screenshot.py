@@ -8,10 +8,15 @@ from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from peerdisco import Job
+from peerdisco import Job, increment_counter, per_process
 from peerdisco.demo.nodes import daemons
 from tests.browser import Browser
 from tests.peerdisco.end_to_end.conftest import client, wait_until
+
+
+def load_visits():
+    time.sleep(1)
+    return visits
 
 
 def visits(day, params):
@@ -19,6 +24,8 @@ def visits(day, params):
     del params
     draw = random.Random(day)
     time.sleep(draw.uniform(0.8, 2.2))
+    increment_counter("days")
+    increment_counter("visits of robots", draw.randrange(900))
     return [(f"/page/{draw.randrange(5000)}", 1) for _ in range(20_000)]
 
 
@@ -38,9 +45,11 @@ def main(path):
         cluster = client(nodes[2])
         wait_until(lambda: cluster.status().verdict.can_lose == 1, "a node may be lost")
         days = [f"raw://{day}" for day in range(60)]
-        job = Job("visits", cluster).run(input=days, map=visits, reduce=total, partitions=18)
+        job = Job("visits", cluster).run(
+            input=days, map=per_process(load_visits), reduce=total, partitions=18
+        )
         cluster.session.close()
-        browser.emulate(1280, 880)
+        browser.emulate(1280, 894)
         browser.call("Emulation.setScrollbarsHidden", hidden=True)
         browser.visit(f"http://{nodes[0].http}/jobs/{job.name}")
         time.sleep(4)

@@ -97,7 +97,7 @@ def test_people_watch_a_job_survive_the_death_of_its_coordinator(three, browser,
     three[2].kill()
     browser.until("/Coordinator\\nnode-[12]/.test(document.body.innerText)")
     Path(gate).touch()
-    browser.wait_for("survivor 11")
+    browser.wait_for("The first 5 rows of 12")
     browser.wait_for("✓ done")
     browser.click("Errors")
     browser.wait_for("lost attempt")

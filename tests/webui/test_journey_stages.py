@@ -71,8 +71,8 @@ def test_reused_tasks_name_the_job_that_made_them(whole_node, cluster, browser):
     browser.visit(f"http://{whole_node.address}/jobs/{second.name}")
     browser.wait_for("3 of 3 tasks done (2 reused)")
     drawn = "document.querySelector('time-line').shadowRoot"
-    browser.until(f"{drawn}?.querySelector('.bar rect')")
-    colours = f"[...{drawn}.querySelectorAll('.bar rect')].map(one => getComputedStyle(one).fill)"
+    browser.until(f"{drawn}?.querySelector('.bar .hued')")
+    colours = f"[...{drawn}.querySelectorAll('.bar .hued')].map(one => getComputedStyle(one).fill)"
     assert 2 == len(set(browser.script(colours)))
     assert "coordinator" not in browser.script(f"{drawn}.getElementById('legend').textContent")
     assert browser.violations() == []

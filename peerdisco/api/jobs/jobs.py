@@ -444,7 +444,7 @@ def _stage(stage: StageStatus, error: TaskError | None) -> StageView:
         ends_at=stage.estimate.ends_at if stage.estimate else 0.0,
         estimate_expires_at=stage.estimate.expires_at if stage.estimate else 0.0,
         counters=visible(stage.counters),
-        description=stage.description,
+        description=masked(stage.description),
         timing=timing_view(stage.timing),
     )
 

@@ -94,7 +94,6 @@ def run_tasks(
         native.loops.use_huge_pages()
     redirect_output(output)
     call_warnings.intercept()
-    serve_stacks(stacks)
     time_imports()
     _reseed_random_states()
     # Disco's programs use these without importing them. The template of such a program has already
@@ -105,7 +104,9 @@ def run_tasks(
     if native.missing and is_in_environment():
         warnings += (f"tasks run without the compiled module, which is slower: {native.missing}",)
     with socket.socket(fileno=frames) as connection:
-        _TaskProcess(root, functions, connection, warnings).run()
+        process = _TaskProcess(root, functions, connection, warnings)
+        serve_stacks(stacks, process.report_progress)
+        process.run()
     os._exit(0)
 
 
@@ -198,7 +199,7 @@ class _TaskProcess:
     def run(self) -> None:
         ready.Task.ask = self._ask
         ready.Task.pipe = pipe
-        os.register_at_fork(before=_note_fork)
+        os.register_at_fork(before=_note_fork, after_in_child=self._renew_lock)
         clock = _ActiveClock()
         is_fresh = True
         while (frame := _read_frame(self._source)) is not None:
@@ -218,6 +219,7 @@ class _TaskProcess:
             while response is not None:
                 if isinstance(response, Completed):
                     WAITS.end_task()
+                    self._service.progress = None
                 if isinstance(response, Completed) and not (response.lasts and response.again):
                     self._leave_directory()
                     is_short = clock.now() - began < SHORT_TASK_S
@@ -233,11 +235,26 @@ class _TaskProcess:
                     response = responses.send(decode(frame, InputsArrived))
             is_fresh = False
 
+    def report_progress(self) -> None:
+        """Report from another thread, for functions that run long without a pause."""
+        if self._talking.acquire(blocking=False):  # it also keeps this frame before `Completed`
+            try:
+                if (progress := self._service.progress) is not None:
+                    self._write(progress())
+            finally:
+                self._talking.release()
+
+    def _renew_lock(self) -> None:
+        self._talking = threading.RLock()
+
     def _send(self, response: Response) -> None:
         """Flush what was printed first, so that the node has it when it gets the response."""
         for stream in (sys.stdout, sys.stderr):
             with suppress(Exception):  # the user's code may have closed or replaced it
                 stream.flush()
+        self._write(response)
+
+    def _write(self, response: Response) -> None:
         frame = encode(response)
         with self._talking:
             self._connection.sendall(_LENGTH.pack(len(frame)) + frame)
