@@ -76,6 +76,19 @@ def test_a_benchmark_measures(name, options, measured):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.skipif(
+    not (find_spec("duckdb") and Path(sys.executable).with_name("tpchgen-cli").exists()),
+    reason="needs duckdb and tpchgen-cli",
+)
+def test_datasets_are_measured():
+    # With less, DuckDB may take under one tick of the CPU clock.
+    options = "--queries q3 --peers= --size 0.04 --rounds 1"
+    keys = "tpch_equal tpch_x_duckdb tpch_x_duckdb_unhinted words_x_job spill_worker_mb"
+    test_a_benchmark_measures("datasets", options, keys.split())
+
+
+@pytest.mark.slow
 def test_warm_environments_are_measured(wheels):
     options = "--only environment --size 0 --rounds 1"
     test_a_benchmark_measures("functions", options, ("warm_environment_x_plain",))

@@ -45,7 +45,7 @@ def compare(
                 try:
                     if not (known := work if work in system.works() else works[work]):
                         continue
-                    answer = _checked(system, known, expected)
+                    answer = checked(system, known, expected)
                 except SystemFailed as error:
                     if name in (names[0], OURS):
                         raise
@@ -69,7 +69,7 @@ def ratio(runs: Runs, work: str, others: Sequence[str], figure: str = "cpu_s") -
     return round(found[OURS] / best, 2) if best and OURS in found else None
 
 
-def _checked(system: System, work: str, expected: Sequence[float]) -> dict[str, Any]:
+def checked(system: System, work: str, expected: Sequence[float]) -> dict[str, Any]:
     """A system's response. Raises SystemFailed, also if the result is not the expected one."""
     answer = system.do(work)
     if expected and not _equal(expected, answer["summary"]):

@@ -15,7 +15,7 @@ def comparison_parser(
     )
     for option, known in (("--only", parts), ("--peers", peers)):
         parser.add_argument(
-            option, type=_among(known), default=",".join(known), help="default: %(default)s"
+            option, type=among(known), default=",".join(known), help="default: %(default)s"
         )
     parser.add_argument("--size", type=float, default=1.0, help="of the inputs, times the usual")
     parser.add_argument(
@@ -24,7 +24,9 @@ def comparison_parser(
     return parser
 
 
-def _among(known: Collection[str]) -> Callable[[str], list[str]]:
+def among(known: Collection[str]) -> Callable[[str], list[str]]:
+    """The type of an option that lists some of these names."""
+
     def names(text: str) -> list[str]:
         chosen = list(filter(None, text.split(",")))
         if unknown := [name for name in chosen if name not in known]:

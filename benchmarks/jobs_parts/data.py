@@ -34,8 +34,8 @@ def make_once(folder: Path, write: Callable[[Path, float], None], size: float) -
 
 def make(folder: Path, size: float) -> None:
     """Write all inputs, as large as `size` times those above."""
+    make_words(folder, size)
     for name, lines in {
-        "words": _words(round(WORDS * size)),
         "hits": log_lines(round(HITS * size)),
         "lines": _lines(round(LINES * size)),
         "links": _links(round(LINKS * size), round(PAGES * size)),
@@ -43,6 +43,11 @@ def make(folder: Path, size: float) -> None:
         "products": _products(round(PRODUCTS * size)),
     }.items():
         _write(folder / name, lines)
+
+
+def make_words(folder: Path, size: float) -> None:
+    """Write only the input of the word count."""
+    _write(folder / "words", _words(round(WORDS * size)))
 
 
 def files(folder: Path, name: str) -> list[str]:

@@ -1,0 +1,48 @@
+"""Three daemons of one slot on this machine. Tables are read where they are; words are stored."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from common_parts.clusters import peerdisco_cluster
+from common_parts.readme_program import map, reduce  # noqa: A004
+from common_parts.session import Work
+from datasets_parts.data import cells
+from datasets_parts.queries import QUERIES, Database
+from jobs_parts.data import files
+
+from peerdisco import DDFS, Job, read
+from peerdisco.functions import sum_combiner
+
+WORDS = "tag://bench:words"
+
+
+@contextmanager
+def session(data: Path) -> Iterator[Mapping[str, Work]]:
+    """The workloads of this system, for `common_parts.session`."""
+
+    def query(name: str, hints: bool, memory: str | None = None) -> list[Any]:
+        return cells(QUERIES[name](Database(data, hints=hints, peer=peers, memory=memory)))
+
+    def words() -> dict[str, int]:
+        every = read(WORDS, "text", peer=peers).flat_map(str.split)
+        return dict(every.group_by("value").agg(n="count(*)").collect().rows())
+
+    def words_job() -> dict[str, int]:
+        job = Job("words", peer=peers)
+        return dict(job.run(input=[WORDS], map=map, reduce=reduce, combiner=sum_combiner).result())
+
+    with peerdisco_cluster("--slots", "1") as nodes:
+        peers = ",".join(node.http for node in nodes)
+        if (data / "words").exists():
+            DDFS(peers).chunk(WORDS, files(data, "words"))
+        yield {
+            **{name: partial(query, name, True) for name in QUERIES},
+            **{f"{name}_unhinted": partial(query, name, False) for name in QUERIES},
+            "words": words,
+            "words_job": words_job,
+        }
