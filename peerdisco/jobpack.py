@@ -212,7 +212,8 @@ def build(
         Feature.COUNTERS: is_named("increment_counter", pickles),
         Feature.TABLES: STAGES in functions and any(map(_TABLE_WRITERS.search, pickles)),
         Feature.DATASETS: any(
-            is_named(one, pickles[:1]) for one in ("peerdisco.dataset", "skip_unless")
+            is_named(one, pickles[:1])
+            for one in ("peerdisco.dataset", "skip_unless", "allow_missing_columns")
         ),
         Feature.ENVIRONMENTS: spec.environment is not None,
     }

@@ -21,6 +21,12 @@ BATCH_ROWS, BATCH_BYTES = 1 << 16, 8 << 20
 
 _OPTIMIZERS = "expression_rewriter unused_columns column_lifetime common_subexpressions top_n"
 """The others would reorder the user's steps, or scan a stream twice."""
+_MACROS = """
+CREATE MACRO sortable(x) AS x, (x INTERVAL) AS normalized_interval(x);
+CREATE MACRO in_days(x) AS if(year(x) = 0 AND month(x) = 0,
+    TIMESTAMP 'epoch' + x - TIMESTAMP 'epoch', x)
+"""
+"""An interval counts days apart from hours. `create_sort_key` would put 30 hours before 1 day."""
 
 
 class Stream(NamedTuple):
@@ -41,6 +47,13 @@ class Query(NamedTuple):
     @property
     def size(self) -> float:
         return sum(stream.size for stream in self.streams.values())
+
+    @property
+    def as_input(self) -> str:
+        """A subquery with durations in days and a rest; through Arrow, days have become hours."""
+        names = [quoted(one.name) for one in self.schema if pa.types.is_duration(one.type)]
+        terms = ", ".join(f"in_days({name}) AS {name}" for name in names)
+        return f"(SELECT * REPLACE ({terms}) FROM ({self.text}))" if names else f"({self.text})"  # noqa: S608
 
 
 def quoted(name: str) -> str:
@@ -74,7 +87,7 @@ class Engine:
         known = (name for (name,) in self._database.execute("FROM duckdb_optimizers()").fetchall())
         others = ",".join(name for name in known if name not in _OPTIMIZERS.split())
         self._database.execute(
-            f"SET GLOBAL disabled_optimizers = '{others}'; SET GLOBAL TimeZone = 'UTC'"
+            f"SET GLOBAL disabled_optimizers = '{others}'; SET GLOBAL TimeZone = 'UTC'; {_MACROS}"
         )
 
     def rows(self, text: str, *parameters: object) -> list[tuple[Any, ...]]:

@@ -86,7 +86,7 @@ class Division:
 
     Attributes:
         calls: The function of each distinct aggregate, and the text that follows its name.
-        results: The expressions, in which `aggregate N` stands for a call.
+        results: The expressions, in which `peerdisco: aggregate N` stands for a call.
         is_plain: Whether they only count, add and compare columns. Then parts with different
             types give what the whole gives.
     """
@@ -160,6 +160,8 @@ def _value(node: Tree, given: Sql) -> Tree | None:
     if (name := node["identifier"]) not in given.values:
         raise BadQuery(f"{given.text!r} needs a value for ${name}: pass sql(text, {name}=...)")
     value = given.values[name]
+    if getattr(value, "nanosecond", 0):  # of pandas, which DuckDB would cut off
+        return _parsed(f"'{value.isoformat()}'::TIMESTAMP{'TZ' * bool(value.tzinfo)}_NS")
     value = sorted(value, key=repr) if isinstance(value, set | frozenset) else value
     try:
         return _parsed(str(duckdb.ConstantExpression(value)))
@@ -175,7 +177,7 @@ def divided(results: list[Expression]) -> Division | None:
         if node.get("function_name", "").lower() not in _functions("aggregate"):
             return None
         calls[text := _printed(node)] = node
-        return _parsed(quoted(f"aggregate {list(calls).index(text)}"))
+        return _parsed(quoted(f"peerdisco: aggregate {list(calls).index(text)}"))
 
     texts = tuple(_printed(_replaced(_parsed(one.text), reference)) for one in results)
     found, is_plain = [], True

@@ -12,7 +12,7 @@ from hashlib import blake2b
 import pyarrow as pa
 
 from peerdisco.dataset.nodes import Node
-from peerdisco.dataset.schemas import unified
+from peerdisco.dataset.schemas import conformed, unified
 from peerdisco.functions.task import put
 
 
@@ -27,7 +27,7 @@ def noting(node: Node, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
     for table in filter(len, tables):  # the types of empty tables are guesses
         if table.schema not in seen:
             seen = [unified([*seen, table.schema])]
-        yield table
+        yield conformed(table, seen[0])  # a UUID must be shuffled as the text that it becomes
     for schema in seen:
         data = schema.serialize().to_pybytes()
         put(prefix_of(node) + blake2b(data, digest_size=8).hexdigest(), data)

@@ -68,16 +68,21 @@ class Node:
     resources: Mapping[str, Any] = field(default_factory=dict)
 
     @property
+    def _passes_rows_on(self) -> bool:
+        is_filter = isinstance(self.step, RowFunction) and self.step.method == "filter"
+        return is_filter or isinstance(self.step, Exchange | Limit)
+
+    @property
     def gives_rows(self) -> bool:
         """Whether it gives Python objects, and not tables."""
-        if isinstance(self.step, Exchange | Limit):
+        if self._passes_rows_on:
             return self.inputs[0].gives_rows
         return isinstance(self.step, RowFunction) or getattr(self.step, "gives_rows", False)
 
     @property
     def is_typed(self) -> bool:
         """Whether all its rows have one schema, even if that is not known yet."""
-        if isinstance(self.step, Exchange | Limit):
+        if self._passes_rows_on:
             return self.inputs[0].is_typed
         if isinstance(self.step, Read):
             return self.step.schema is not None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain, groupby, pairwise
+from itertools import chain, groupby, islice, pairwise
 from operator import itemgetter
 from typing import Any
 
@@ -14,6 +14,7 @@ from pyarrow import compute
 
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataflow.snapshot_records import copied
+from peerdisco.dataset.engine import BATCH_ROWS
 from peerdisco.dataset.rows import FORMATS, concatenated, in_tables, returned_tables, table_of
 from peerdisco.dataset.schemas import Wanted, conformed, empty, names_of, narrowed
 from peerdisco.dataset.steps import KEY, Keys, Partitioning, Step, lowered
@@ -73,6 +74,25 @@ class RowFunction(Function):
                 _calls(lambda row: [row] * bool(function(row)), rows, reject)
             )
         return chain.from_iterable(_flat_calls(function, rows, reject))
+
+    def of_tables(
+        self, tables: Iterable[Any], rows_of: Callable[[Any], Iterator[Any]], reject: Reject
+    ) -> Iterator[pa.Table]:
+        """Filter tables themselves: rows that went through Python would not show all types."""
+        function, count = built(self.function), 1
+
+        def is_kept(row: Any) -> bool:
+            try:
+                return bool(function(row))
+            except Exception as error:
+                reject(error, row)
+                return False
+
+        for table in tables:
+            verdicts, start = map(is_kept, rows_of(table)), 0
+            while mask := list(islice(verdicts, count)):  # few at first, for `take`
+                yield table.slice(start, len(mask)).filter(mask)
+                start, count = start + len(mask), min(2 * count, BATCH_ROWS)
 
 
 def _calls(function: Callable[[Any], Any], rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
@@ -195,7 +215,7 @@ class Tabulate(Step):
         schema = narrowed(self.schema, wanted)
         try:
             read = None if self.is_strict else lowered(schema.names)
-            table = table_of(some, read) if isinstance(some, list) else some
+            table = table_of(some, read, self.schema) if isinstance(some, list) else some
             return conformed(_within(table, self.schema) if self.is_strict else table, schema)
         except BadQuery as error:
             if len(some) == 1:

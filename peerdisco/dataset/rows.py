@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from importlib import import_module
 from itertools import chain, repeat
 from typing import Any
@@ -49,7 +50,9 @@ def in_tables(rows: Iterable[Any], convert: Callable[[list[Any]], pa.Table]) -> 
         count = min(8 * count, batch_rows(table), OBJECTS_MAX)  # later rows may be larger
 
 
-def table_of(rows: Sequence[Any], wanted: Wanted = None) -> pa.Table:
+def table_of(
+    rows: Sequence[Any], wanted: Wanted = None, declared: Iterable[pa.Field] = ()
+) -> pa.Table:
     """Make a table of the wanted columns of rows. Raises BadQuery."""
     kinds = set(map(type, rows))
     if kinds == {str} and is_wanted(VALUE, wanted):
@@ -57,12 +60,18 @@ def table_of(rows: Sequence[Any], wanted: Wanted = None) -> pa.Table:
     if kinds != {dict}:
         rows = list(map(_as_mapping, rows))
     names = dict.fromkeys(chain.from_iterable(rows))
+    types = {one.name: one.type for one in declared if _is_never_guessed(one.type)}
     arrays = {
-        name: _array(name, [row.get(name) for row in rows])
+        name: _array(name, [row.get(name) for row in rows], types.get(name))
         for name in map(_name, names)
         if is_wanted(name, wanted)
     }
     return pa.table(arrays or {FILLER: pa.nulls(len(rows))})
+
+
+def _is_never_guessed(kind: pa.DataType) -> bool:
+    inner = (kind.field(number).type for number in range(kind.num_fields))
+    return kind == pa.uint64() or pa.types.is_map(kind) or any(map(_is_never_guessed, inner))
 
 
 def _as_mapping(row: Any) -> Mapping[str, Any]:
@@ -79,7 +88,12 @@ def _name(key: object) -> str:
     return key
 
 
-def _array(name: str, values: Any) -> Any:
+def _array(name: str, values: Any, kind: pa.DataType | None = None) -> Any:
+    if kind is not None:
+        with suppress(pa.ArrowException, OverflowError, TypeError, KeyError):
+            array = pa.array(values, kind)  # it would cut 1.5 to 1
+            if any(array.to_pylist(maps_as_pydicts=how) == values for how in (None, "strict")):
+                return array
     if isinstance(values, pa.Array | pa.ChunkedArray):
         return values
     if isinstance(values, np.ndarray) and values.ndim > 1:

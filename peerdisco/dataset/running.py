@@ -39,7 +39,6 @@ from peerdisco.dataset.stages import StagePlan, copy_of, prune, stages_of
 from peerdisco.dataset.steps import KEY, Filter, Join, Sort
 from peerdisco.dataset.tasks import NO_ROWS, DatasetStage, Session, by_sort_key, without_sort_key
 from peerdisco.functions.readers import arrow_reader
-from peerdisco.messages import COLUMN_LEFT_OUT
 from peerdisco.program.per_process import per_process
 
 SMALL_BYTES = 16 << 20
@@ -247,8 +246,7 @@ class Run:
         self.jobs.append(job)
         job.result(show=self._show)
         if "runner" not in options:
-            events = job.cluster.events(job.name)
-            show_warnings(event for event in events if COLUMN_LEFT_OUT not in event.text)
+            show_warnings(job.cluster.events(job.name))
         return Result(f"the result of {name}", job.results()[1], None)
 
     def _schema(self, root: Node) -> pa.Schema | None:

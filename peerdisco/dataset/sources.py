@@ -246,7 +246,7 @@ def _check_declared(name: str, declared: Iterable[str], known: Sequence[str]) ->
 def _parquet(cluster: Cluster, source: Source, files: Sequence[File], declared: Columns) -> Source:
     reader, kinds = with_partition_types(parquet_reader, [file.name for file in files])
     texts = [name for name, kind in kinds.items() if kind == TEXT or declared.get(name) is str]
-    reader = partial(reader, text_partitions=texts)
+    reader = partial(reader, text_partitions=texts, allow_missing_columns=True)
 
     def schema_of(content: Any, file: File) -> pa.Schema:
         content.seek(0, io.SEEK_END)  # without ranges, only a task can read it

@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from peerdisco.dataset.engine import Engine, quoted
 from peerdisco.dataset.expressions import Division, Expression, column
-from peerdisco.dataset.schemas import UNKNOWN, Wanted, family, field_of, names_of
+from peerdisco.dataset.schemas import UNKNOWN, Wanted, family, field_of, names_of, unified
 from peerdisco.errors import BadQuery
 
 FIRST, SECOND = INPUTS = "\0first", "\0second"
@@ -212,14 +212,14 @@ class Aggregate(SqlStep):
         assert self.division is not None
         merged = {}
         for number, (function, _, kind) in enumerate(self.calls(engine, schema)):
-            part = f'"part {number}"'
+            part = f'"peerdisco: part {number}"'
             if function == "avg":
-                text = f'sum({part})::DOUBLE / sum("count {number}")'
+                text = f'sum({part})::DOUBLE / sum("peerdisco: count {number}")'
             elif function.startswith("count"):
                 text = f"coalesce(sum({part}), 0)::BIGINT"
             else:
                 text = f"{function}(CAST({part} AS {kind}))"
-            merged[f"aggregate {number}"] = text
+            merged[f"peerdisco: aggregate {number}"] = text
         if not merged:
             return self.statement(engine)
         results = dict(zip(self.results, self.division.results, strict=True))
@@ -247,9 +247,9 @@ class PartialAggregate(SqlStep):
     def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
         parts = {}
         for number, (function, rest, _) in enumerate(self.whole.calls(engine, schemas[0])):
-            parts[f"part {number}"] = function.replace("avg", "sum") + rest
+            parts[f"peerdisco: part {number}"] = function.replace("avg", "sum") + rest
             if function == "avg":
-                parts[f"count {number}"] = f"count{rest}"
+                parts[f"peerdisco: count {number}"] = f"count{rest}"
         return self.whole.grouped(parts) if parts else f"SELECT * FROM {FIRST}"
 
 
@@ -309,7 +309,7 @@ class Sort(SqlStep):
 
     def keyed(self) -> Project:
         """The step that adds `KEY`. Row numbers let many equal rows go to several tasks."""
-        terms = ", ".join(f"{one.text}, '{one.order}'" for one in self.order)
+        terms = ", ".join(f"sortable({one.text}), '{one.order}'" for one in self.order)
         text = f"create_sort_key({terms}, row_number() OVER (), 'ASC NULLS LAST')"
         key = Expression(text, _shown(self.order), tuple(self.reads(0)))
         return Project({KEY: key}, keeps_others=True)
@@ -414,7 +414,7 @@ class Join(SqlStep):
 def _equality(left: pa.Field, right: pa.Field) -> str:
     """Compare two keys so that only those are equal which a shuffle brings together."""
     kinds = left.type, right.type
-    if family(left.type) != family(right.type) and pa.null() not in kinds:
+    if not _can_match(*kinds):
         raise BadQuery(
             f"{left.name} is {left.type} and {right.name} is {right.type}, so they never match: "
             "convert one with with_columns"
@@ -426,3 +426,11 @@ def _equality(left: pa.Field, right: pa.Field) -> str:
             for side, kind in zip(sides, kinds, strict=True)
         ]
     return " = ".join(sides)
+
+
+def _can_match(left: pa.DataType, right: pa.DataType) -> bool:
+    try:
+        unified(pa.schema({KEY: kind}) for kind in (left, right))
+    except BadQuery:
+        return family(left) == family(right)
+    return True

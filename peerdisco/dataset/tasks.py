@@ -229,6 +229,9 @@ class _Task:
         match step:
             case SqlStep():
                 return self._by_types(node) if node.is_learning else self._run(self._query(node))
+            case RowFunction() if not node.gives_rows:
+                kept = step.of_tables(self._read(given), self._converter(given), reject)
+                return (conformed(table, narrowed(table.schema, node.wanted)) for table in kept)
             case RowFunction():
                 return step.apply(self._rows(given), reject)
             case BatchFunction():
@@ -246,8 +249,12 @@ class _Task:
     def _rows(self, node: Node) -> Iterable[Any]:
         if node.gives_rows:
             return self._read(node)
-        convert = self._numbered if isinstance(node.step, Read) else rows_of
-        return chain.from_iterable(map(convert, self._read(node)))
+        if isinstance(node.step, RowFunction) and self._readers[node] == 1:  # a filter
+            return node.step.apply(self._rows(node.inputs[0]), partial(self._reject, node))
+        return chain.from_iterable(map(self._converter(node), self._read(node)))
+
+    def _converter(self, node: Node) -> Callable[[pa.Table], Iterator[Any]]:
+        return self._numbered if isinstance(node.step, Read) else rows_of
 
     def _numbered(self, table: pa.Table) -> Iterator[Any]:
         for self._row, row in enumerate(rows_of(table)):
@@ -263,7 +270,7 @@ class _Task:
         # DuckDB holds the second side in memory, and cannot know the sizes of streams.
         is_symmetric = isinstance(step, Join) and step.how in ("inner", "full")
         swapped = is_symmetric and inputs[0].size < inputs[1].size
-        text = over(binding.statement, [f"({one.text})" for one in inputs], swapped=swapped)
+        text = over(binding.statement, [one.as_input for one in inputs], swapped=swapped)
         return Query(binding.schema, text, {k: v for one in inputs for k, v in one.streams.items()})
 
     def _subquery(self, node: Node, schema: pa.Schema) -> Query:

@@ -94,11 +94,13 @@ def parquet_reader(
     text_partitions: Sequence[str] = (),
     split: tuple[int, int] = (0, 1),
     skip_unless: Sequence[tuple[str, str, Any]] = (),
+    allow_missing_columns: bool = False,
 ) -> Generator[pa.RecordBatch, None, Any]:
     """A `map_reader` for Parquet: each entry is a `pyarrow.RecordBatch` of up to `batch_rows` rows.
 
     A file without rows gives one empty batch. `columns` names those to read. One that a file lacks
-    is left out with a warning; outside a job it raises BadRow. The nodes need pyarrow.
+    is left out with a warning, and outside a job raises BadRow, unless `allow_missing_columns`.
+    The nodes need pyarrow.
 
     A job makes several tasks of a large file, and sets `split`: which part of its row groups to
     read, from 0, and of how many parts. If you set it yourself, files are not split further.
@@ -115,6 +117,7 @@ def parquet_reader(
         constants = partition_values(url, _names(text_partitions))
         wanted = None if columns is None else _names(columns)
         name, warn = url or "a file", Task.unasked.warn if Task.unasked else None
+        warn = (lambda _: None) if allow_missing_columns else warn
         needed = partial(may_hold, skip_unless, constants) if skip_unless else None
         return (
             yield from read_parquet(fd, name, wanted, constants, batch_rows, split, warn, needed)

@@ -1,0 +1,120 @@
+"""Random chains of a dataset's methods, judged by one query of DuckDB on the whole data."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from random import Random
+from unittest.mock import patch
+
+import pytest
+from hypothesis import strategies as st
+
+from peerdisco import BadQuery, JobError
+from tests.differential.dataset_functions import at_gate
+from tests.differential.examples import MINUTES, SEED, differential
+from tests.peerdisco.end_to_end.conftest import client, forked_daemons, wait_until
+
+duckdb = pytest.importorskip("duckdb")
+parquet = pytest.importorskip("pyarrow.parquet")
+
+from tests.differential.chains import RANK, Chain, schema_of  # noqa: E402 - it needs both
+
+PARTITIONS = ["auto", "auto", 1, 2, 3, 3, 7]
+MANY_PARTITIONS = 300
+"""Only for two stages: between two shuffles, each task would write a file for each other."""
+SMALL_LIMITS = {"running.BROADCAST_BYTES_MAX": 20, "engine.BATCH_ROWS": 7, "tasks.HELD_SHARE": 0}
+"""With these, a few rows are shuffled after all, come in several batches, and are spilled."""
+seeds = st.integers(0, 1 << 32)
+
+
+@pytest.fixture(scope="module")
+def database():
+    with duckdb.connect(config={"threads": 1}) as connection:
+        yield connection.execute("SET TimeZone = 'UTC'")
+
+
+@contextmanager
+def reported(chain, seed):
+    """Show the program of a failure. The one right refusal is for types that no row shows."""
+    try:
+        yield chain
+    except Exception as error:
+        asks = "No row has a value for" in str(error) or "its columns are unknown" in str(error)
+        if not (isinstance(error, BadQuery | JobError) and asks and chain.lacks_types):
+            error.add_note("\n".join([f"seed={seed}", *chain.program]))
+            raise
+
+
+def judge(seed, database, folder, **options):
+    random = Random(f"run {seed}")
+    options["partitions"] = random.choice(PARTITIONS)
+    with reported(Chain(seed, database, folder, options), seed) as chain, ExitStack() as limits:
+        for name, value in SMALL_LIMITS.items():
+            if random.random() < 0.3:
+                limits.enter_context(patch(f"peerdisco.dataset.{name}", value))
+        link = chain.grown(chain.source(), random.randint(1, 6))
+        action = random.choice(["collect", "collect", "collect", "write", "take", "best", "count"])
+        link = chain.sort(link) if action == "best" else link
+        if link.dataset.explain().count("  stage ") == 2 and random.random() < 0.2:
+            options["partitions"] = MANY_PARTITIONS
+        chain.program.append(f"{action} of {link} with {options}")
+        act(chain, link, action, folder, options)
+
+
+def act(chain, link, action, folder, options):
+    dataset, limit = link.dataset, None
+    if action == "count":
+        assert len(chain.expected(link)) == dataset.count(**options)
+        return
+    if action == "collect":
+        rows = dataset.collect(**options).to_arrow().to_pylist()
+    elif action == "write":
+        target = folder / "written"
+        dataset.write(target.as_uri() if "peer" in options else target, **options)
+        rows = parquet.read_table(target).to_pylist()
+    else:
+        rows = dataset.take(limit := chain.random.choice([1, 5, 30]), **options)
+        rows = [{"value": row} for row in rows] if [*link.columns] == ["value"] else rows
+    chain.check(link, rows, limit)
+
+
+@differential(25, seed=seeds)
+def test_a_chain_equals_one_query(database, tmp_path_factory, seed):
+    judge(seed, database, tmp_path_factory.mktemp("chain"), runner="inline")
+
+
+@differential(2, seed=seeds)
+def test_a_chain_on_a_node_equals_one_query(site, database, tmp_path_factory, seed):
+    judge(seed, database, tmp_path_factory.mktemp("chain"), peer=site.cluster)
+
+
+def held_at_gate(chain, folder):
+    """Random steps, a shuffle whose tasks wait until a file exists, and more steps after it."""
+    link = chain.source()
+    while not chain.expected(link := chain.grown(link, 3)):
+        link = chain.source()
+    groups, function = chain.grouped(link, [*link.columns][:2]), partial(at_gate, folder)
+    query, schema = f"SELECT * REPLACE (0 AS {RANK}) FROM {link}", schema_of(link.columns)
+    link = chain.then(groups, query, link.columns, "map_groups", function, schema=schema)
+    return chain.map_groups(chain.project(link))
+
+
+@pytest.mark.slow
+def test_a_chain_equals_one_query_although_a_node_is_killed(database, tmp_path):
+    seed = SEED if MINUTES else 4
+    with ThreadPoolExecutor(1) as pool, forked_daemons(tmp_path, 3, ("--slots", "2")) as nodes:
+        cluster = client(nodes[0])
+        options = {"peer": cluster, "partitions": 6, "backups": False}
+        chain = Chain(seed, database, tmp_path, options, always_has_types=True)
+        with closing(cluster.session), reported(chain, seed):
+            link = held_at_gate(chain, tmp_path)
+            result = pool.submit(link.dataset.collect, **options)
+            wait_until(lambda: result.done() or any(tmp_path.glob("reached-*")), "a task waits")
+            assert not result.done(), result.result()
+            next(node for node in nodes if (tmp_path / f"reached-{node.name}").exists()).kill()
+            (tmp_path / "open").touch()
+            chain.check(link, result.result().to_arrow().to_pylist())
+            job = result.result().jobs[-1]
+            stages = range(len(job.status().stages))
+            tasks = [task for stage in stages for task in cluster.tasks(job.name, stage).tasks]
+            assert "lost" in {attempt.state for task in tasks for attempt in task.history}
