@@ -54,6 +54,7 @@ class Feature(enum.Enum):
     HOLDERS = 4, "A job that gets no slot says what holds them."
     EVICTIONS = 4, "A node ends a task that spends its memory, and the task's stage reserves more."
     COUNTERS = 4, "Nodes have `increment_counter`."
+    REVISED_PUTS = 4, "No task runs while a side result of an earlier stage is being made again."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

@@ -473,6 +473,8 @@ def _revise(state: JobState, number: int, at: float) -> None:
     for lost, attempt in list(state.lost_attempts.items()):
         if attempt.stage == number and attempt.task in affected:
             del state.lost_attempts[lost]  # its success would come from the earlier version
+    if any((put := stage.tasks[one].side_results) and put.keys for one in revision.outdated):
+        _stop_after(state, number, at)
     for task, found in revision.outdated.items():
         _undo(state, (number, task), at)
         reads = {"sources": found.sources, "last_label": found.last_label}
@@ -487,6 +489,15 @@ def _revise(state: JobState, number: int, at: float) -> None:
         state.change_task(number - 1, task, is_changed=False)
     if begun:
         state.history.warn(at, (why_again(state, number, changed, begun),), "")
+
+
+def _stop_after(state: JobState, stage: int, at: float) -> None:
+    """Stop the attempts of later stages, whose `get` would miss what outdated tasks have put."""
+    if supports(state.wire, Feature.REVISED_PUTS):
+        for number, attempt in sorted((state.attempts | state.lost_attempts).items()):
+            if attempt.stage > stage:
+                _retire(state, number, at, AttemptState.STOPPED, INPUTS_CHANGED)
+                state.lost_attempts.pop(number, None)
 
 
 def _undo(state: JobState, key: TaskKey, at: float) -> None:

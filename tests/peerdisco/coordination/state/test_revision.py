@@ -70,7 +70,9 @@ class Job:
     With a `width`, a task with more outputs does not list them, and with `auto` labels are joined.
     """
 
-    def __init__(self, stages, choose, *, temporary=False, width=LABELS, auto=False, **options):
+    def __init__(
+        self, stages, choose, *, temporary=False, width=LABELS, auto=False, wire=3, **options
+    ):
         self.width, self.outputs, self.sums = width, {}, []
         self.state, self.choose, self.log = JobState(), choose, []
         self.files, self.read, self.missing, self.attempts = {}, {}, {}, {}
@@ -89,7 +91,7 @@ class Job:
             options=RunOptions(**options),
             auto_partitions=auto,
         )
-        self.tell(JobSubmitted(spec, "pack", 1.0, wire=3))
+        self.tell(JobSubmitted(spec, "pack", 1.0, wire=wire))
         self.tell(InputsResolved(tuple(map(Input, urls)), ("",) * INPUTS, 1.0))
 
     def tell(self, event):
@@ -344,6 +346,26 @@ def test_side_results_are_those_of_the_attempt_whose_outputs_were_read(is_same):
     ran = job.run_out()
     assert f"blob:side-{1 if is_same else 5}" == job.state.task((0, 0)).side_results.url
     assert is_same == ((1, 1) not in ran)  # it may have read the first side result
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_an_attempt_that_may_have_missed_a_side_result_does_not_count(is_lost):
+    stages = [StageSpec(name, Grouping.SPLIT) for name in "abc"]
+    job = Job(tuple(stages), lambda attempt, record: 0, wire=4)
+    job.put = lambda attempt: SideResults("blob:same", 1, ("key",))
+    for key in product((0, 1), range(INPUTS)):
+        job.run(key)
+    reader = job.assign((2, 2), "n1")
+    if is_lost:
+        job.tell(NodeLost("n1", 5.0))
+    job.tell(OutputsLost(1, (0,), 5.0))
+    job.tell(OutputsLost(0, (0,), 5.0))
+    job.files["raw://0"].pop()
+    job.run((0, 0))
+    shown = job_status("j", job.state, coordinator="", term=1, voters=()).side_results
+    assert (1, 0) not in [(one.stage, one.task) for one in shown]
+    job.finish(reader)
+    assert (2, 2) in job.run_out()
 
 
 def test_a_task_that_repeats_itself_does_not_become_the_last_that_has_put_a_key():
