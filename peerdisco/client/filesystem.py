@@ -261,6 +261,10 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
     def du(self, path: str, total: bool = True, maxdepth: int | None = None, **kwargs: Any) -> Any:
         """Bytes of all files at and below a path; a tag that is not a readable file counts as 0."""
         sizes = super().du(path, total=False, maxdepth=maxdepth, **kwargs)
+        for name in [name for name, size in sizes.items() if size == 0]:  # it may be a folder
+            sizes[name] = sum(
+                self.size(one) or 0 for one in self._files_in(name) if one not in sizes
+            )
         return sum(size or 0 for size in sizes.values()) if total else sizes
 
     def _below(self, path: str) -> Iterator[str]:

@@ -112,6 +112,12 @@ def test_a_long_folder_is_not_listed_for_each_file(files, monkeypatch):
         assert call("t") not in get.mock_calls
 
 
+def test_a_folder_counts_in_the_size_of_its_directory(files):
+    write(files, "out:t", 2)
+    size = sum(map(len, files.cat("out/t/*").values()))
+    assert 0 < size == files.du("out") == files.du("out/t") == files.du("out/t", withdirs=True)
+
+
 def test_a_pulled_file_seeks_like_a_local_one(files):
     local = io.BytesIO(bytes(range(251)) * 4000)
     files.pipe_file("t", local.getvalue())
