@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import os
 import pickle
+import socket
 import sysconfig
 import traceback
 from collections.abc import Iterable, Iterator
@@ -40,6 +41,11 @@ PERMANENT_OS_ERRORS = (FileNotFoundError, PermissionError, io.UnsupportedOperati
 """System errors that a retry does not change."""
 BAD_CONTENT = ("BadGzipFile", "UnidentifiedImageError")
 """The names of OSErrors, of gzip and Pillow, that are about a record and not about the system."""
+OUTAGES = (ConnectionError, TimeoutError, socket.gaierror, MemoryError, InputError)
+"""No record is to blame for these, even if a library has wrapped them in an error of its own."""
+CAUSES_MAX = 20
+_OF_THE_TASK = frozenset({"PerProcess._build", "_check_new", "put"})
+"""Our functions whose errors would hit any record: a setup, the limits of counters and of `put`."""
 
 # With a final separator, so that a neighbouring package such as `peerdisco_jobs` does not match.
 _OURS = (
@@ -144,14 +150,33 @@ def is_transient(error: BaseException, retry_on: tuple[type[Exception], ...]) ->
 
 def is_fault_of_record(error: Exception, retry_on: tuple[type[Exception], ...]) -> bool:
     """Whether an error would be the same on any node at any time, so that skipping is right."""
+    codes = (frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__))
+    if any(one.co_qualname in _OF_THE_TASK and one.co_filename.startswith(_OURS) for one in codes):
+        return False
     if isinstance(error, BadRow):
         return True
     if type(error).__name__ in BAD_CONTENT:
         return not isinstance(error, retry_on)
     of_job = ImportError | BadFunctions | OverLimit | TooManyBadRecords
-    if isinstance(error, of_job | DataError | TimedOut):
+    if isinstance(error, of_job | DataError | TimedOut) or _follows_outage(error):
+        return False
+    if isinstance(error, ExceptionGroup) and not all(
+        is_fault_of_record(one, retry_on) for one in error.exceptions
+    ):
         return False
     return _kind_of(error) is ErrorKind.USER and not is_transient(error, retry_on)
+
+
+def _follows_outage(error: BaseException) -> bool:
+    """Whether an error or one of its causes is an outage; `raise ValueError from` overrules it."""
+    for _ in range(CAUSES_MAX):
+        if isinstance(error, OUTAGES):
+            return True
+        cause = error.__cause__ or error.__context__
+        if cause is None or (type(error) is ValueError and cause is error.__cause__):
+            break
+        error = cause
+    return False
 
 
 def _kind_of(error: BaseException) -> ErrorKind:

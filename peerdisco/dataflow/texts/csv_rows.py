@@ -278,7 +278,7 @@ class TableParser:
                         f"the row has {len(fields)} fields, but there are {len(columns)} columns"
                     )
                     if self.watcher is not None:
-                        self._set_aside(problem, "".join(self._row_lines))
+                        self._set_aside(problem, "".join(self._row_lines), self._joined(columns))
                         continue
                     raise self._bad(
                         f"{problem}; correct the row, or read rows as lists (header=False). "
@@ -319,10 +319,16 @@ class TableParser:
             self._row_lines.append(line)
             yield line
 
-    def _set_aside(self, problem: str, text: str) -> None:
+    def _joined(self, columns: Sequence[str]) -> int:
+        """How many rows a bad one may stand for, since two stray quotes join all between them."""
+        between = self._row_lines[1:-1]
+        whole = sum(line.count(self.delimiter) == len(columns) - 1 for line in between)
+        return whole + 2 if whole else 1
+
+    def _set_aside(self, problem: str, text: str, count: int = 1) -> None:
         assert self.watcher is not None
-        file = origin_of(self._name)[0]
-        self.watcher.set_aside(BadRow(problem + self.advice), text, file=file, line=self.line())
+        file, error = origin_of(self._name)[0], BadRow(problem + self.advice)
+        self.watcher.set_aside(error, text, count=count, file=file, line=self.line())
 
     def _watched(self, parser: Any) -> Iterator[list[str]]:
         """Yield the rows of a tab-separated table, and warn once if a quote joins lines."""

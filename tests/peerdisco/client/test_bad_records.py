@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco import BadJob, Columns, Job, JobError, Stage
+from peerdisco import BadJob, Columns, Job, JobError, Stage, increment_counter, per_process
 from peerdisco.functions import bad_records, csv_reader, json_reader, parquet_reader, put
 from peerdisco.worker import local
 
@@ -125,6 +125,13 @@ def test_a_bad_csv_row_costs_no_other(inline, seed):
     assert lines == [one.line for one in job.bad_records()]
 
 
+def test_rows_that_two_stray_quotes_have_swallowed_count(inline):
+    text = 'n,a,b\n1,a,b\n2,"a,b\n' + "3,a,b\n" * 50 + '4,a,5"\n5,a,b\n'
+    job = inline(text, map_reader=csv_reader, map=whole)
+    assert ["1", "5"] == [row["n"] for _, row in job.result()]
+    assert [(3, 52)] == [(one.line, one.count) for one in job.bad_records()]
+
+
 def test_a_batch_counts_by_its_rows(inline):
     pa, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
 
@@ -148,6 +155,40 @@ def test_what_is_not_the_fault_of_a_record_is_not_skipped(inline, kind):
 
     with pytest.raises(kind):
         inline("1\n", map=fail, retry_on=[KeyError])
+
+
+def wrapping(kind, cause):
+    def call(line):
+        try:
+            raise cause
+        except Exception as error:
+            raise kind("wrapped") from error
+
+    return call
+
+
+def in_a_group(line):
+    raise ExceptionGroup("grouped", [KeyError(), TimeoutError()])
+
+
+@pytest.mark.parametrize(
+    ("call", "problem"),
+    [
+        (wrapping(RuntimeError, ConnectionResetError), "wrapped"),
+        (in_a_group, "grouped"),
+        (per_process(lambda: int("no model")), "no model"),
+        (lambda line: [increment_counter(str(n)) for n in range(101)], "too many counters"),
+        (lambda line: [put(str(n), b"") for n in range(1001)], "too many side results"),
+    ],
+)
+def test_outages_setups_and_limits_cost_no_good_record(inline, call, problem):
+    with pytest.raises(Exception, match=problem):
+        inline("1\n", map=lambda line, _: call(line))
+
+
+@pytest.mark.parametrize("kinds", [(ValueError, ConnectionError), (RuntimeError, KeyError)])
+def test_a_map_may_blame_the_record_for_another_error(inline, kinds):
+    assert 1 == inline("1\n", map=lambda line, _: wrapping(*kinds)(line)).bad_records().total
 
 
 def test_a_damaged_file_in_a_record_is_no_transient_error(inline):
