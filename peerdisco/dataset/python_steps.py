@@ -20,6 +20,7 @@ from peerdisco.dataset.schemas import Wanted, conformed, empty, names_of, narrow
 from peerdisco.dataset.steps import KEY, Keys, Partitioning, Step, lowered
 from peerdisco.errors import BadQuery
 from peerdisco.functions.bad_records import are_allowed
+from peerdisco.functions.task import Task
 from peerdisco.program.per_process import built
 
 Reject = Callable[[Exception, Any], None]
@@ -141,6 +142,8 @@ class BatchFunction(Function):
 
     def _call(self, batch: pa.Table, reject: Reject) -> Iterator[pa.Table]:
         function, given = built(self.function), FORMATS[self.format](batch)
+        counts = Task.unasked.counts if Task.unasked else {}
+        counted = dict(counts)
         try:
             made = returned_tables(function(given))
             yield from list(made) if are_allowed() else made
@@ -152,6 +155,8 @@ class BatchFunction(Function):
                 reject(error, batch)
                 return
         # Only the bad rows are lost, so that the result does not depend on the size of batches.
+        counts.clear()
+        counts.update(counted)
         yield from self._call(batch[: len(batch) // 2], reject)
         yield from self._call(batch[len(batch) // 2 :], reject)
 

@@ -12,11 +12,11 @@ COUNT_MAX = (1 << 63) - 1
 class _Counting:
     """Where the running task counts; `Task` knows that too, but takes longer to ask."""
 
-    __slots__ = ("counts", "has_task")
+    __slots__ = ("counts", "has_task", "is_forked")
 
     def __init__(self) -> None:
         self.counts: dict[str, int] = {}
-        self.has_task = False
+        self.has_task = self.is_forked = False
 
 
 _NOW = _Counting()
@@ -45,6 +45,12 @@ def increment_counter(name: str, n: int = 1) -> None:
 def count_into(counts: dict[str, int] | None) -> None:
     """Let `increment_counter` change these counts from now on; None outside a task."""
     _NOW.counts, _NOW.has_task = ({}, False) if counts is None else (counts, True)
+    _NOW.is_forked = False
+
+
+def refuse_counts() -> None:
+    """Let `increment_counter` raise in a task's forked child, whose counts would be lost."""
+    _NOW.counts, _NOW.is_forked = {}, _NOW.has_task
 
 
 def reported(counts: dict[str, int]) -> Counters:
@@ -66,6 +72,10 @@ def _integer(name: str, n: int) -> int:
 
 
 def _check_new(name: object) -> None:
+    if _NOW.is_forked:
+        raise RuntimeError(
+            f"cannot count {name!r:.100} in a child process: return the number to its task"
+        )
     if not isinstance(name, str):
         raise TypeError(f"a counter's name must be a string; got {name!r:.100}")
     if not (0 < len(name) <= NAME_CHARACTERS_MAX and name.isprintable()):

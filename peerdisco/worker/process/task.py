@@ -31,6 +31,7 @@ import msgspec
 from peerdisco import functions as ready
 from peerdisco import native
 from peerdisco.dataflow import read_records
+from peerdisco.functions.counters import refuse_counts
 from peerdisco.functions.task import ANY
 from peerdisco.security.private_dirs import make_private
 from peerdisco.spec.timing import Phase
@@ -200,6 +201,7 @@ class _TaskProcess:
         ready.Task.ask = self._ask
         ready.Task.pipe = pipe
         os.register_at_fork(before=_note_fork, after_in_child=self._renew_lock)
+        os.register_at_fork(after_in_child=refuse_counts)
         clock = _ActiveClock()
         is_fresh = True
         while (frame := _read_frame(self._source)) is not None:

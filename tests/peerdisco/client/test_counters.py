@@ -158,3 +158,15 @@ def test_each_item_of_a_map_counts_once_although_it_is_retried_or_taken_over(clu
         }
         assert sums == before.job.counters()
     assert before.resumed.taken == 99
+
+
+def test_a_forked_child_cannot_lose_its_counts_in_silence(cluster):
+    def in_pool(line, params):
+        import multiprocessing
+
+        increment_counter(line)
+        with multiprocessing.get_context("fork").Pool(1) as pool:
+            yield line, pool.apply(increment_counter, [line])
+
+    with pytest.raises(JobError, match="cannot count 'a' in a child process"):
+        ended(cluster, input=["raw://a"], map=in_pool)

@@ -16,7 +16,7 @@ import numpy as np
 import pyarrow as pa
 from pyarrow import parquet
 
-from peerdisco import BadInput, BadQuery, from_items, per_process, read, sql
+from peerdisco import BadInput, BadQuery, from_items, increment_counter, per_process, read, sql
 from peerdisco.dataflow.columns import parquet as reading
 from peerdisco.dataflow.columns.collect import TableCollector
 from peerdisco.dataset import running
@@ -372,9 +372,13 @@ def test_bad_rows_are_set_aside_with_their_places(tmp_path):
 
 
 def test_a_failed_batch_loses_only_its_bad_rows():
-    numbers = from_items([1, 2, 0, 4, 5], tasks=1)
-    made = numbers.map_batches(lambda some: [20 // n for n in some], format="rows")
-    assert [20, 10, 5, 4] == rows(made, max_bad_records=1)
+    def divide(numbers):
+        increment_counter("seen", len(numbers))
+        return [20 // n for n in numbers]
+
+    made = from_items([1, 2, 0, 4, 5], tasks=1).map_batches(divide, format="rows")
+    found = made.collect(**HERE, max_bad_records=1)
+    assert ([20, 10, 5, 4], {"seen": 5}) == (list(found), found.jobs[-1].counters())
 
 
 def test_whole_files_and_lines(tmp_path):
