@@ -226,8 +226,10 @@ def build(
 def is_named(module: str, pickles: tuple[bytes, ...]) -> bool:
     """Whether a module is named in pickles, other than as a part of a longer word."""
     name = module.encode()
-    # A pickled string follows its length, whose last byte may look like a letter.
-    whole = rb"(?:\x8c.|X.{4}|[^\w.])" + re.escape(name) + rb"(?!\w)"
+    # A pickled string follows its length, whose last byte may look like a letter. The name comes
+    # first, since only a pattern that begins with a literal is quick on megabytes of data.
+    before = (b"(?<=%b.{%d})" % (one, len(name)) for one in (rb"\x8c.", rb"X.{4}", rb"[^\w.]"))
+    whole = rb"%b(?!\w)(?:%b)" % (re.escape(name), b"|".join(before))
     # A program may have hundreds of modules, and compiling a pattern takes long.
     return any(name in one and re.search(whole, one, re.DOTALL) for one in pickles)
 

@@ -12,6 +12,7 @@ from peerdisco.client.job import Job
 from peerdisco.client.jobs.first_rows import FirstRows
 from peerdisco.client.jobs.records import COLUMNS, Records
 from peerdisco.client.results import ResultUrls, result_iterator
+from peerdisco.dataflow.columns.arrays import values_of
 from peerdisco.dataflow.records import result_tables
 from peerdisco.dataflow.writing.cells import with_columns
 from peerdisco.dataset.rows import rows_of
@@ -38,7 +39,7 @@ class Rows(Records):
     def rows(self, columns: Sequence[str] = COLUMNS) -> Iterator[tuple[Any, ...]]:
         """The rows as tuples of all columns, or of these."""
         for table in self._tables():
-            yield from (tuple(row.values()) for row in with_columns(table, columns).to_pylist())
+            yield from zip(*map(values_of, with_columns(table, columns).columns), strict=True)
 
     def _tables(self) -> Iterator[pa.Table]:
         return chain(stored_tables(self._urls, self.schema), [empty(self.schema)])

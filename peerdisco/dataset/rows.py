@@ -24,6 +24,7 @@ from peerdisco.dataflow.snapshot_records import take_chunk
 from peerdisco.dataset.engine import batch_rows
 from peerdisco.dataset.schemas import FILLER, VALUE, Wanted, conformed, is_wanted, names_of, unified
 from peerdisco.errors import BadQuery
+from peerdisco.native import types_of
 
 OBJECTS_MAX = 4096
 """The most rows that are Python objects at a time, so that they stay in the processor's cache."""
@@ -54,7 +55,7 @@ def table_of(
     rows: Sequence[Any], wanted: Wanted = None, declared: Iterable[pa.Field] = ()
 ) -> pa.Table:
     """Make a table of the wanted columns of rows. Raises BadQuery."""
-    kinds = set(map(type, rows))
+    kinds = types_of(rows)
     if kinds == {str} and is_wanted(VALUE, wanted):
         return pa.Table.from_arrays([pa.array(rows, pa.string())], [VALUE])
     if kinds != {dict}:
