@@ -225,6 +225,8 @@ class Dataset:
         """One row for each value of these columns, or of all: the first in the order `keep`."""
         if keep is not None and not keys:
             raise BadQuery("keep= chooses among the rows of one key: name the key's columns")
+        if keys and keep is None:
+            _check_unsorted(self._node, "distinct", "pass the order as keep=")
         order = [] if keep is None else order_terms(keep)
         step = Distinct(_unique("distinct", *keys) if keys else EVERY, order, is_final=True)
         _node(step, self._table)
@@ -279,14 +281,12 @@ class Dataset:
         """Replace a target with the rows, and return the job that has done it.
 
         Tasks write parts to a `tag://` or the URL of a folder; a path is one file of this machine.
-        The default `format` is that of the target's extension, or else Parquet.
+        The default `format` is that of the target's extension; without any, Parquet.
         """
-        ends = reversed(str(target).rstrip("/").rpartition("/")[2].lower().split(".")[1:])
-        form = str(format or "") or next(
-            (EXTENSIONS[end] for end in ends if end in EXTENSIONS), "parquet"
-        )
+        ends = str(target).rstrip("/").rpartition("/")[2].lower().split(".")[:0:-1] or ["parquet"]
+        form = str(format or "") or next((EXTENSIONS[e] for e in ends if e in EXTENSIONS), ends[0])
         if form not in OUTPUT_FORMATS:
-            raise BadJob(f"unknown format {form!r}: use one of {', '.join(OUTPUT_FORMATS)}")
+            raise BadJob(f"unknown format {form!r}: pass one of {', '.join(OUTPUT_FORMATS)}")
         if not has_scheme(str(target)):
             if (
                 str(target).endswith("/")
@@ -383,9 +383,8 @@ class Dataset:
         node = _node(step, given, resources=resources)
         if schema is not None:
             node = _node(Tabulate(declared_schema(schema), is_strict=True), node)
-        return Dataset(
-            node, self._peer, known_schema(self._table) if step.method == "filter" else None
-        )
+        is_filter = step.method == "filter"
+        return Dataset(node, self._peer, known_schema(self._table) if is_filter else None)
 
     def _collected(self, root: Node, options: Mapping[str, Any]) -> Rows:
         run = Run(self._peer, options)
@@ -412,6 +411,7 @@ class Groups:
         whole = Aggregate(self._keys, results, None)
         undivided = self._rows._then(whole)
         if (division := divided(list(results.values()))) is None:
+            _check_unsorted(self._rows._node, "agg", "give it its own, as in first(x order by t)")
             return undivided
         whole = replace(whole, division=division)
         return self._rows._then(PartialAggregate(whole), whole)
@@ -425,6 +425,7 @@ class Groups:
         **resources: Any,
     ) -> Dataset:
         """Like `Dataset.map_batches`, with all rows of one group in each batch, in any order."""
+        _check_unsorted(self._rows._node, "map_groups", "sort within the function")
         step = BatchFunction("map_groups", function, _format(format))
         grouped = _node(Group(self._keys), self._rows._table)
         return self._rows._calling(step, grouped, schema, resources)
@@ -445,6 +446,14 @@ def _node(step: Step, *inputs: Node, **fields: Any) -> Node:
         )
     node.binding = bound(node, planning_engine())
     return node
+
+
+def _check_unsorted(node: Node, method: str, remedy: str) -> None:
+    """Refuse what pandas would do in the order of a sort, and may seem right on little data."""
+    while len(node.inputs) == 1 and node.step.shuffle_keys(0) is None:
+        node = node.inputs[0]
+    if isinstance(node.step, Sort):
+        raise BadQuery(f"{method} would not see the order of a sort: leave that out, and {remedy}")
 
 
 def _best(node: Node, count: int) -> Node | None:

@@ -6,12 +6,14 @@ rules, once an earlier stage has learnt the types. Next: `stages.py`.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import pyarrow as pa
 
+from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset.engine import Engine, quoted
 from peerdisco.dataset.python_steps import (
     Broadcast,
@@ -22,7 +24,7 @@ from peerdisco.dataset.python_steps import (
     RowFunction,
     Tabulate,
 )
-from peerdisco.dataset.schemas import FILLER, UNKNOWN, Wanted, narrowed, unified
+from peerdisco.dataset.schemas import FILLER, UNKNOWN, Wanted, names_of, narrowed, unified
 from peerdisco.dataset.steps import (
     EVERY,
     Aggregate,
@@ -140,7 +142,7 @@ def bound(
         results = {one.name: _result(step, one, kind, typed) for one, kind in columns}
         schema = narrowed(unified([pa.schema(one for one, _ in results.values())]), node.wanted)
     except BadQuery as error:
-        raise BadQuery(f"{step}: {error}{''.join(_advice(step, typed))}") from None
+        raise BadQuery(f"{step}: {' '.join(_explained(str(error), step, typed))}") from None
     selected = (
         f"{'NULL' if name == FILLER else results[name][1]} AS {quoted(name)}"
         for name in schema.names
@@ -177,7 +179,19 @@ def _result(
     return made.with_type(pa.duration("us")) if kind == "INTERVAL" else made, name
 
 
-def _advice(step: Step, inputs: tuple[pa.Schema, ...]) -> Iterator[str]:
+def _explained(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> Iterator[str]:
+    """Put what DuckDB says about our statement into words about the user's step."""
+    if missing := re.search(r'olumn "(.*?)" (not found|referenced that exists)', message):
+        known = [name for schema in inputs for name in names_of(schema)]
+        yield f"there is no column {missing[1]!r}{did_you_mean(missing[1], known) or '.'}"
+        if quoted(missing[1]) in str(step):
+            yield "A text needs 'single quotes'."
+        elif not missing[1].replace(" ", "").isidentifier():
+            yield "An expression needs a name, as in with_columns(total='a + b')."
+    elif re.search(r"""[&|~]"?\(BOOLEAN""", message):
+        yield "SQL writes &, | and ~ of conditions as and, or and not."
+    else:
+        yield message
     for side, schema in enumerate(inputs):
         for one in schema:
             if one.type == pa.null() and one.name.lower() in lowered(step.reads(side)):

@@ -151,6 +151,8 @@ class BatchFunction(Function):
         except BadQuery:
             raise
         except Exception as error:
+            if isinstance(error, AttributeError) and error.obj is given:
+                error.add_note(f"It gets format={self.format!r}, of {', '.join(FORMATS)}.")
             if self.rows is None or len(batch) == 1 or not are_allowed():
                 reject(error, batch)
                 return

@@ -171,6 +171,11 @@ def returned_tables(result: Any) -> Iterator[pa.Table]:
     elif isinstance(result, Mapping | np.ndarray):
         named = result if isinstance(result, Mapping) else {VALUE: result}
         yield copied(pa.table({_name(name): _array(name, one) for name, one in named.items()}))
+    elif hasattr(result, "to_frame"):
+        raise BadQuery(
+            "a Series may be a row or a column: return [series.to_dict()] for one row, with the "
+            "keys of its group among its values, or {'name': series} for a column"
+        )
     elif not is_table(result):
         raise BadQuery(
             "a function of batches returns a table, a dictionary of columns or a list of rows; "

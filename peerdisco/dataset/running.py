@@ -45,6 +45,8 @@ SMALL_BYTES = 16 << 20
 """A side of a join whose files are smaller is broadcast unasked."""
 BROADCAST_BYTES_MAX, BROADCASTS_BYTES_MAX = 64 << 20, 120 << 20
 """A larger table, or one that makes all of a query larger, is shuffled after all."""
+KEPT_BYTES_MAX = 64 << 20
+"""An earlier job of a query with smaller results stays, for its page."""
 LIBRARIES = ("duckdb", "numpy", "pyarrow")
 OPTIONS = (
     *("name", "peer", "show", "runner", "owner", "partitions", "split_size", "profile"),
@@ -296,10 +298,11 @@ def _part(job: str) -> list[str]:
 
 
 def _purged(job: Job) -> bool:
-    """Purge a job whose results have been used, unless it has counted or skipped something."""
+    """Purge a job whose large results have been used, unless it has counted or skipped any."""
     with suppress(PeerdiscoError):
         status = job.status()
-        if not (status.counters or status.bad_records or any(s.skipped for s in status.stages)):
+        has_news = status.counters or status.bad_records or any(s.skipped for s in status.stages)
+        if status.stages[-1].bytes_out > KEPT_BYTES_MAX and not has_news:
             job.purge()
             return True
     return False

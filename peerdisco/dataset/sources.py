@@ -53,7 +53,7 @@ Columns = Mapping[str, Any]
 FORMATS = {
     "text": ("txt", "text", "log", "md"),
     "csv": ("csv", "tsv"),
-    "jsonl": ("jsonl", "ndjson", "json"),
+    "jsonl": ("jsonl", "ndjson"),
     "parquet": ("parquet", "parq", "pq"),
     "files": (),
 }
@@ -178,6 +178,9 @@ def source_of(
 ) -> Source:
     """Look at what `read` was given. Raises BadInput, BadQuery and NotFound."""
     inputs = [given] if isinstance(given, str | Path) else list(given)
+    if url := next((one for one in map(str, inputs) if one.startswith("ddfs://")), None):
+        tag = url.removeprefix("ddfs://").strip("/").replace("/", ":")
+        raise BadInput(f"{url} is for other libraries: read the tag, as in 'tag://{tag}'")
     files = files_of(cluster, inputs, 1 if form in ("text", "jsonl", "files") else None)
     is_one = len(inputs) == 1 and isinstance(inputs[0], str | Path)
     name = shown(str(inputs[0])).partition("?")[0] if is_one else plural(len(inputs), "input")
@@ -211,7 +214,7 @@ def _format(name: str, files: Sequence[File]) -> str:
     if len(found) != 1 or "" in found:
         raise BadInput(
             f"the names of the files in {name} do not tell one format: pass it, as in "
-            f"read(..., 'csv'). There are {', '.join(FORMATS)}"
+            f"read(..., 'csv'). There are {', '.join(FORMATS)}; jsonl has one row in each line"
         )
     return found.pop()
 
@@ -350,6 +353,8 @@ def _sample(
         layout = Layout(data[:START_BYTES_MAX], Dialect(delimiter, None, quoting is not False))
         delimiter = layout.delimiter if layout.delimiter in DELIMITERS else delimiter
         if skip is None and "header" not in options:
+            top = Layout(data[:START_BYTES_MAX], Dialect(delimiter, 0, quoting is not False))
+            layout = top if layout.notes and top.begins_widest() else layout
             skip = _title_lines(name, layout, text, doubts)
     parser = TableParser(name, lines := list(io.StringIO(text, newline="")), quoting)
     if not parser.begin(skip or 0, delimiter):

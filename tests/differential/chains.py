@@ -16,7 +16,7 @@ from typing import NamedTuple
 import pyarrow as pa
 from pyarrow import parquet
 
-from peerdisco import Dataset, from_items, read, sql
+from peerdisco import BadQuery, Dataset, from_items, read, sql
 from tests.differential import dataset_functions as functions
 from tests.differential.dataset_columns import (
     IN_JSON,
@@ -101,7 +101,14 @@ class Chain:
         moves += [self.join, self.unnest, self.persist]
         moves += [self.union, self.distinct, self.sort, self.map_groups] * 2
         while steps:
-            if made := self.random.choice(moves)(link):
+            try:
+                made = self.random.choice(moves)(link)
+            except BadQuery as error:
+                has_sort = any(".sort(" in line for line in self.program)
+                if not (has_sort and "the order of a sort" in str(error)):
+                    raise
+                continue
+            if made:
                 (rows,) = self._query(f"SELECT count(*) FROM {made}").fetchall()[0]
                 if rows <= ROWS_MAX and (rows or self._chance(0.25)):
                     self._links.append(link := made)

@@ -111,6 +111,10 @@ class _Stage:
         is_fixed = stage.name in (COMMIT, *STAGE_NAMES) or stage.heavy_share > 1 / 2
         if is_fixed or stage.is_growing or not 0 < 2 * stage.tasks <= stage.room:
             return
+        *others, longest = sorted(self._spans or self._all, key=self._each_s)
+        paces = [self._pace(one) for one in others if one.task != longest.task and one.until]
+        if paces and self._pace(longest) >= SLOWER * max(paces):
+            return  # it may hang at one record, which more tasks would not change
         known = (one for one in self._spans if one.timing or self._work_s(one) >= UNREPORTED_S)
         lost_s = self._as_wall_s(sum(map(self._work_s, known))) * (1 - stage.tasks / stage.room)
         advice = "split its input into more files or chunks"

@@ -104,6 +104,11 @@ class Layout:
                 numbers += _is_number(name) and (not _is_year(name) or any(map(_is_year, values)))
         return bool(names or not numbers), bool(names and not numbers and not self._has_notes)
 
+    def begins_widest(self) -> bool:
+        """Whether the first row fills every column that a row does, so that it is no title."""
+        filled = [{n for n, field in enumerate(row) if field.strip()} for row in self._rows]
+        return all(columns <= filled[0] for columns in filled)
+
     def is_table(self) -> bool:
         """Whether a text of unknown kind looks like a table with a header."""
         widths = {len(fields) for fields in self._rows[:-1]}  # the last may be incomplete

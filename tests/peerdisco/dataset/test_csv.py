@@ -46,6 +46,7 @@ SAVED = {
     "quoted thousands": CLEAN.replace("1200.5", '"1,200.50"'),
     "declared separator": f"sep=;\n{GERMAN}",
     "empty rows": "\n" + CLEAN.replace("\n", "\n,,,,\n\n"),
+    "trailing commas": CLEAN.replace("\n", ",\n").replace("n,\n", "n\n"),
     "blanks": CLEAN.replace(",", ", "),
     "NA": CLEAN.replace(",\n", ",NA\n"),
     "day first": with_days("13/01/2026", "01/02/2026"),

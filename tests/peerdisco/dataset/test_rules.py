@@ -16,7 +16,16 @@ import numpy as np
 import pyarrow as pa
 from pyarrow import parquet
 
-from peerdisco import BadInput, BadQuery, from_items, increment_counter, per_process, read, sql
+from peerdisco import (
+    BadInput,
+    BadJob,
+    BadQuery,
+    from_items,
+    increment_counter,
+    per_process,
+    read,
+    sql,
+)
 from peerdisco.dataflow.columns import parquet as reading
 from peerdisco.dataflow.columns.collect import TableCollector
 from peerdisco.dataset import running
@@ -121,7 +130,7 @@ def test_types_are_those_of_all_rows_before_sql_sees_any(jsonl):
 def test_a_column_that_no_row_has_is_an_error_and_not_nulls(jsonl):
     found = jsonl([{"city": "Oslo"}])
     for misspelt in (found.filter("ciy = 'Oslo'"), found.group_by("ciy").agg(n="count(*)")):
-        with pytest.raises(BadQuery, match='"ciy" not found'):
+        with pytest.raises(BadQuery, match="no column 'ciy'"):
             rows(misspelt)
 
 
@@ -163,7 +172,10 @@ def test_nothing_runs_before_an_action():
     ("text", "problem"),
     [
         ("x +", "syntax error"),
-        ("y + 1", '"y" not found'),
+        ("y + 1", "no column 'y'"),
+        ("z", "no column 'z'"),
+        ('x = "ada"', "needs 'single quotes'"),
+        ("(x > 1) & (x < 3)", "as and, or and not"),
         ("lower(x)", "No function matches"),
         ("rank() over (order by x)", "window function would see only"),
         ("x in (select 1)", "subquery would see only"),
@@ -191,6 +203,19 @@ def test_values_stay_values_and_names_stay_names():
     ordered = made.sort(sql("self + $n", n=0.1))
     assert [{name: text, "self": 3, "day": date(2026, 1, 2)}] == ordered.take(2, **HERE)
     assert text not in ordered.explain()
+
+
+def test_habits_of_pandas_that_would_give_other_rows_are_refused(tmp_path):
+    pytest.importorskip("pandas")
+    ordered = table(k=[1], t=[2]).sort("t").filter("t > 0")
+    with pytest.raises(BadQuery, match="pass the order as keep="):
+        ordered.distinct("k")
+    with pytest.raises(BadQuery, match="agg would not see the order"):
+        ordered.group_by("k").agg(t="first(t)")
+    with pytest.raises(BadQuery, match="a Series may be a row or a column"):
+        rows(table(k=[1]).group_by("k").map_groups(lambda frame: frame.max(), format="pandas"))
+    with pytest.raises(BadJob, match="unknown format 'xlsx'"):
+        ordered.write(tmp_path / "t.xlsx")
 
 
 def test_steps_are_not_reordered():

@@ -31,7 +31,7 @@ def test_parts_have_all_columns_although_only_one_task_has_seen_each(cluster):
         assert [{"id": "a", "a": 1, "b": None}, {"id": "b", "a": None, "b": 1}] == list(found)
         assert not [text for _, (_, _, text) in job.events() if "WARNING" in text]
     assert "map <lambda>" in job.status().stages[0].description
-    with pytest.raises(BadQuery, match='"c" not found'):
+    with pytest.raises(BadQuery, match="no column 'c'"):
         made.filter("c > 0").write("tag://datasets:csv", "csv")
     assert 2 == read("tag://datasets:csv", peer=cluster).count()
 
@@ -74,7 +74,8 @@ def test_a_query_does_not_resume_with_other_items(cluster):
         counted([2], str, resume=failed.value.__cause__.job)
 
 
-def test_earlier_jobs_are_purged_unless_they_have_counted(cluster, tmp_path):
+def test_large_earlier_jobs_are_purged_unless_they_have_counted(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr("peerdisco.dataset.running.KEPT_BYTES_MAX", 0)
     (tmp_path / "t.csv").write_text("k;x\n" + "".join(f"{n};{n},5\n" for n in range(5000)))
     DDFS(cluster).chunk("datasets:chunks", [tmp_path / "t.csv"], chunk_size=20_000)
     small = from_items([7, 4999], tasks=1).map(lambda k: increment_counter("keys") or {"k": k})

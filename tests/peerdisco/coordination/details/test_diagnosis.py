@@ -76,6 +76,7 @@ async def test_too_few_tasks():
     assert "reduce has only 1 task where 6 could run at once, and took 30 s" in said
     assert "split its input" in await Run(2).stage(each(30)).sentence()
     assert not await Run(1).stage(each(2)).sentence()
+    assert not await Run(3).stage(lambda task, _: 0.5 if task else 45).sentence()
 
 
 @pytest.mark.parametrize("slow", [2, 3])
