@@ -30,7 +30,7 @@ _REFUSED = {
     "POSITIONAL_REFERENCE": "call the column by its name",
     "COLLATE": "tasks compare texts by their bytes: use lower() or strip_accents()",
 }
-_CLOCKS = re.compile(r"(get_)?current_(local)?(date|time|timestamp)|localtimestamp")
+_CLOCKS = re.compile(r"(get_)?current_(local)?(date|time|timestamp)|localtime(stamp)?")
 _CLOCK_FUNCTIONS = ("now", "today", "transaction_timestamp", "ago")
 _DIVISIBLE = ("count_star", "count", "sum", "min", "max", "avg", "mean")
 _COMPARISONS = {
@@ -141,8 +141,11 @@ def _checked(tree: Tree, given: Sql, *, aggregates: bool = False, order: str = "
         unnests |= function in _functions("unnest")
         problem = _REFUSED.get(node["class"])
         word = function or "".join(path).lower()
-        if function in _CLOCK_FUNCTIONS or (
-            _CLOCKS.fullmatch(word) and quoted(word) not in given.text.lower()
+        is_until_today = function == "age" and len(node["arguments"]) + len(path[:1]) == 1
+        if (
+            is_until_today
+            or function in _CLOCK_FUNCTIONS
+            or (_CLOCKS.fullmatch(word) and quoted(word) not in given.text.lower())
         ):
             problem = "each task would read its own clock: pass the time, as in sql('$t', t=now)"
         if not problem and not aggregates and function in _functions("aggregate"):

@@ -27,7 +27,8 @@ def noting(node: Node, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
     for table in filter(len, tables):  # the types of empty tables are guesses
         if table.schema not in seen:
             seen = [unified([*seen, table.schema])]
-        yield conformed(table, seen[0])  # a UUID must be shuffled as the text that it becomes
+        # Tasks must agree on the order of columns, and shuffle a UUID as the text that it becomes.
+        yield conformed(table, seen[0]).select(sorted(seen[0].names))
     for schema in seen:
         data = schema.serialize().to_pybytes()
         put(prefix_of(node) + blake2b(data, digest_size=8).hexdigest(), data)

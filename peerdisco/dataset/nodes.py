@@ -36,7 +36,7 @@ from peerdisco.dataset.steps import (
 )
 from peerdisco.errors import BadQuery
 
-_AS_TEXT = ("UUID", "JSON", "ENUM(", "BIT", "BIGNUM", "TIME WITH")
+_AS_TEXT = ("UUID", "JSON", "ENUM(", "BIT", "BIGNUM", "VARIANT", "TIME WITH")
 """Types that would not come back from Arrow as they went."""
 
 
@@ -176,7 +176,8 @@ def _result(
     zones = [one.tz for one in sources if getattr(one, "tz", None)]
     if zones and getattr(made.type, "tz", None):
         return made.with_type(pa.timestamp(made.type.unit, zones[0])), name
-    return made.with_type(pa.duration("us")) if kind == "INTERVAL" else made, name
+    # Beyond 292 years, hours would overflow on their way to Arrow.
+    return made, f"in_days({name})" if kind == "INTERVAL" else name
 
 
 def _explained(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> Iterator[str]:

@@ -70,18 +70,20 @@ def unified(schemas: Iterable[pa.Schema]) -> pa.Schema:
                 f"the columns {name!r} and {field.name!r} differ only in their letter case, which "
                 "SQL ignores: spell them alike, or rename one"
             )
-        found[name.lower()] = name, _common(name, kind, _plain(field.type))
+        found[name.lower()] = name, _common(name, kind, _plain(field.type, is_inner=False))
     if not all(UNKNOWN in schema.names for schema in schemas):
         found.pop(UNKNOWN, None)
     return narrowed(pa.schema(list(found.values()) or [(UNKNOWN, pa.null())]), None)
 
 
-def _plain(kind: pa.DataType) -> pa.DataType:
+def _plain(kind: pa.DataType, *, is_inner: bool = True) -> pa.DataType:
     """The one type that stands for all encodings of the same values."""
     if kind in (pa.large_string(), pa.string_view(), pa.uuid(), pa.json_()):
         return pa.string()
     if kind in (pa.large_binary(), pa.binary_view()) or types.is_fixed_size_binary(kind):
         return pa.binary()
+    if types.is_interval(kind) or (is_inner and kind == pa.duration("ns")):
+        return pa.duration("us")  # `Engine` guards only whole columns from losing nanoseconds
     if types.is_dictionary(kind):
         return _plain(kind.value_type)
     if types.is_map(kind):
@@ -166,16 +168,38 @@ def _cast(field: pa.Field, column: Any) -> Any:
     if column.null_count == len(column):
         return pa.nulls(len(column), field.type)
     try:
-        if types.is_interval(column.type):
-            column = _durations(column.combine_chunks())
-        elif column.type == pa.uuid():
-            column = pa.array([one and str(one) for one in column.to_pylist()])
+        if _needs_converting(column.type):
+            column = _converted(column.combine_chunks())
         return column.cast(field.type)
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
         raise BadQuery(
             f"the column {field.name!r} is {field.type}, and a value of the type {column.type} "
             f"does not fit it: {error}"
         ) from None
+
+
+def _needs_converting(kind: pa.DataType) -> bool:
+    inner = (kind.field(number).type for number in range(kind.num_fields))
+    return types.is_interval(kind) or kind == pa.uuid() or any(map(_needs_converting, inner))
+
+
+def _converted(array: Any) -> Any:
+    """Convert the intervals and UUIDs at any depth, which Arrow cannot cast."""
+    if not _needs_converting(kind := array.type):
+        return array
+    if types.is_interval(kind):
+        return _durations(array)
+    if kind == pa.uuid():
+        return pa.array([one and str(one) for one in array.to_pylist()], pa.string())
+    if types.is_struct(kind):
+        return array.from_arrays(
+            [*map(_converted, array.flatten())], kind.names, mask=array.is_null()
+        )
+    if types.is_fixed_size_list(kind):
+        array = array.cast(pa.list_(kind.value_type))
+    inner = (array.keys, array.items) if types.is_map(kind) else (array.values,)
+    offsets = pa.array(array.offsets.to_numpy())  # Arrow takes no mask with those of a slice
+    return array.from_arrays(offsets, *map(_converted, inner), mask=array.is_null())
 
 
 def _durations(intervals: Any) -> Any:

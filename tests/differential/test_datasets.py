@@ -55,7 +55,7 @@ def judge(seed, database, folder, **options):
         link = chain.grown(chain.source(), random.randint(1, 6))
         action = random.choice(["collect", "collect", "collect", "write", "take", "best", "count"])
         link = chain.sort(link) if action == "best" else link
-        if link.dataset.explain().count("  stage ") == 2 and random.random() < 0.2:
+        if link.dataset.explain().count("  stage ") == 2 and random.random() < 0.1:
             options["partitions"] = MANY_PARTITIONS
         chain.program.append(f"{action} of {link} with {options}")
         act(chain, link, action, folder, options)

@@ -79,3 +79,33 @@ def test_a_column_that_one_file_lacks_is_null_without_a_warning(tmp_path):
     for name in "ab":
         parquet.write_table(pa.table({name: [1]}), tmp_path / f"{name}.parquet")
     assert [1, None] == rows(read(tmp_path).select(value="a"))
+
+
+@pytest.mark.filterwarnings("error")
+def test_rows_may_have_their_keys_in_any_order():
+    given = [{"b": 1, "a": 2}, {"a": 3, "b": 4}]
+    assert given == rows(from_items(given).map(lambda row: row))
+
+
+def test_a_duration_may_be_centuries_of_hours():
+    assert [timedelta(200_000)] == rows(table(n=[200_000]).select(value="to_hours(24 * n)"))
+
+
+def test_durations_may_be_within_lists_structs_and_maps():
+    nested = [[{"d": timedelta(hours=49)}, None], None]
+    assert nested == rows(table(value=nested).filter("true"))
+    assert [[(1, timedelta(1))]] == rows(table(n=[1]).select(value="map {n: to_days(n)}"))
+    with pytest.raises(BadQuery, match="would lose data"):
+        rows(table(value=pa.array([[1]], pa.list_(pa.duration("ns")))).filter("true"))
+
+
+def test_a_variant_becomes_text():
+    assert ["1"] == rows(table(n=[1]).select(value="n::variant"))
+
+
+@pytest.mark.parametrize("text", ["localtime", "age(t)", "t.age()"])
+def test_less_known_clocks_are_refused(text):
+    given = table(n=[1]).select(t="timestamp '2026-01-01'")
+    given.select(a="age(t, t)", b="t.age(t)")
+    with pytest.raises(BadQuery, match="its own clock"):
+        given.select(x=text)
