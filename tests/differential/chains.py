@@ -28,6 +28,7 @@ from tests.differential.dataset_columns import (
 )
 
 RANK = "rank_of_row"
+ORDERS = ["", " desc", " nulls first", " desc nulls first"]
 ROWS_MAX = 3000
 """A step that gives more is drawn again."""
 
@@ -115,9 +116,10 @@ class Chain:
                     steps -= 1
         return link
 
-    def source(self, columns=None):
+    def source(self, columns=None, sizes=None, form=None):
         columns = columns or self._columns(self.random.randint(1, 4))
-        sizes = self.random.choices([0, 1, 4, 12, 40], k=self.random.randint(1, 4))
+        may_filter = form is None
+        sizes = sizes or self.random.choices([0, 1, 4, 12, 40], k=self.random.randint(1, 4))
         parts = [self._rows(columns, size) for size in sizes]
         rows, name = [row for part in parts for row in part], f"source{next(self._numbers)}"
         table = pa.Table.from_pylist(rows, schema_of(columns))
@@ -125,7 +127,9 @@ class Chain:
         self._database.register("given", table.append_column(RANK, ranks))
         self._database.execute(f"CREATE OR REPLACE TABLE {name} AS FROM given")
         forms = ["parquet", "parquet", "items", "table"]
-        form = self.random.choice(forms + ["jsonl"] * 3 * ({*columns.values()} <= {*IN_JSON}))
+        form = form or self.random.choice(
+            forms + ["jsonl"] * 3 * ({*columns.values()} <= {*IN_JSON})
+        )
         paths = [self._folder / f"{name}-{number}.{form}" for number in range(len(parts))]
         schema = self._schema(name, columns) if form in ("items", "jsonl") else None
         for path, part in zip(paths, parts, strict=True):
@@ -143,7 +147,7 @@ class Chain:
             )
         self.program.append(f"{name}: {form} of {sizes} rows, {columns}, schema={bool(schema)}")
         self._links.append(link := Link(dataset, name, columns))
-        return self.filter(link) if form == "parquet" and self._chance(0.4) else link
+        return self.filter(link) if may_filter and form == "parquet" and self._chance(0.4) else link
 
     def filter(self, link):
         name, kind = self.random.choice([*link.columns.items()])
@@ -204,8 +208,8 @@ class Chain:
         link = self.then(link, query, link.columns, "distinct", *keys, keep=keep)
         return self._renamed(link, {name: name for name in keys + decided})
 
-    def sort(self, link):
-        order = self._order(self._some(link.columns, 1, 3))
+    def sort(self, link, *order):
+        order = order or self._order(self._some(link.columns, 1, 3))
         rank = f"rank() OVER (ORDER BY {', '.join(order)}) AS {RANK}"
         query = f"SELECT {listed(link.columns, rank)} FROM {link}"
         return self.then(link, query, link.columns, "sort", *order)
@@ -315,8 +319,7 @@ class Chain:
         return [*link.columns][: len(keys)] if self._chance(0.6) else keys
 
     def _order(self, names):
-        ways = ["", " desc", " nulls first", " desc nulls first"]
-        return [self._spelt(name) + self.random.choice(ways) for name in names]
+        return [self._spelt(name) + self.random.choice(ORDERS) for name in names]
 
     def _resources(self):
         return self.random.choice([{}, {}, {"cpus": 1}])

@@ -17,14 +17,16 @@ from tests.peerdisco.end_to_end.conftest import client, forked_daemons, wait_unt
 duckdb = pytest.importorskip("duckdb")
 parquet = pytest.importorskip("pyarrow.parquet")
 
-from tests.differential.chains import RANK, Chain, schema_of  # noqa: E402 - it needs both
+from tests.differential.chains import ORDERS, RANK, Chain, schema_of  # noqa: E402 - needs both
+from tests.differential.dataset_columns import KINDS, aggregates  # noqa: E402
 
 PARTITIONS = ["auto", "auto", 1, 2, 3, 3, 7]
 MANY_PARTITIONS = 300
 """Only for two stages: between two shuffles, each task would write a file for each other."""
 SMALL_LIMITS = {"running.BROADCAST_BYTES_MAX": 20, "engine.BATCH_ROWS": 7, "tasks.HELD_SHARE": 0}
 """With these, a few rows are shuffled after all, come in several batches, and are spilled."""
-seeds = st.integers(0, 1 << 32)
+seeds = st.integers(0, 1 << 32 if MINUTES else 13)
+"""A usual run takes all of a few, so that its cost is known."""
 
 
 @pytest.fixture(scope="module")
@@ -78,7 +80,7 @@ def act(chain, link, action, folder, options):
     chain.check(link, rows, limit)
 
 
-@differential(25, seed=seeds)
+@differential(14, seed=seeds)
 def test_a_chain_equals_one_query(database, tmp_path_factory, seed):
     judge(seed, database, tmp_path_factory.mktemp("chain"), runner="inline")
 
@@ -86,6 +88,34 @@ def test_a_chain_equals_one_query(database, tmp_path_factory, seed):
 @differential(2, seed=seeds)
 def test_a_chain_on_a_node_equals_one_query(site, database, tmp_path_factory, seed):
     judge(seed, database, tmp_path_factory.mktemp("chain"), peer=site.cluster)
+
+
+def variants(chain, kind):
+    """Each comparison, order, join and aggregate alone: in a chain, later steps hide much."""
+    link = chain.source({"k": "bool", "x": kind}, [20, 20, 20], "parquet")
+    for value in chain.random.sample(KINDS[kind].literals or ["null"], 1):
+        for operator in ("=", "<", "<=", ">", ">="):
+            for text in (f"x {operator} {value}", f"{value} {operator} x"):
+                yield chain.then(link, f"FROM {link} WHERE {text}", link.columns, "filter", text)
+        text = f"x < {value} or x > {value}"
+        yield chain.then(link, f"FROM {link} WHERE {text}", link.columns, "filter", text)
+    yield from (chain.sort(link, f"x{order}") for order in ORDERS)
+    small = chain.source({"x": kind}, [6], "table")
+    for how in ("inner", "left", "full", "semi", "anti"):
+        joined = f"{small} {how} JOIN (SELECT k, x FROM {link}) USING (x)"
+        query = f"SELECT * REPLACE (0 AS {RANK}) FROM {joined}"
+        yield chain.then(small, query, {}, "join", link, "x", how)
+    for text in (one.format("x", "x") for one in aggregates(kind)):
+        query = f"SELECT k, {text} AS y, 0 {RANK} FROM {link} GROUP BY k"
+        yield chain.then(chain.grouped(link, ["k"]), query, {}, "agg", y=text)
+
+
+@differential(1, seed=seeds, kind=st.sampled_from([*KINDS]))
+def test_each_variant_of_a_step_equals_its_query(database, tmp_path_factory, seed, kind):
+    folder, options = tmp_path_factory.mktemp("variants"), {"runner": "inline", "partitions": 2}
+    with reported(Chain(seed, database, folder, options), seed) as chain:
+        for link in variants(chain, kind):
+            act(chain, link, "collect", folder, options)
 
 
 def held_at_gate(chain, folder):
