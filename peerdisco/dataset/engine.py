@@ -76,19 +76,24 @@ class Engine:
     Its methods raise BadQuery, MemoryError and OSError.
     """
 
-    def __init__(self, **settings: str) -> None:
-        fixed: dict[str, Any] = {
+    def __init__(self) -> None:
+        settings: dict[str, Any] = {
             "threads": 1,
             "async_threads": 0,
             "autoinstall_known_extensions": False,
             "python_enable_replacements": False,
         }
-        self._database = duckdb.connect(config=fixed | settings)
+        self._database = duckdb.connect(config=settings)
         known = (name for (name,) in self._database.execute("FROM duckdb_optimizers()").fetchall())
         others = ",".join(name for name in known if name not in _OPTIMIZERS.split())
         self._database.execute(
             f"SET GLOBAL disabled_optimizers = '{others}'; SET GLOBAL TimeZone = 'UTC'; {_MACROS}"
         )
+
+    def limit(self, memory_bytes: int, folder: str) -> None:
+        """Spill into a folder beyond so much memory. The folder cannot change once it is used."""
+        self._database.execute(f"SET memory_limit = '{memory_bytes}B'")
+        self._database.execute("SET temp_directory = ?", [folder])
 
     def rows(self, text: str, *parameters: object) -> list[tuple[Any, ...]]:
         """Run a statement that reads no table."""

@@ -59,6 +59,12 @@ NO_ROWS = " (no rows)"
 """Ends the name of an input that only gives a source without content a task."""
 
 
+@lru_cache(1)
+def unused_engine() -> Engine:
+    """The engine that the next `Session` takes; see `preloading.py`."""
+    return Engine()
+
+
 class Session:
     """What a process keeps for all its tasks of a stage, as a `per_process`."""
 
@@ -71,7 +77,9 @@ class Session:
     def __call__(self, memory_bytes: int) -> Session:
         if not hasattr(self, "engine"):
             limit = int(memory_bytes * SQL_SHARE) or SQL_BYTES_DEFAULT
-            self.engine = Engine(memory_limit=f"{limit}B", temp_directory=os.path.abspath("spill"))
+            self.engine = unused_engine()
+            unused_engine.cache_clear()
+            self.engine.limit(limit, os.path.abspath("spill"))
         return self
 
 

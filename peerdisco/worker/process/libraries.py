@@ -32,8 +32,7 @@ MODULES = {
     "polars": ("polars",),
     "pyarrow": _TABLES,
     "peerdisco.dataflow.columns": _TABLES,
-    # Arrow imports pandas, if it is there, with the first array that it makes of a list.
-    "peerdisco.dataset": (*_TABLES, "duckdb", "pandas", "peerdisco.dataset.tasks"),
+    "peerdisco.dataset": (*_TABLES, "duckdb", "peerdisco.dataset.preloading"),
     "to_polars": (*_TABLES, "polars"),
     **dict.fromkeys(
         ("parquet", "parquet_reader", "arrow_reader", "to_arrow", "to_pandas"), _TABLES

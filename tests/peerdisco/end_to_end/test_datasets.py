@@ -119,3 +119,17 @@ def test_only_the_tables_of_one_join_need_keys_of_one_kind(cluster):
     assert [("rows", 2)] == list(run("one", "other").result())
     with pytest.raises(JobError, match=r"has the keys k \(int64\)"):
         run("one", "one").wait()
+
+
+def test_tasks_that_inherit_one_engine_draw_different_numbers(cluster):
+    drawn = from_items(range(6), peer=cluster).select(value="random()")
+    assert 12 == len({*drawn.collect(), *drawn.collect()})
+
+
+@pytest.mark.slow
+def test_groups_that_exceed_the_memory_of_a_task_are_spilled(cluster):
+    numbers = from_items(range(2000), tasks=1, peer=cluster).select(
+        n="value * 5000 + unnest(range(5000))"
+    )
+    groups = numbers.select(key="repeat('x', 60) || n").group_by("key").agg(n="count(*)")
+    assert 10_000_000 == groups.count(memory="600M", partitions=1)
