@@ -98,7 +98,7 @@ class Engine:
     def rows(self, text: str, *parameters: object) -> list[tuple[Any, ...]]:
         """Run a statement that reads no table."""
         with self._cursor() as cursor:
-            return cursor.execute(text, parameters).fetchall()
+            return list(cursor.execute(text, parameters).fetchall())
 
     def columns(self, text: str, schemas: Mapping[str, pa.Schema]) -> list[tuple[pa.Field, str]]:
         """The columns of a statement over tables of these schemas, with their types in SQL."""

@@ -223,7 +223,8 @@ class Tabulate(Step):
         try:
             read = None if self.is_strict else lowered(schema.names)
             table = table_of(some, read, self.schema) if isinstance(some, list) else some
-            return conformed(_within(table, self.schema) if self.is_strict else table, schema)
+            _check_within(narrowed(table.schema, read), self.schema)
+            return conformed(table, schema)
         except BadQuery as error:
             if len(some) == 1:
                 reject(error, some[0] if isinstance(some, list) else some)
@@ -232,11 +233,10 @@ class Tabulate(Step):
         return pa.concat_tables([self._fitted(half, wanted, reject) for half in halves])
 
 
-def _within(table: pa.Table, schema: pa.Schema) -> pa.Table:
-    for name in names_of(table.schema):
+def _check_within(found: pa.Schema, schema: pa.Schema) -> None:
+    for name in names_of(found):
         if name not in schema.names:
             raise BadQuery(f"schema= has no column {name!r}: it has {', '.join(schema.names)}")
-    return table
 
 
 @dataclass(frozen=True)

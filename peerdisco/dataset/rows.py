@@ -26,7 +26,7 @@ from peerdisco.dataset.schemas import FILLER, VALUE, Wanted, conformed, is_wante
 from peerdisco.errors import BadQuery
 from peerdisco.native import types_of
 
-OBJECTS_MAX = 4096
+OBJECTS_MAX = 1 << 14
 """The most rows that are Python objects at a time, so that they stay in the processor's cache."""
 PICKLES = pa.schema([("peerdisco: pickles", pa.large_binary())])
 """Objects on their way from one function to another."""

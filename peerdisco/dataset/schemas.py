@@ -170,12 +170,23 @@ def _cast(field: pa.Field, column: Any) -> Any:
     try:
         if _needs_converting(column.type):
             column = _converted(column.combine_chunks())
-        return column.cast(field.type)
+        return _without_loss(column, field.type)
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
         raise BadQuery(
             f"the column {field.name!r} is {field.type}, and a value of the type {column.type} "
             f"does not fit it: {error}"
         ) from None
+
+
+def _without_loss(column: Any, kind: pa.DataType) -> Any:
+    """Cast, and also refuse what Arrow takes for safe: 5 as true, noon as a day, 1.239 as 1.24."""
+    if types.is_floating(column.type) and types.is_decimal(kind):
+        column = column.cast(pa.string())
+    made = column.cast(kind)
+    is_coarse = types.is_boolean(kind) or types.is_date(kind)
+    if is_coarse and family(column.type) == family(kind) and made.cast(column.type) != column:
+        raise pa.ArrowInvalid("it would change")
+    return made
 
 
 def _needs_converting(kind: pa.DataType) -> bool:

@@ -182,7 +182,7 @@ class _Task:
         if shuffled is None or (output in shuffled and step.keys == ()):
             target = interface.output(0)
         elif output in shuffled and step.keys:
-            target = interface.partitioned_output()
+            target = interface.partitioned_output(sparse=True)
             table, keys = _keyed(table, step)
         else:  # any task may take these rows
             assert Task.unasked is not None
@@ -304,6 +304,11 @@ class _Task:
             given = {node.inputs[0]: known.append(pa.field(UNKNOWN, pa.null()))}
             binding = bound(node, self._session.engine, given.get)
             assert binding is not None
+            if any(
+                f.name.startswith("peerdisco: ") and "struct<" in str(f.type)
+                for f in binding.schema
+            ):
+                raise BadQuery(f"{node.step}: to compare dictionaries, order their keys in schema=")
             streams = {"t": Stream(binding.inputs[0], tables)}
             yield from self._run(Query(binding.schema, over(binding.statement, ["t"]), streams))
 

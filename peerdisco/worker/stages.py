@@ -172,7 +172,7 @@ class StageTask(Task):
         if self._added_count >= self.chunk_records:
             self._flush()
 
-    def _by_key(self, partitions: int) -> Callable[..., None]:
+    def _by_key(self, partitions: int, sparse: bool) -> Callable[..., None]:
         """Return the `add` for `partitioned_output`, whose count must match a resumed job's."""
         if partitions != self.partitioned_into:
             if (before := self._assignment.partitioned_into) not in (0, partitions):
@@ -182,17 +182,19 @@ class StageTask(Task):
                     f"recompute_from={self._assignment.stage_name!r}"
                 )
             self.partitioned_into = -1 if self.partitioned_into else partitions
-        return partial(self._add_by_key, partitions)
+        return partial(self._add_by_key, partitions, sparse)
 
-    def _add_by_key(self, partitions: int, key: Any, value: Any = _NoValue) -> None:
+    def _add_by_key(self, partitions: int, sparse: bool, key: Any, value: Any = _NoValue) -> None:
         if value is _NoValue:
-            self._add_table(key, partitions=partitions)
+            self._add_table(key, partitions=partitions, sparse=sparse)
             self._keyed = self._keyed or HeavyKeys()
             self._keyed.add([key], 0)
         else:
             self._add(default_partition(key, partitions), key, value)
 
-    def _add_table(self, table: Any, partitions: int = 0, label: int = 0) -> None:
+    def _add_table(
+        self, table: Any, partitions: int = 0, label: int = 0, sparse: bool = False
+    ) -> None:
         if not isinstance(table, ManyRecords):
             given = f"a {type(table).__qualname__}" if is_table(table) else shown(table)
             raise BadRecord(
@@ -204,7 +206,7 @@ class StageTask(Task):
             if self.records_out or self._added:
                 raise BadRecord(f"{EITHER}; got {table!r} after pairs")
             self._tables = self._table_collector()
-        self._tables.aim(RowTarget(partitions, label))
+        self._tables.aim(RowTarget(partitions, label, is_sparse=sparse))
         with Phase.WRITING:
             self._tables.add(self.named.named([table]))
         self.records_out += len(table)
@@ -266,7 +268,7 @@ class Interface:
     def __init__(
         self,
         add: Callable[..., None],
-        by_key: Callable[[int], Callable[..., None]],
+        by_key: Callable[[int, bool], Callable[..., None]],
         request: RunTask,
     ) -> None:
         self.partitions = request.assignment.partitions
@@ -285,13 +287,18 @@ class Interface:
             output = self._outputs[label] = LabelOutput(partial(self._add, label))
         return output
 
-    def partitioned_output(self, partitions: int | None = None) -> LabelOutput:
-        """Return an output that partitions by key into so many labels, or else the job's."""
+    def partitioned_output(
+        self, partitions: int | None = None, *, sparse: bool = False
+    ) -> LabelOutput:
+        """Return an output that partitions by key into so many labels, or else the job's.
+
+        Each label gets each table, even without rows; with `sparse`, only label 0 does.
+        """
         if partitions is None and not (partitions := self.partitions):
             raise BadRecord("partitioned_output needs a number, or a job with partitions='auto'")
         if not isinstance(partitions, Integral) or partitions < 1:
             raise BadRecord(f"partitions must be an integer of 1 or more; got {shown(partitions)}")
-        return LabelOutput(self._by_key(int(partitions)))
+        return LabelOutput(self._by_key(int(partitions), sparse))
 
 
 class LabelOutput:

@@ -20,9 +20,7 @@ parquet = pytest.importorskip("pyarrow.parquet")
 from tests.differential.chains import ORDERS, RANK, Chain, schema_of  # noqa: E402 - needs both
 from tests.differential.dataset_columns import KINDS, aggregates  # noqa: E402
 
-PARTITIONS = ["auto", "auto", 1, 2, 3, 3, 7]
-MANY_PARTITIONS = 300
-"""Only for two stages: between two shuffles, each task would write a file for each other."""
+PARTITIONS = ["auto", "auto", 1, 2, 3, 7, 300]
 SMALL_LIMITS = {"running.BROADCAST_BYTES_MAX": 20, "engine.BATCH_ROWS": 7, "tasks.HELD_SHARE": 0}
 """With these, a few rows are shuffled after all, come in several batches, and are spilled."""
 seeds = st.integers(0, 1 << 32 if MINUTES else 13)
@@ -57,8 +55,6 @@ def judge(seed, database, folder, **options):
         link = chain.grown(chain.source(), random.randint(1, 6))
         action = random.choice(["collect", "collect", "collect", "write", "take", "best", "count"])
         link = chain.sort(link) if action == "best" else link
-        if link.dataset.explain().count("  stage ") == 2 and random.random() < 0.1:
-            options["partitions"] = MANY_PARTITIONS
         chain.program.append(f"{action} of {link} with {options}")
         act(chain, link, action, folder, options)
 

@@ -43,15 +43,19 @@ class RowTarget:
         label: The label of all rows if there are fewer than 2 partitions.
         salt: A different salt redistributes the rows of one partition.
         bounds: The bounds of the partitions, if these are ranges of keys (`ranges.py`).
+        is_sparse: Whether only `label` gets a table for which it has no rows, and not every one.
     """
 
     partitions: int = 0
     label: int = 0
     salt: int = 0
     bounds: Any = field(default=None, compare=False)
+    is_sparse: bool = False
 
     def labels(self) -> Sequence[int]:
-        return range(self.partitions) if self.partitions > 1 else (self.label,)
+        return (
+            range(self.partitions) if self.partitions > 1 and not self.is_sparse else (self.label,)
+        )
 
 
 class TableCollector:

@@ -5,6 +5,7 @@ Of its file it reads the footer, and the wanted columns of the row groups in its
 
 from __future__ import annotations
 
+import io
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from importlib import import_module
 from itertools import accumulate
@@ -40,7 +41,8 @@ def read_parquet(
     A row group may be left out if `is_needed` is false for its metadata.
     """
     try:
-        file = parquet.ParquetFile(fd, pre_buffer=True)
+        is_local = isinstance(getattr(fd, "raw", fd), io.FileIO)  # there, small reads cost less
+        file = parquet.ParquetFile(fd, pre_buffer=not is_local)
     except pa.ArrowInvalid as error:
         raise BadRow(f"{name} is not a whole Parquet file: {error}") from None
     index = range_index(file.schema_arrow, lambda: file.metadata.num_rows)

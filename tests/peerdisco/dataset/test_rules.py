@@ -134,11 +134,32 @@ def test_a_column_that_no_row_has_is_an_error_and_not_nulls(jsonl):
             rows(misspelt)
 
 
+def test_dictionaries_are_not_compared_while_the_order_of_their_keys_is_unknown(jsonl):
+    found = jsonl([{"x": {"a": 1, "b": 2}}], [{"x": {"b": 1, "a": 2}}])
+    with pytest.raises(BadQuery, match="order their keys in schema="):
+        rows(found.group_by().agg(x="max(x)"))
+
+
 def test_types_that_cannot_widen_are_named(jsonl):
     with pytest.raises(BadQuery, match="'x' is int64 in some rows and string in others"):
         rows(jsonl([{"x": 1}], [{"x": "1"}]))
     with pytest.raises(BadQuery, match="'x' is double, and a value of the type int64 does not"):
         rows(jsonl([{"x": 2**53 + 1}], [{"x": 0.5}]))
+
+
+@pytest.mark.parametrize(
+    ("kind", "good", "bad"),
+    [
+        (bool, 1, {"x": 5}),
+        ("decimal(9, 2)", 1.25, {"x": 1.239}),
+        (int, 2.0, {"x": 2.5}),
+        (date, date(2026, 1, 1), {"x": datetime.fromisoformat("2026-01-01 12:00")}),
+        (int, 1, {"X": 1}),
+    ],
+)
+def test_a_declared_type_changes_no_value(kind, good, bad):
+    given = from_items([{"x": good}, bad], schema={"x": kind}, tasks=1)
+    assert [{"x": good}] == rows(given, max_bad_records=1)
 
 
 def test_parquet_files_and_unions_are_matched_by_name(tmp_path):
