@@ -46,6 +46,7 @@ from peerdisco.dataset.schemas import (
 )
 from peerdisco.dataset.spool import Spools, deserialized
 from peerdisco.dataset.steps import EVERY, KEY, Join, SqlStep, lowered, over
+from peerdisco.errors import BadQuery
 from peerdisco.functions.bad_records import set_aside
 from peerdisco.functions.task import Task, get, keys_with, this_input_name
 from peerdisco.worker.failed_record import VALUE_CHARACTERS_MAX, record_text
