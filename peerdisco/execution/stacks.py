@@ -44,7 +44,8 @@ def _of_the_job(frames: list[tuple[str, str, str]]) -> list[tuple[str, str, str]
     frames = [one for one in frames if not one[0].startswith("<frozen importlib")]
     for place, (file, _, _) in enumerate(frames):
         if file.endswith(_TASK_FILE):
-            ours = file.removesuffix(_TASK_FILE)
-            inner = (n for n in range(place, len(frames)) if not frames[n][0].startswith(ours))
+            # The functions of a dataset are called through DuckDB.
+            ours = re.compile(re.escape(file.removesuffix(_TASK_FILE)) + "|.*-packages/duckdb/")
+            inner = (n for n in range(place, len(frames)) if not ours.match(frames[n][0]))
             return frames[next(inner, -OWN_FRAMES_MAX) :]
     return frames

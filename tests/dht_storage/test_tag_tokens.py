@@ -274,7 +274,7 @@ async def test_unique_appends_know_blobs_and_tags_by_their_names(cluster):
         ),
         (
             Replace((), 1.5, 7, CLAIM),
-            "85677265706c61636580fb3ff800000000000007836174834473616c74466469676573744063616e6e",
+            "86677265706c61636580fb3ff800000000000007836174834473616c74466469676573744063616e6e60",
         ),
         (
             DeleteTag(CLAIM, 7, 1.5, True),
@@ -312,6 +312,10 @@ def test_messages_keep_their_bytes(message, golden):
 def test_heads_and_actions_of_older_nodes_are_read():
     old_head = cbor2.dumps([[["e", ["x"]], ["s", "b", 3]], {"a": "v"}, 1.5])
     assert decode(old_head, TagHead) == TagHead((Entry(("x",)), Segment("b", 3)), {"a": "v"}, 1.5)
+    old_replace = (
+        "85677265706c61636580fb3ff800000000000007836174834473616c74466469676573744063616e6e"
+    )
+    assert decode(bytes.fromhex(old_replace), Replace) == Replace((), 1.5, 7, CLAIM)
     old_delete = cbor2.dumps(["delete"])
     verdict = TagKind().apply(TagHead(), 3, old_delete)
     assert isinstance(verdict, Change)

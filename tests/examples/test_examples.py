@@ -40,7 +40,7 @@ def test_sweep(run):
 
 def test_the_readme_shows_the_word_count_and_then_a_map_with_its_result(run):
     readme = (EXAMPLES.parent / "README.md").read_text(encoding="utf-8")
-    wordcount, mapping = re.findall(r"^```python\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)
+    wordcount, mapping, _ = re.findall(r"^```python\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)
     assert wordcount in (EXAMPLES / "wordcount.py").read_text()
     assert mapping.rpartition("# ")[2] == run("-", stdin=mapping)
 

@@ -37,7 +37,8 @@ READABLE = re.compile(
     | /api/v1/(settings|retention|usage/tree) | /api/v1/jobs/\{name\}/results/(preview|download)
     | /api/v1/tags/\{name\}/(copies|preview|download|files(/\{file\}(/preview|/image)?)?)
     | /jobs/\{name\}/stages/\{stage\}/tasks/\{task\}
-    | /api/v1/jobs/\{name\}/(errors|description) | /(job|config)\.html
+    | (/api/v1)?/jobs/\{name\}/stages/\{stage\}/tasks/\{task\}/stack
+    | /api/v1/jobs/\{name\}/(errors|bad-records|description) | /(job|config)\.html
     | /jobs/\{name\}/(results|errors|events|inputs)
     | /storage
     | /events | /nodes/\{name\} | /api/v1/nodes/\{name\}(/history)?
