@@ -69,7 +69,7 @@ async def test_the_table_has_zones_and_used_memory(others, web):
     others.append(node("b", zone="<east>", memory_used_bytes=1500, memory_bytes=4500))
     html = await page(web, "/")
     assert ">&lt;east&gt;<" in html
-    assert "1.5 kB used<small>0 of 4.5 kB reserved" in html
+    assert "1.5 kB used<small><span>0 of 4.5 kB</span> reserved" in html
 
 
 async def test_200_nodes_are_tiles_with_those_in_trouble_first(others, web):
