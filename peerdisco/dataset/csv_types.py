@@ -6,7 +6,7 @@ A guess never chooses between two readings of the same text: then it asks for `s
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -100,6 +100,10 @@ def _boolean(text: str) -> bool:
     return value
 
 
+def _nothing(text: str) -> None:
+    raise ValueError(text)
+
+
 def _iso_date(text: str) -> date:
     return date.fromisoformat(text if _ISO.match(text) else "")
 
@@ -131,6 +135,8 @@ def named(name: str) -> Spelling | None:
 
 
 TEXT = Spelling("text", pa.string(), str)
+_UNSEEN = Spelling("empty, as it is in the first rows", pa.string(), _nothing)
+"""Of a column without a sampled value. Read as text, later numbers would put 9 above 10."""
 _PLAIN = (
     Spelling("integer", pa.int64(), _integer, _WHOLE),
     Spelling("boolean", pa.bool_(), _boolean),
@@ -152,7 +158,7 @@ _DATES = [one for day in _DAYS for time in _TIMES if (one := named(day + time))]
 
 
 def guessed(
-    sample: Mapping[str, Iterable[str]],
+    sample: Mapping[str, Sequence[str]],
     delimiter: str,
     declared: Mapping[str, Spelling | pa.DataType],
     warn: Callable[[str], None],
@@ -182,6 +188,8 @@ def guessed(
             )
         elif kind is not None:
             found[name] = _as_type(kind, [*options, *_mostly(values[name]), *marks])
+        elif not any(sample[name]):
+            found[name] = _UNSEEN
         else:
             found[name] = _narrowest(options[0], values[name]) if options else TEXT
             if not options and (doubt := _doubt(name, values[name])):

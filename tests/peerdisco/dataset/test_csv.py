@@ -117,6 +117,15 @@ def test_a_misfit_beyond_the_sample_names_its_line(rows, monkeypatch, misfit):
     assert [{"n": 1}] * 20 + [{"n": 2}] == rows(content, max_bad_records=1)
 
 
+def test_a_column_that_is_empty_in_the_sample_is_not_taken_for_text(rows, monkeypatch):
+    monkeypatch.setattr(sources, "SAMPLE_ROWS", 5)
+    content = "k,n\n" + "a,\n" * 20
+    assert [{"k": "a", "n": None}] * 20 == rows(content)
+    with pytest.raises(ValueError, match="line 22: '9' does not fit the column 'n'"):
+        rows(content + "a,9\n")
+    assert {"k": "a", "n": 9} == rows(content + "a,9\n", schema={"n": int})[-1]
+
+
 def test_a_misfit_within_the_sample_is_named(rows):
     with pytest.warns(UserWarning, match="'n' is read as text, because of 'many'"):
         assert {"n": "1"} in rows("n\n1\n2\nmany\n")
