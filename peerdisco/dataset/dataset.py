@@ -24,6 +24,7 @@ from peerdisco.dataflow.columns import is_table
 from peerdisco.dataflow.columns.tables import as_table, copied
 from peerdisco.dataflow.snapshot_records import copied as snapshot
 from peerdisco.dataset import decoding
+from peerdisco.dataset.declared import Columns, declared_schema
 from peerdisco.dataset.engine import planning_engine
 from peerdisco.dataset.expressions import Sql, column, divided, expression, order_terms
 from peerdisco.dataset.files import files_of
@@ -38,11 +39,12 @@ from peerdisco.dataset.python_steps import (
     Union,
     Write,
 )
+from peerdisco.dataset.reading import source_of
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.rows import FORMATS, table_of
 from peerdisco.dataset.running import Explanation, Run
 from peerdisco.dataset.schemas import names_of, unified
-from peerdisco.dataset.sources import Columns, Source, declared_schema, source_of
+from peerdisco.dataset.sources import Source
 from peerdisco.dataset.stages import copy_of
 from peerdisco.dataset.steps import (
     EVERY,

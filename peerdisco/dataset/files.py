@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, TypeVar
 
 from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import Input, TableFile, find_inputs
 from peerdisco.client.jobs.splitting import opened_in_ranges
 from peerdisco.client.opening import open_any
 from peerdisco.client.tagging.walking import expand
+from peerdisco.dataflow.errors import BadRow, CorruptRecords, NoText, UnreadableKind
 from peerdisco.spec.table_folders import is_marker, name_in_table
 from peerdisco.stores.urls import locate
 from peerdisco_common.range_file import RangeFile, ReadAt
 from peerdisco_common.rest.file_names import file_name, readable
 from peerdisco_common.urls import BLOB, FILE, WEB, file_path, is_foreign
+
+T = TypeVar("T")
+FILES_AT_ONCE = 16
 
 
 @dataclass(frozen=True)
@@ -74,3 +80,23 @@ def files_of(cluster: Cluster, given: Iterable[Input], count: int | None = None)
 
     places = find_inputs(cluster, given, in_table=in_tables.add)
     return list(islice((file for place in places for file in each(place)), count))
+
+
+def of_each(
+    cluster: Cluster, files: Sequence[File], look: Callable[[Any, File], T]
+) -> list[T] | Exception:
+    """Look into files; return the error of one that cannot be read from this machine."""
+
+    def opened(file: File) -> T:
+        with file.open(cluster) as content:
+            return look(content, file)
+
+    pool = ThreadPoolExecutor(FILES_AT_ONCE)
+    try:
+        return list(pool.map(opened, files))
+    except (BadRow, CorruptRecords, NoText, UnreadableKind) as error:
+        raise BadInput(str(error)) from None
+    except Exception as error:  # those of fsspec's file systems have no common base
+        return error
+    finally:
+        pool.shutdown(cancel_futures=True)

@@ -11,7 +11,7 @@ import pytest
 pytest.importorskip("duckdb")
 
 from peerdisco import BadInput, BadQuery, csv_reader, read
-from peerdisco.dataset import csv_tables, csv_types, sources
+from peerdisco.dataset import csv_source, csv_tables, csv_types
 
 CLEAN = "city,zip,day,price,n\nZürich,08001,2026-01-13,1200.5,1\nOslo,10150,2026-02-01,0.25,\n"
 ROWS = [
@@ -110,7 +110,7 @@ def test_no_digit_is_lost(rows):
 
 @pytest.mark.parametrize("misfit", ["007", "1.5", "many"])
 def test_a_misfit_beyond_the_sample_names_its_line(rows, monkeypatch, misfit):
-    monkeypatch.setattr(sources, "SAMPLE_ROWS", 5)
+    monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
     content = "n\n" + "1\n" * 20 + f"{misfit}\n2\n"
     with pytest.raises(ValueError, match=f"line 22: '{misfit}' does not fit the column 'n'"):
         rows(content)
@@ -118,7 +118,7 @@ def test_a_misfit_beyond_the_sample_names_its_line(rows, monkeypatch, misfit):
 
 
 def test_a_column_that_is_empty_in_the_sample_is_not_taken_for_text(rows, monkeypatch):
-    monkeypatch.setattr(sources, "SAMPLE_ROWS", 5)
+    monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
     content = "k,n\n" + "a,\n" * 20
     assert [{"k": "a", "n": None}] * 20 == rows(content)
     with pytest.raises(ValueError, match="line 22: '9' does not fit the column 'n'"):

@@ -1,0 +1,58 @@
+"""The source of Parquet files: the columns of all their footers and folders, on the client."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import pyarrow as pa
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.storage.folders import TEXT, with_partition_types
+from peerdisco.dataflow.columns.parquet import read_parquet
+from peerdisco.dataset import decoding
+from peerdisco.dataset.declared import (
+    Columns,
+    check_declared,
+    declared_schema,
+)
+from peerdisco.dataset.files import File, of_each
+from peerdisco.dataset.python_steps import Read
+from peerdisco.dataset.schemas import unified
+from peerdisco.dataset.sources import Source
+from peerdisco.functions.readers import parquet_reader
+from peerdisco.spec.table_folders import partition_values
+
+
+def parquet_source(
+    cluster: Cluster, source: Source, files: Sequence[File], declared: Columns
+) -> Source:
+    """Give a source the reader and the columns of its Parquet files. Raises BadInput, BadQuery."""
+    reader, kinds = with_partition_types(parquet_reader, [file.name for file in files])
+    texts = [name for name, kind in kinds.items() if kind == TEXT or declared.get(name) is str]
+    reader = partial(reader, text_partitions=texts, allow_missing_columns=True)
+
+    def schema_of(content: Any, file: File) -> pa.Schema:
+        content.seek(0, io.SEEK_END)  # without ranges, only a task can read it
+        constants = partition_values(file.name, texts)
+        return next(
+            read_parquet(content, file.name, None, constants, 1, is_needed=lambda _: False)
+        ).schema
+
+    found, own = of_each(cluster, files, schema_of), declared_schema(declared)
+    if isinstance(found, Exception):
+        schema = own if declared else None
+        return replace(
+            source, read=Read(decoding.tables, False, schema), reader=reader, schema=schema
+        )
+    check_declared(source.name, declared, [*{name: 0 for one in found for name in one.names}])
+    fitted = (
+        pa.schema(own.field(f.name) if f.name in declared else f for f in one) for one in found
+    )
+    schema = unified([*fitted, own] if declared else fitted)
+    stored = pa.schema(one for one in schema if one.name not in declared)
+    read = Read(decoding.tables, False, schema)
+    return replace(source, read=read, reader=reader, schema=schema, stored=stored, selects=True)
