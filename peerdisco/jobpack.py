@@ -212,8 +212,11 @@ def build(
         Feature.COUNTERS: is_named("increment_counter", pickles),
         Feature.TABLES: STAGES in functions and any(map(_TABLE_WRITERS.search, pickles)),
         Feature.DATASETS: any(
+            is_named(one, pickles[:1]) for one in ("skip_unless", "allow_missing_columns")
+        ),
+        Feature.FINDINGS: any(
             is_named(one, pickles[:1])
-            for one in ("peerdisco.dataset", "skip_unless", "allow_missing_columns")
+            for one in ("peerdisco.dataset", "peerdisco.functions.findings")
         ),
         Feature.ENVIRONMENTS: spec.environment is not None,
     }

@@ -14,6 +14,7 @@ from itertools import chain, repeat
 
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.error_groups import ErrorGroup
+from peerdisco.spec.findings import Findings
 from peerdisco.spec.timing import Timing
 from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.codec import Message
@@ -537,6 +538,8 @@ class Assignment(Message, frozen=True, array_like=True):
         label: The label that a grouped task works on, else 0.
     Input, which is one of `inputs`, `bundled` (after a large stage) and `batch` (of items):
         missing: Tasks of the stage before that still run: their outputs follow as `MoreInputs`.
+        findings: Those of the first stage's first round, if it was repeated.
+        put_version: Changes with the side results of earlier stages; None if that is unknown.
     Partitioning:
         wire: The job's wire version, which also says how keys are partitioned.
         sample_keys: Unless 0, the job is still sampling, and a map writes at most this many keys.
@@ -585,6 +588,8 @@ class Assignment(Message, frozen=True, array_like=True):
     writes_output: bool = False
     partitioned_into: int = 0
     has_own_memory: bool = False
+    findings: Findings = ()
+    put_version: int | None = None
 
 
 class MoreInputs(Message, frozen=True, array_like=True):
@@ -719,6 +724,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
     item_errors: tuple[ErrorGroup, ...] = ()
     counters: Counters = ()
     timing: Timing | None = None
+    findings: Findings = ()
 
 
 class StoredTask(Message, frozen=True, array_like=True):

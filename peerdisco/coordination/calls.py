@@ -37,6 +37,8 @@ from peerdisco.coordination.state.messages import (
     Offer,
     Over,
     Response,
+    SideResultsRequest,
+    SideResultUrls,
     Start,
     StatusRequest,
 )
@@ -73,6 +75,7 @@ STATUS = Method("job/status", StatusRequest, JobStatus)
 OUTPUTS = Method("job/outputs", OutputsRequest, KeptOutputs)
 INPUTS = Method("job/inputs", InputsRequest, MoreInputs)
 BUNDLE = Method("job/bundle", BundleRequest, BundleContents)
+SIDE_RESULTS = Method("job/side_results", SideResultsRequest, SideResultUrls)
 ADD_ITEMS = Method("job/add_items", AddItems, DoneBatches)
 DONE_BATCHES = Method("job/done_batches", DoneRequest, DoneBatches)
 TASKS = Method("job/tasks", TasksRequest, TaskPage)

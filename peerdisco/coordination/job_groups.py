@@ -412,6 +412,7 @@ class JobGroups:
         serve(calls.OUTPUTS, lambda leader, _, request: leader.outputs(request))
         serve(calls.INPUTS, lambda leader, node, request: leader.more_inputs(node, request))
         serve(calls.BUNDLE, lambda leader, _, request: leader.bundle(request))
+        serve(calls.SIDE_RESULTS, lambda leader, _, request: leader.side_results(request))
         serve(calls.HEARTBEAT, lambda leader, node, request: leader.heartbeat(node, request))
         serve(calls.ADD_ITEMS, lambda leader, _, request: leader.add_items(request))
         serve(calls.DONE_BATCHES, lambda leader, _, request: leader.done_batches(request))

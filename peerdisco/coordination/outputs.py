@@ -29,9 +29,10 @@ from peerdisco.coordination.state.kept_outputs import (
     ended_by,
     output_address,
 )
-from peerdisco.coordination.state.messages import BundleRequest, StatusRequest
+from peerdisco.coordination.state.messages import BundleRequest, SideResultsRequest, StatusRequest
+from peerdisco.coordination.state.side_results import urls_among
 from peerdisco.execution.shuffle.client import OutputsMissing
-from peerdisco.functions.task import ANY, SIDE_BYTES_MAX, listed_keys
+from peerdisco.functions.task import ANY, SIDE_BYTES_MAX
 from peerdisco.messages import (
     RECOMPUTING,
     Assignment,
@@ -46,12 +47,17 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.spec.output_index import count_of, entry_at
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.background import each
-from peerdisco_common.codec import BadMessage
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.codec import BadMessage, encode
 from peerdisco_common.urls import JOB, blob_id
 
 STORED_BYTES_MAX = 3 * SIDE_BYTES_MAX // 2
 """Maximum size of a task's side results with their keys: what a worker accepts as one frame."""
+TOO_LARGE = f"those with this prefix take more than {STORED_BYTES_MAX >> 20} MiB together"
+JOINED_MAX = 4
+"""For how many prefixes a node remembers the side results, since each of its workers asks."""
 
 
 class OutputReader:
@@ -63,6 +69,7 @@ class OutputReader:
         self._archive = Archive(ports.blobs, ports.tags, 0)
         self._config = config
         self._leader_client = LeaderClient(ports, config)
+        self._joined: BoundedDict[tuple[str, ...], bytes] = BoundedDict(JOINED_MAX)
 
     async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
         """Run an attempt on these GPUs, first locating any inputs that other jobs keep."""
@@ -158,22 +165,40 @@ class OutputReader:
             raise LookupError(f"job {job} keeps no outputs of this stage") from None
 
     async def side_result(self, assignment: Assignment, key: str) -> bytes | None:
-        """Read the record stream that has the last value `put` under a key, or list keys.
-
-        A task that runs again does not see what later stages have put meanwhile.
-        """
+        """Read the `records` of a `SideResultFound`. Raises the errors of the storage."""
         try:
-            status = await self._leader_client.call(calls.STATUS, StatusRequest(assignment.job))
+            urls = await self._side_result_urls(assignment, key)
         except (JobOver, NoSuchJob):
             return None
-        if key.endswith(ANY):
-            earlier = (kept for kept in status.side_results if kept.stage < assignment.stage)
-            return listed_keys(key, (one for kept in earlier for one in kept.keys))
-        for kept in reversed(status.side_results):
-            if key in kept.keys and kept.stage <= assignment.stage:
-                blob = blob_id(kept.url)
-                return await self._blobs.read(blob, limit_bytes=STORED_BYTES_MAX)
-        return None
+        if not key.endswith(ANY):
+            return await self._read(urls[0]) if urls else None
+        if (joined := self._joined.use(urls)) is None:
+            joined = self._joined[urls] = await self._read_all(urls)
+        return joined
+
+    async def _side_result_urls(self, assignment: Assignment, key: str) -> tuple[str, ...]:
+        job, stage = assignment.job, assignment.stage
+        if supports(assignment.wire, Feature.SIDE_RESULT_LOOKUPS):
+            request = SideResultsRequest(job, stage, key)
+            return (await self._leader_client.call(calls.SIDE_RESULTS, request)).urls
+        status = await self._leader_client.call(calls.STATUS, StatusRequest(job))
+        return urls_among(status.side_results, stage, key)
+
+    async def _read_all(self, urls: Sequence[str]) -> bytes:
+        streams: dict[str, bytes] = {}
+        size = 0
+
+        async def read(url: str) -> None:
+            nonlocal size
+            stream = streams[url] = await self._read(url)
+            if (size := size + len(stream)) > STORED_BYTES_MAX:
+                raise ValueError(TOO_LARGE)
+
+        await each(urls, read)
+        return encode([streams[url] for url in urls])
+
+    async def _read(self, url: str) -> bytes:
+        return await self._blobs.read(blob_id(url), limit_bytes=STORED_BYTES_MAX)
 
     async def report(self, url: str, place: Input, *, is_gone: bool) -> None:
         """Report an unreadable output to its job. Raises LookupError unless it may come back.

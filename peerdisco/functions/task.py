@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
@@ -11,14 +11,18 @@ from typing import Any
 from peerdisco.dataflow.row_watcher import RowWatcher
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.functions.counters import count_into
+from peerdisco.spec.findings import Findings
+from peerdisco_common.bounded import BoundedDict
 
 KEY = re.compile(r"[A-Za-z0-9_\-@:]{1,256}")
 ANY = "*"
-"""Ends a request for the keys with a prefix, whose answer has blanks between them."""
+"""Ends a request for the side results of earlier stages whose keys have a prefix."""
 KEYS_MAX = 1000
 """The maximum number of side results per task."""
 SIDE_BYTES_MAX = 32 << 20
 """The maximum total size of a task's side results."""
+PREFIXES_MAX = 256
+"""For how many prefixes a process remembers the values."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,8 +61,13 @@ class TaskFacts:
     warn: Callable[[str], None] = print  # for peerdisco's own readers
     counts: dict[str, int] = field(default_factory=dict)
     watcher: RowWatcher | None = None  # for `bad_records.py`
+    findings: Findings = ()  # for `findings.py`, like the next
+    reported: dict[tuple[str, bytes], None] | None = None  # None if the task may not report
+    put_version: int | None = None  # for `values_with`
 
 
+Ask = Callable[[str], Mapping[str, bytes]]
+"""Returns the side results that a request names, and perhaps others."""
 Pipe = Callable[[str, Iterator[bytes], Sequence[int], Mapping[str, str]], Iterator[bytes]]
 
 
@@ -71,8 +80,8 @@ class RunningTask:
 
     def __init__(self) -> None:
         self._facts: TaskFacts | None = None
-        self.ask: Callable[[str], bytes | None] = lambda _: None
-        """Gets a side result of another task."""
+        self.ask: Ask = lambda _: {}
+        """Gets side results of other tasks."""
         self.pipe: Pipe = _no_programs
         """Runs a shell command; see `peerdisco/worker/process/subprocesses.py`."""
 
@@ -82,7 +91,7 @@ class RunningTask:
         count_into(facts.counts)
 
     @contextmanager
-    def lent(self, ask: Callable[[str], bytes | None], pipe: Pipe) -> Iterator[None]:
+    def lent(self, ask: Ask, pipe: Pipe) -> Iterator[None]:
         """Set `ask` and `pipe` for an inline job's task, and restore the outer task afterwards."""
         before = self._facts, self.ask, self.pipe
         self.ask, self.pipe = ask, pipe
@@ -109,6 +118,7 @@ class RunningTask:
 
 
 Task = RunningTask()
+_known_values: BoundedDict[object, tuple[bytes, ...]] = BoundedDict(PREFIXES_MAX)
 
 
 def this_name() -> str:
@@ -180,14 +190,24 @@ def get(key: str) -> bytes | None:
     All tasks of earlier stages have succeeded.
     """
     kept: dict[str, bytes] = Task.side_results
-    return kept[key] if key in kept else None if str(key).endswith(ANY) else Task.ask(key)
+    return kept[key] if key in kept else None if str(key).endswith(ANY) else Task.ask(key).get(key)
 
 
 def keys_with(prefix: str) -> list[str]:
     """The keys with a prefix under which tasks of earlier stages have `put` side results."""
-    return (Task.ask(prefix + ANY) or b"").decode().split()
+    return sorted(key for key in Task.ask(prefix + ANY) if key.startswith(prefix))
 
 
-def listed_keys(request: str, keys: Iterable[str]) -> bytes:
-    """The answer to a request of `keys_with`."""
-    return " ".join(sorted({key for key in keys if key.startswith(request[:-1])})).encode()
+def values_with(prefix: str) -> tuple[bytes, ...]:
+    """The sorted, distinct side results of earlier stages whose keys have a prefix.
+
+    The tasks of one process get the identical tuple, until these stages put something else.
+    """
+    facts = Task.unasked
+    assert facts is not None
+    version = facts.jobname, facts.stage, facts.put_version, prefix
+    if facts.put_version is None or (values := _known_values.use(version)) is None:
+        found = Task.ask(prefix + ANY)
+        values = tuple(sorted({found[key] for key in found if key.startswith(prefix)}))
+        _known_values[version] = values
+    return values

@@ -56,6 +56,9 @@ class Feature(enum.Enum):
     COUNTERS = 4, "Nodes have `increment_counter`."
     REVISED_PUTS = 4, "No task runs while a side result of an earlier stage is being made again."
 
+    FINDINGS = 5, "The first stage runs again if one of its tasks reports a finding."
+    SIDE_RESULT_LOOKUPS = 5, "A coordinator finds side results by a key, or by a prefix."
+
     def __init__(self, since: int, _description: str) -> None:
         self.since = since
 

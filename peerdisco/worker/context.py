@@ -25,6 +25,8 @@ from peerdisco.messages import SideResults
 from peerdisco.program.per_process import Objects
 from peerdisco.spec import bad_records
 from peerdisco.spec.counters import Counters
+from peerdisco.spec.findings import Findings
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.worker.call_warnings import reported_in
 from peerdisco.worker.failure import note_missing_integer
 from peerdisco.worker.job_files import creating
@@ -71,6 +73,7 @@ class TaskContext:
         self.side_results: SideResults | None = None
         self.counters: Counters = ()
         task = request.assignment
+        may_repeat = supports(task.wire, Feature.FINDINGS) and not (task.stage or task.batch)
         self._facts = TaskFacts(
             jobname=task.job,
             host=request.node,
@@ -82,7 +85,16 @@ class TaskContext:
             urls=tuple(local.url for local in request.inputs),
             # Shared between tasks, since persistent objects may remember the values.
             asked=functions.kept.setdefault(TaskFacts, {}),
+            findings=task.findings,
+            reported={} if may_repeat and not task.findings else None,
+            put_version=task.put_version,
         )
+
+    @property
+    def findings(self) -> Findings:
+        """What the task has reported; nothing if it only samples, since the real maps follow."""
+        is_sampling = self._request.assignment.sample_keys
+        return () if is_sampling else tuple(sorted(self._facts.reported or ()))
 
     def counted(self) -> Counters:
         """The counters now, also within a step. Raises OverflowError."""

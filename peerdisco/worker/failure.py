@@ -44,8 +44,8 @@ BAD_CONTENT = ("BadGzipFile", "UnidentifiedImageError")
 OUTAGES = (ConnectionError, TimeoutError, socket.gaierror, MemoryError, InputError)
 """No record is to blame for these, even if a library has wrapped them in an error of its own."""
 CAUSES_MAX = 20
-_OF_THE_TASK = frozenset({"PerProcess._build", "_check_new", "put"})
-"""Our functions whose errors would hit any record: a setup, the limits of counters and of `put`."""
+_OF_THE_TASK = frozenset({"PerProcess._build", "_check_new", "put", "report_finding"})
+"""Our functions whose errors are no fault of a record: a setup, and what tasks keep or report."""
 
 # With a final separator, so that a neighbouring package such as `peerdisco_jobs` does not match.
 _OURS = (

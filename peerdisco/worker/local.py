@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from peerdisco import functions as ready
 from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.segments import Segment
-from peerdisco.functions.task import ANY, listed_keys
+from peerdisco.functions.task import ANY
 from peerdisco.jobpack import Payload
 from peerdisco.messages import WIRE, Assignment, Input, JobSpec
 from peerdisco.program.per_process import Objects
@@ -35,6 +35,7 @@ from peerdisco.spec.bad_records import (
 )
 from peerdisco.spec.column_orders import order_warnings
 from peerdisco.spec.counters import summed
+from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, Findings, size_of
 from peerdisco.spec.sampling import keys_per_task, sampled
 from peerdisco.spec.written_output import is_writing
 from peerdisco.worker.bad_records import listing
@@ -69,6 +70,7 @@ class LocalRunner:
     Attributes:
         side_results: What the tasks have `put`.
         counters: The sums of each stage, by its number.
+        findings: Those of the first round, once the first stage is repeated.
     """
 
     def __init__(
@@ -98,6 +100,11 @@ class LocalRunner:
         self.counters: dict[int, dict[str, int]] = {}
         self._records_in: dict[int, int] = {}
         self._bad_records: list[BadRecordView] = []
+        self.findings: Findings = ()
+        self._reported: dict[tuple[str, bytes], None] = {}
+        self._stage = 0
+        self._put_before: dict[str, bytes] = {}
+        """The side results of the stages before `_stage`."""
 
     def sample(self, inputs: Sequence[Input]) -> None:
         """Sample the inputs to find the key ranges, if the job needs them. Call before its maps."""
@@ -111,6 +118,17 @@ class LocalRunner:
         self.counters.clear()
         self._records_in.clear()
 
+    def repeats(self) -> bool:
+        """Call after the first stage. If it has to run again, this forgets its first round."""
+        if not self._reported:
+            return False
+        if size_of(self._reported) > BYTES_MAX:
+            raise ValueError(TOO_LARGE)
+        self.findings = tuple(sorted(self._reported))
+        self._reported, self._bad_records = {}, []
+        self.side_results, self.counters, self._records_in = {}, {}, {}
+        return True
+
     def use_ranges(self, url: str) -> None:
         """In place of `sample`, take the ranges that a cluster has found."""
         self._ranges = self._staged(Input((url,)), self._folder / "ranges").path
@@ -118,6 +136,8 @@ class LocalRunner:
     def run(self, stage: int, number: int, label: int, inputs: Sequence[Input]) -> list[Input]:
         """Run a task, and return its outputs as inputs of the next stage. Its errors propagate."""
         self._attempts += 1
+        if stage != self._stage:
+            self._stage, self._put_before = stage, dict(self.side_results)
         spec, home = self._spec, f"task-{self._attempts}"
         assignment = Assignment(
             job=spec.name,
@@ -132,6 +152,8 @@ class LocalRunner:
             final=stage == len(spec.stages) - 1 or is_writing(spec, stage),
             wire=WIRE,
             sample_keys=self._sample_keys,
+            findings=self.findings,
+            put_version=len(self._put_before) or None,
         )
         staged = tuple(
             replace(self._staged(one, self._folder / f"{home}-input-{place}"), name=one.name)
@@ -167,6 +189,8 @@ class LocalRunner:
 
     def check_bad_records(self, stage: int, *, is_complete: bool) -> None:
         """Raises TooManyBadRecords where a coordinator would end the job."""
+        if self._reported:  # this round does not count
+            return
         limit, bad = self._spec.options.max_bad_records, self.counters[stage].get(COUNTER, 0)
         problem = over_count(limit, self.bad_records.total)
         if is_complete and not problem:
@@ -201,6 +225,7 @@ class LocalRunner:
         for warning in (*task.entries.warnings, *reordered):
             self._warn(warning)
         stage = request.assignment.stage
+        self._reported.update(dict.fromkeys(context.findings))
         self.counters[stage] = summed([*self.counters.get(stage, {}).items(), *context.counters])
         self._records_in[stage] = self._records_in.get(stage, 0) + task.records_in
         listed = task.bad_records.listed[: LISTED_MAX - len(self._bad_records)]
@@ -219,15 +244,14 @@ class LocalRunner:
         added = {name: getattr(ready, name) for name in ready.__all__ if name not in known}
         known.update(added)
         try:
-            with chdir(work), ready.Task.lent(self._side_result, pipe):
+            with chdir(work), ready.Task.lent(self._ask, pipe):
                 yield
         finally:
             for name in added:
                 del known[name]
 
-    def _side_result(self, key: str) -> bytes | None:
-        known = self.side_results
-        return listed_keys(key, known) if key.endswith(ANY) else known.get(key)
+    def _ask(self, key: str) -> Mapping[str, bytes]:
+        return self._put_before if key.endswith(ANY) else self.side_results
 
     def _staged(self, one: Input, copy_path: Path) -> LocalInput:
         """Make an input readable for the task, as `execution/staging.py` does on a node."""

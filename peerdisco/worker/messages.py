@@ -207,6 +207,7 @@ class SideResultFound(Message, frozen=True, array_like=True):
 
     Attributes:
         records: That task's record stream, which only workers decode; None if no task put the key.
+            For a prefix it is an encoded list of streams, of which the last with a key counts.
         error: Why the side results cannot be read.
     """
 

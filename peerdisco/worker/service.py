@@ -322,6 +322,7 @@ class _Attempt:
             failed_items=self.task.failed_items,
             item_errors=self.task.item_errors,
             counters=self._context.counters,
+            findings=self._context.findings,
         )
 
     def failed(self, error: BaseException, worker: str, warnings: tuple[str, ...]) -> Failed:

@@ -206,6 +206,8 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         preparing: While no task runs, the latest progress line of a node that builds the job's
             environment.
         counters: The sums of the counters of all stages; running tasks count too.
+        findings: Pairs of a key and data, for which the first stage ran twice; null from nodes
+            before 0.5.0.
     """
 
     version: int = 0
@@ -226,6 +228,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     cache_changes: tuple[str, ...] | None = None
     preparing: str = ""
     counters: Mapping[str, int] = {}
+    findings: tuple[tuple[str, bytes], ...] | None = None
 
 
 class ResumableStages(View, frozen=True, kw_only=True):

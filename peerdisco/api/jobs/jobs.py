@@ -385,6 +385,7 @@ class JobsApi:
             counters=visible(pair for one in job.stages for pair in one.counters),
             sampling=tuple(_stage(one, job.error) for one in job.sampling),
             ranges=job.ranges,
+            findings=job.findings,
             wire=job.wire,
             resumable_until=job.resumable_until,
             resumes=job.resumes,

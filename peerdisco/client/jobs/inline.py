@@ -12,7 +12,7 @@ import shutil
 import tempfile
 import time
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import cached_property, partial
 from itertools import count
 from pathlib import Path
@@ -33,7 +33,7 @@ from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.session import Session
 from peerdisco.client.warnings import warn
-from peerdisco.coordination.state.grouping import TaskOutput, group
+from peerdisco.coordination.state.grouping import InputGroup, TaskOutput, group
 from peerdisco.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import Pack, parse, payload
@@ -55,6 +55,9 @@ from peerdisco_common.rest.messages import BlobView
 TASKS_MIN = 2
 """The fewest maps and reduces, so that code which works with only one task fails here too."""
 OWN_LIBRARIES = "{} runs tasks with the libraries of this program, not with the job's packages"
+
+Outputs = dict[tuple[int, int], list[Input]]
+"""The outputs of a stage by their task and label."""
 
 
 class InlineJob:
@@ -125,13 +128,10 @@ class InlineJob:
                 stages.append(StageView(name=step.name, done=1))
                 break
             groups = group(step.grouping, parts, predecessors=before)
-            parts, sources, made = [], made, {}
-            for number, one in enumerate(groups):
-                read = [part for source in one.sources for part in sources[source]]
-                for output in runner.run(stage, number, one.label, read):
-                    parts.append(TaskOutput(number, output.label))
-                    made.setdefault((number, output.label), []).append(output)
-                runner.check_bad_records(stage, is_complete=number == len(groups) - 1)
+            sources, made = made, _run_stage(runner, stage, groups, made)
+            if runner.repeats():
+                made = _run_stage(runner, stage, groups, sources)
+            parts = [TaskOutput(*source) for source, some in made.items() for _ in some]
             before = len(groups)
             counters = visible(runner.counters.get(stage, {}).items())
             stages.append(
@@ -153,6 +153,7 @@ class InlineJob:
             counters=visible(pair for one in stages for pair in one.counters.items()),
             results=tuple((url,) for url in self._outputs[-1]),
             side_results=self._write_side_results(runner.side_results),
+            findings=runner.findings,
         )
 
     def _commit(self, runner: LocalRunner, spec: JobSpec, written: list[Input]) -> None:
@@ -170,6 +171,18 @@ class InlineJob:
             writer.write(Batch(list(side_results), list(side_results.values()), None))
             writer.close()
         return tuple((key, path.as_uri()) for key in side_results)
+
+
+def _run_stage(
+    runner: LocalRunner, stage: int, groups: Sequence[InputGroup], sources: Outputs
+) -> Outputs:
+    made: Outputs = {}
+    for number, one in enumerate(groups):
+        read = [part for source in one.sources for part in sources[source]]
+        for output in runner.run(stage, number, one.label, read):
+            made.setdefault((number, output.label), []).append(output)
+        runner.check_bad_records(stage, is_complete=number == len(groups) - 1)
+    return made
 
 
 def run_again(
@@ -216,6 +229,7 @@ def run_again(
     index, workspace = names.index(stage), _Workspace(cluster)
     label, inputs = _task_inputs(cluster, pack.spec, view, index, int(number))
     runner = workspace.runner(pack.spec, functions)
+    runner.findings = view.findings or ()
     if view.ranges and not index:
         runner.use_ranges(view.ranges)
     outputs = runner.run(index, int(number), label, inputs)

@@ -2,9 +2,43 @@
 
 from __future__ import annotations
 
+from typing import Protocol
+
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.results import Replicas, result_iterator
+from peerdisco.errors import CommError
+from peerdisco.spec.findings import data_under
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.rest.jobs import JobView
+
+
+class KnownJob(Protocol):
+    """Stands for `Job`, which cannot be imported here because it imports this module."""
+
+    @property
+    def cluster(self) -> Cluster: ...
+
+    def status(self) -> JobView: ...
+
+
+def values_of_job(job: KnownJob, prefix: str) -> tuple[bytes, ...]:
+    """The sorted, distinct side results whose keys have a prefix. Each blob is read once."""
+    reader = SideResultReader(job.status())
+    keys = sorted(
+        (key for key in reader.urls if key.startswith(prefix)), key=reader.urls.__getitem__
+    )
+    return tuple(sorted({reader.read(key, job.cluster) for key in keys}))
+
+
+def findings_of(job: KnownJob, key: str) -> tuple[bytes, ...] | None:
+    """What `findings(key)` returns in the job's tasks; None unless its first stage was repeated."""
+    status = job.status()
+    if status.findings is None and supports(status.wire, Feature.FINDINGS):
+        raise CommError(
+            f"a node before 0.5.0 cannot tell what the tasks of job {status.name} have found: "
+            "upgrade it, or connect to another node"
+        )
+    return data_under(status.findings or (), key)
 
 
 class SideResultReader:

@@ -30,8 +30,9 @@ from peerdisco.coordination.leader.summing import Summing
 from peerdisco.coordination.ports import RAFT_ERRORS, Ports
 from peerdisco.coordination.replica import JobGroup, command
 from peerdisco.coordination.scheduling.config import CoordinationConfig
-from peerdisco.coordination.scheduling.core import CoordinatorCore, DueResponse, Turn
+from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.coordination.scheduling.fitness import ALL_FIT, Fitness, judge_fitness
+from peerdisco.coordination.scheduling.turn import DueResponse, Turn
 from peerdisco.coordination.state.giving_up import abandoned
 from peerdisco.coordination.state.input_list import PIECE_INPUTS
 from peerdisco.coordination.state.kept_outputs import KeptOutputs, OutputsRequest
@@ -51,10 +52,13 @@ from peerdisco.coordination.state.messages import (
     InputsRequest,
     JobStatus,
     Offer,
+    SideResultsRequest,
+    SideResultUrls,
     Start,
     StatusRequest,
 )
 from peerdisco.coordination.state.said import has_new_lines, with_said
+from peerdisco.coordination.state.side_results import look_up
 from peerdisco.coordination.state.tasks import StageState
 from peerdisco.coordination.state.view import done_batches, job_status, without_items
 from peerdisco.coordination.voters import VoterUpkeep
@@ -241,6 +245,12 @@ class Coordinator:
     async def bundle(self, request: BundleRequest) -> BundleContents:
         """Return a bundle's contents, even from the draft: its id is a hash. Raises Deposed."""
         return (await self._ready()).bundle(request.stage, request.bundle)
+
+    async def side_results(self, request: SideResultsRequest) -> SideResultUrls:
+        """Find the committed side results that a task asks for. Raises Deposed."""
+        await self._ready()
+        await self._confirm()
+        return SideResultUrls(look_up(self._replica.state, request.stage, request.key))
 
     async def more_inputs(self, node: str, request: InputsRequest) -> MoreInputs:
         """Wait for more inputs of an attempt on a node, and return them. Raises Deposed."""

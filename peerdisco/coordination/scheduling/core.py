@@ -27,6 +27,7 @@ from peerdisco.coordination.scheduling.readiness import NodeReadiness
 from peerdisco.coordination.scheduling.reuse import Reusable
 from peerdisco.coordination.scheduling.scheduler import MACHINES, Choice, Scheduler
 from peerdisco.coordination.scheduling.starvation import Starvation
+from peerdisco.coordination.scheduling.turn import DueResponse, Turn
 from peerdisco.coordination.state.bundles import OUTPUTS_LISTED_MAX, Bundles
 from peerdisco.coordination.state.disks import Disks
 from peerdisco.coordination.state.forecasts import Forecasts
@@ -60,9 +61,11 @@ from peerdisco.coordination.state.log_events import (
     Printed,
     RangesFixed,
     StageOpened,
+    StageRepeated,
 )
 from peerdisco.coordination.state.messages import AddItems, Heartbeat, HeartbeatResponse, TaskReport
 from peerdisco.coordination.state.output_stage import delays_kill
+from peerdisco.coordination.state.repetition import is_repetition_due
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import (
     BY_NODE,
@@ -96,37 +99,6 @@ from peerdisco_common.urls import blob_url
 
 ANY_BLOB = Input((blob_url(f"b3-{0:064}"),))
 """A sample input, whose replicas are counted to learn how many a result gets."""
-
-
-@dataclass(frozen=True, slots=True)
-class DueResponse:
-    """The response to one heartbeat, to be sent when the turn's events are committed."""
-
-    node: str
-    session: str
-    number: int
-    response: HeartbeatResponse
-
-
-@dataclass(frozen=True, slots=True)
-class Turn:
-    """What the driver has to do, in this order.
-
-    Attributes:
-        events: To commit in this order; empty when there is nothing to commit.
-        responses: To send after that; they promise nothing that waits for a later commit.
-        offers: Nodes to send an offer to.
-        again_at: When the next turn is due even if nothing arrives; None for never.
-        faulty: Nodes that failed a task which then succeeded on another one, each once.
-        is_ahead: The job itself is not committed yet, so nothing may be acknowledged.
-    """
-
-    events: tuple[LogEvent, ...]
-    responses: tuple[DueResponse, ...]
-    offers: tuple[str, ...]
-    again_at: float | None
-    faulty: tuple[str, ...] = ()
-    is_ahead: bool = False
 
 
 @dataclass(slots=True)
@@ -664,6 +636,9 @@ class CoordinatorCore:
             return
         if draft.inputs is None:
             self._cut_batches(now)
+        if draft.fatal_error is None and is_repetition_due(draft):
+            self._record(StageRepeated(self._wall))
+            self._begin_to_schedule()
         while draft.fatal_error is None and (stage := draft.next_stage) is not None:
             self._record(StageOpened(stage, self._wall))
         self._cut_batches(now)
@@ -766,6 +741,8 @@ class CoordinatorCore:
             cache=cache,
             partitioned_into=self.reusable.partitioned_into.get(stage, 0),
             writes_output=bool(draft.spec.output) and draft.is_final(stage),
+            findings=draft.findings,
+            put_version=max((one.put_version for one in draft.stages[:stage]), default=0),
         )
 
     def _queued_s_max(self, stage: int) -> float:

@@ -11,7 +11,7 @@ def check_bad_records(state: JobState) -> None:
     """Judge a count over all stages so far, and a share in each stage that is complete."""
     if state.spec is None or not (limit := state.spec.options.max_bad_records):
         return
-    if state.fatal_error or state.is_sampling:
+    if state.fatal_error or state.is_sampling or any(one.has_findings for one in state.stages):
         return
     total = 0
     for number, stage in enumerate(state.stages):

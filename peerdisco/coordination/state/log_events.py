@@ -8,7 +8,7 @@ A node cannot continue a job whose log has an event that it does not know. So a 
 needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
 `InputsListed` and `NodesPaused`: 2; `JobRestarted`, `ResultsWithheld`, `OutputsReleased`,
 `OutputsSummed`, `ForecastMade`, `NodesLacking`, `NodeChecked`, `RangesFixed`, `ItemsAdded` and
-`CacheOpened`: 3).
+`CacheOpened`: 3; `StageRepeated`: 5).
 
 Next: `transitions.py`, which applies them.
 """
@@ -111,6 +111,12 @@ class RangesFixed(Message, frozen=True, array_like=True, tag="ranges"):
     """
 
     url: str
+    at: float
+
+
+class StageRepeated(Message, frozen=True, array_like=True, tag="repeated"):
+    """The first stage begins anew, with the findings of its tasks (`repetition.py`)."""
+
     at: float
 
 
@@ -282,6 +288,7 @@ LogEvent = (
     | ItemsAdded
     | StageOpened
     | RangesFixed
+    | StageRepeated
     | CacheOpened
     | Assigned
     | AttemptEnded

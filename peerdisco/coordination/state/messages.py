@@ -22,6 +22,7 @@ from peerdisco.messages import (
 )
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.error_groups import ErrorGroup
+from peerdisco.spec.findings import Findings
 from peerdisco.spec.timing import Timing
 from peerdisco_common.codec import Message
 
@@ -175,6 +176,7 @@ class JobStatus(Message, frozen=True, array_like=True):
         cache_changes: What has changed since the last job of its name; None without a cache.
         function: The name of a map's function, for display.
         commands_failed: Items that are shell commands, and have exited with a code other than 0.
+        findings: Those of the first stage's first round, if it was repeated.
     """
 
     name: str
@@ -208,6 +210,7 @@ class JobStatus(Message, frozen=True, array_like=True):
     cache_changes: tuple[str, ...] | None = None
     function: str = ""
     commands_failed: int = 0
+    findings: Findings = ()
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):
@@ -500,6 +503,19 @@ class BundleRequest(JobRequest, frozen=True, array_like=True):
 
     stage: int
     bundle: str
+
+
+class SideResultsRequest(JobRequest, frozen=True, array_like=True):
+    """A task of a stage asks for the blobs with a key, or with a prefix that ends in `ANY`."""
+
+    stage: int
+    key: str
+
+
+class SideResultUrls(Message, frozen=True, array_like=True):
+    """Blobs of side results; of those with the same key the last counts."""
+
+    urls: tuple[str, ...]
 
 
 class TaskReport(Message, frozen=True, array_like=True):

@@ -53,6 +53,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.spec.auto_labels import label_count
+from peerdisco.spec.findings import Findings
 from peerdisco.spec.resources import memory_limit, resources_of
 from peerdisco.spec.sampling import STAGE_NAMES, keys_per_task
 from peerdisco.spec.wire_versions import Feature, supports
@@ -109,10 +110,12 @@ class JobState:
         logged_pack: The job pack, unless it is a blob.
         logged_results: The results that the coordinator has to make blobs of.
         ranges: The URL of the blob with the ranges of the job's keys; None before `RangesFixed`.
+        findings: Those of the first stage's first round; empty before `StageRepeated`.
         items: The items of a job over items, whose `inputs` are its batches.
         lacks: A warning for each stage whose tasks no node can take now.
         recipe_changes: What has changed since the last job of its name; None before `CacheOpened`.
         reservations: By stage, the memory that tasks reserve unasked; see `reservations.py`.
+        putters: By stage and key, the tasks that have put it, in order; None until it is needed.
         common_inputs, equal_tasks: Cached for `task_keys.py`, by stage.
     """
 
@@ -123,6 +126,7 @@ class JobState:
         self.logged_pack = b""
         self.logged_results: tuple[bytes, ...] = ()
         self.ranges: str | None = None
+        self.findings: Findings = ()
         self.items: Items | None = None
         self.lacks: tuple[str, ...] = ()
         self.recipe_changes: tuple[str, ...] | None = None
@@ -153,6 +157,7 @@ class JobState:
         self.attempts_on: dict[str, dict[int, None]] = {}
         self.segments_on: dict[str, None] = {}
         self.with_side_results: dict[TaskKey, None] = {}
+        self.putters: dict[tuple[int, str], dict[int, None]] | None = None
         self.left_behind: dict[TaskKey, JobTask] = {}
         self.blocks = TaskBlocks()
         self.common_inputs: dict[int, bytes] = {}
@@ -529,7 +534,7 @@ class JobState:
         why = ended_by(self.error) if self.ended else ""
         if self.keeps_results and stage < len(self.stages) - 1:
             why = "that could change its results, which are ready"
-        if not 0 <= stage < len(self.stages) or self.is_sampling:
+        if not 0 <= stage < len(self.stages) or self.is_sampling or self.stages[0].has_findings:
             return KeptOutputs((), complete=False, ended_by=why)
         known = self.stages[stage]
         if tasks:
@@ -618,18 +623,28 @@ class JobState:
         tasks = self.stages[stage].tasks
         if self.equal_tasks and changes.get("digest", tasks[number].digest) != tasks[number].digest:
             self.equal_tasks.pop(stage + 1, None)
+        before = tasks[number].side_results
         task = tasks[number] = msgspec.structs.replace(tasks[number], **changes)
+        if task.side_results != before:
+            self.stages[stage].put_version = self.version
+            self.putters = None if before else self.putters
+            self.note_puts((stage, number))
         self.blocks.changed(stage, number)
         if self.common_inputs and "digest" in changes:
             self._forget_common_inputs(stage)
         return task
+
+    def note_puts(self, key: TaskKey) -> None:
+        if self.putters is not None and (put := self.task(key).side_results):
+            for name in put.keys:
+                self.putters.setdefault((key[0], name), {})[key[1]] = None
 
     def _forget_common_inputs(self, changed: int) -> None:
         self.common_inputs = {n: one for n, one in self.common_inputs.items() if n <= changed}
 
     def forget_tasks(self) -> None:
         """Discard all stages, attempts and outputs. Numbers of attempts are not used again."""
-        self.left_behind = {}
+        self.left_behind, self.findings, self.putters = {}, (), None
         self.ranges = self.reuse.ranges if self.reuse else None
         self.segments_on.clear()
         self.attempts.clear()

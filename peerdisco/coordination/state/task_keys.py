@@ -100,7 +100,7 @@ def _identity(one: Input) -> object:
 
 
 def _common_inputs(state: JobState, stage: int) -> bytes:
-    """A hash of what all tasks of a stage may read: side results, and perhaps all outputs."""
+    """A hash of what all tasks of a stage may read: findings, side results, all outputs."""
     if stage not in state.common_inputs:
         putters = (state.task(key) for key in sorted(state.with_side_results) if key[0] < stage)
         versions = [task.side_results.url for task in putters if task.side_results]
@@ -110,6 +110,8 @@ def _common_inputs(state: JobState, stage: int) -> bytes:
             before = state.stages[stage - 1]
             digests = (before.tasks[number].digest for number in before.numbers)
             versions += (digest for digest in digests if digest != NO_OUTPUTS)
+        if state.findings:
+            versions.append(blake3(encode(state.findings)).hexdigest())
         state.common_inputs[stage] = blake3(" ".join(versions).encode()).digest()
     return state.common_inputs[stage]
 
@@ -125,4 +127,5 @@ def _outcome(task: JobTask, counter_names: tuple[str, ...]) -> Finished:
         stamp=task.stamp,
         made_by=task.made_by,
         counters=named(counter_names, unpacked(task.counters)),
+        findings=task.findings,
     )

@@ -34,6 +34,7 @@ from peerdisco.messages import (
 )
 from peerdisco.spec.counters import Counters, unpacked
 from peerdisco.spec.error_groups import ErrorGroup
+from peerdisco.spec.findings import Findings
 from peerdisco.spec.timing import Timing
 from peerdisco_common.urls import SEGMENT
 
@@ -122,7 +123,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
         is_void: Whether its inputs are no longer made. It is done then, and has no outputs.
         put_version: The job's version when the task first had its current side results.
         last_label: The last label, if the task reads a range that begins with `label`.
-        stamp, made_by: Copied from the `Finished` of the attempt that counts.
+        stamp, made_by, findings: Copied from the `Finished` of the attempt that counts.
         counters: Those of the attempt that counts, packed by its stage's `counter_names`.
     """
 
@@ -158,6 +159,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
     stamp: bytes = b""
     made_by: str = ""
     counters: bytes = b""
+    findings: Findings = ()
 
     @property
     def labels(self) -> Iterable[int]:
@@ -206,6 +208,8 @@ class StageState(msgspec.Struct, array_like=True):
         is_bundled: Whether the stage is so large that the next reads bundles (`bundles.py`).
         lacks_sums: Whether the next stage needs `sums`, and these are not of the current outputs.
         changes: How often a task has made a new version of its outputs, while it was bundled.
+        has_findings: Whether a task has reported any, so that this round will be discarded.
+        put_version: The job's version when the side results of its tasks last changed.
     """
 
     tasks: list[JobTask]
@@ -223,6 +227,8 @@ class StageState(msgspec.Struct, array_like=True):
     sums: Sums = Sums()
     changes: int = 0
     counter_names: tuple[str, ...] = ()
+    has_findings: bool = False
+    put_version: int = 0
 
     @property
     def complete(self) -> bool:
@@ -232,7 +238,8 @@ class StageState(msgspec.Struct, array_like=True):
     @property
     def is_done(self) -> bool:
         """Whether every task is done, and all have read the same version of the earlier stages."""
-        return self.done == len(self.tasks) and not (self.is_growing or self.is_outdated)
+        is_open = self.is_growing or self.is_outdated or self.has_findings
+        return self.done == len(self.tasks) and not is_open
 
     @property
     def numbers(self) -> Sequence[int]:
@@ -363,6 +370,7 @@ class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     reservations: dict[int, int] = {}
     builds: dict[str, tuple[float, float]] = {}
     heavy_keys: dict[int, Counters] = {}
+    findings: Findings = ()
 
 
 def input_task(number: int) -> JobTask:

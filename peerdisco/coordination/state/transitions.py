@@ -57,14 +57,16 @@ from peerdisco.coordination.state.log_events import (
     RangesFixed,
     ResultsWithheld,
     StageOpened,
+    StageRepeated,
 )
 from peerdisco.coordination.state.losses import lose, reopen_lost
-from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
+from peerdisco.coordination.state.messages import AttemptState
 from peerdisco.coordination.state.next_parts import next_parts
+from peerdisco.coordination.state.repetition import forget_round
+from peerdisco.coordination.state.retiring import past_with, retire
 from peerdisco.coordination.state.revision import INPUTS_CHANGED, VOID, discarded, revise
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import (
-    PAST_MAX,
     Attempt,
     Idle,
     JobTask,
@@ -89,7 +91,6 @@ from peerdisco.messages import (
 from peerdisco.spec.bad_records import TOO_MANY
 from peerdisco.spec.counters import packed
 from peerdisco.spec.output_index import NO_OUTPUTS
-from peerdisco.spec.timing import Timing
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import is_commit
 
@@ -133,6 +134,8 @@ def apply(state: JobState, event: LogEvent) -> None:
             _opened(state, event)
         case RangesFixed():
             _ranges_fixed(state, event)
+        case StageRepeated():
+            _repeated(state, event)
         case CacheOpened():
             _cache_opened(state, event)
         case OutputsLost():
@@ -244,6 +247,12 @@ def _ranges_fixed(state: JobState, event: RangesFixed) -> None:
         state.ranges = event.url
 
 
+def _repeated(state: JobState, event: StageRepeated) -> None:
+    if forget_round(state, event.at):
+        _opened(state, StageOpened(0, event.at))
+        state.stages[0].released = state.attempts_given  # nodes delete the first round's outputs
+
+
 def _grow(state: JobState, at: float) -> None:
     """Add a task to the first stage for each new input."""
     assert state.inputs is not None
@@ -336,7 +345,7 @@ def _attempt_ended(state: JobState, event: AttemptEnded) -> None:
     end_state, reason = end_state_of(event.outcome)
     until = event.until or event.at
     since, timing = event.since, getattr(event.outcome, "timing", None)
-    attempt = _retire(state, event.attempt, until, end_state, reason, since=since, timing=timing)
+    attempt = retire(state, event.attempt, until, end_state, reason, since=since, timing=timing)
     lost = state.lost_attempts.pop(event.attempt, None)
     if attempt is None:
         if lost is None or not isinstance(event.outcome, Finished):
@@ -344,7 +353,7 @@ def _attempt_ended(state: JobState, event: AttemptEnded) -> None:
         attempt = lost
         if not state.task((lost.stage, lost.task)).done:
             ended = lost.ended(event.attempt, until, end_state, since=since, timing=timing)
-            state.change_task(lost.stage, lost.task, past=_past(state, lost, ended))
+            state.change_task(lost.stage, lost.task, past=past_with(state, lost, ended))
     if isinstance(event.outcome, Finished | Failed):
         if event.outcome.log:
             name = state.task_name(attempt.stage, attempt.task)
@@ -383,6 +392,7 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
         state.with_side_results[attempt.stage, attempt.task] = None
     stage = state.stages[attempt.stage]
     stage.counter_names, counters = packed(stage.counter_names, outcome.counters)
+    stage.has_findings |= bool(outcome.findings) and not state.findings
     _complete(
         state,
         attempt,
@@ -398,6 +408,7 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
         stamp=outcome.stamp,
         made_by=outcome.made_by,
         counters=counters,
+        findings=outcome.findings or task.findings,
     )
 
 
@@ -411,7 +422,7 @@ def _complete(
 ) -> None:
     """Mark a task as done, with or without outputs, and stop its other attempts."""
     for other in state.task((attempt.stage, attempt.task)).running:
-        _retire(state, other, at, AttemptState.STOPPED, "another attempt was first")
+        retire(state, other, at, AttemptState.STOPPED, "another attempt was first")
     state.idle[attempt.stage].take(attempt.task)
     changes |= {"done": True, "available": True, "finished_version": state.version}
     changes |= {"digest": digest, "side_results": side_results, "is_outdated": False}
@@ -496,14 +507,14 @@ def _stop_after(state: JobState, stage: int, at: float) -> None:
     if supports(state.wire, Feature.REVISED_PUTS):
         for number, attempt in sorted((state.attempts | state.lost_attempts).items()):
             if attempt.stage > stage:
-                _retire(state, number, at, AttemptState.STOPPED, INPUTS_CHANGED)
+                retire(state, number, at, AttemptState.STOPPED, INPUTS_CHANGED)
                 state.lost_attempts.pop(number, None)
 
 
 def _undo(state: JobState, key: TaskKey, at: float) -> None:
     """Discard all that a task has done, but keep its digest to compare with the next one."""
     for attempt in state.task(key).running:
-        _retire(state, attempt, at, AttemptState.STOPPED, INPUTS_CHANGED)
+        retire(state, attempt, at, AttemptState.STOPPED, INPUTS_CHANGED)
     if state.task(key).done:
         past = tuple(map(discarded, state.task(key).past))
         state.change_task(*key, done=False, available=False, outputs=(), holder="", past=past)
@@ -644,7 +655,7 @@ def _inputs_lost(state: JobState, attempt: Attempt, lost: InputsLost, at: float)
 
 
 def _attempt_lost(state: JobState, event: AttemptLost) -> None:
-    attempt = _retire(state, event.attempt, event.at, AttemptState.LOST, event.why)
+    attempt = retire(state, event.attempt, event.at, AttemptState.LOST, event.why)
     if attempt is None:
         return
     state.lost_attempts[event.attempt] = attempt
@@ -700,7 +711,7 @@ def _job_ended(state: JobState, event: JobEnded) -> None:
     state.phase = JobPhase.DEAD if event.phase is JobPhase.ACTIVE else event.phase
     state.error, state.ended_at = event.error, event.at
     for number in list(state.attempts):
-        _retire(state, number, event.at, AttemptState.STOPPED, "the job ended")
+        retire(state, number, event.at, AttemptState.STOPPED, "the job ended")
     state.lost_attempts.clear()
     if was_ready:  # clients have seen the job ready, so it stays ready
         state.phase, state.ended_at = JobPhase.READY, state.ready_at
@@ -730,47 +741,6 @@ def _after_end(state: JobState, event: LogEvent) -> None:
             state.history.withdraw_event()  # the READY event
         state.is_withheld = True
         state.history.add_event(event.at, "", "WARNING: %s", event.why)
-
-
-# Helpers.
-
-
-def _past(state: JobState, attempt: Attempt, ended: TaskAttempt) -> tuple[TaskAttempt, ...]:
-    """A task's ended attempts with `ended` added; it replaces an earlier record as lost."""
-    past = state.task((attempt.stage, attempt.task)).past
-    others = (one for one in past if one.number != ended.number)
-    return past if state.is_draft else (*others, ended)[-PAST_MAX:]
-
-
-def _retire(
-    state: JobState,
-    number: int,
-    at: float,
-    end_state: AttemptState,
-    reason: str,
-    *,
-    since: float = 0.0,
-    timing: Timing | None = None,
-) -> Attempt | None:
-    """Remove an attempt from the running ones; without another one, its task is idle."""
-    attempt = state.attempts.pop(number, None)
-    if attempt is None:
-        return None
-    here = state.attempts_on[attempt.node]
-    del here[number]
-    if not here:
-        del state.attempts_on[attempt.node]
-    running = state.task((attempt.stage, attempt.task)).running
-    ended = attempt.ended(number, at, end_state, reason, since=since, timing=timing)
-    task = state.change_task(
-        attempt.stage,
-        attempt.task,
-        running=tuple(one for one in running if one != number),
-        past=_past(state, attempt, ended),
-    )
-    if not task.running and not task.done:
-        state.idle[attempt.stage].put_back(attempt.task)
-    return attempt
 
 
 def _count_loss(

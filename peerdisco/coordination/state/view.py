@@ -20,8 +20,9 @@ from peerdisco.coordination.state.messages import (
     StageStatus,
 )
 from peerdisco.coordination.state.pace import estimate
+from peerdisco.coordination.state.side_results import side_results
 from peerdisco.coordination.state.state import JobState
-from peerdisco.messages import JobSpec, SideResults, TaskError
+from peerdisco.messages import JobSpec, TaskError
 from peerdisco.spec.counters import INTERNAL, named
 from peerdisco.spec.error_groups import commands_failed
 from peerdisco.spec.sampling import STAGE_NAMES
@@ -55,7 +56,7 @@ def job_status(
         events_total=state.history.events_total,
         running=_running(state),
         inputs=len(state.inputs or ()),
-        side_results=_side_results(state),
+        side_results=side_results(state),
         pack=state.pack,
         saved=bool(state.spec and state.spec.save_results),
         sources=_sources(state),
@@ -69,6 +70,7 @@ def job_status(
         cache_changes=state.recipe_changes,
         function=state.spec.function if state.spec and state.items is not None else "",
         commands_failed=commands_failed(state.history.errors),
+        findings=state.findings,
     )
     return _active(status) if state.is_withheld else status
 
@@ -132,17 +134,6 @@ def _brief(stage: StageStatus) -> StageStatus:
     """A stage without what lists of jobs do not show."""
     own = tuple(one for one in stage.counters if one[0].startswith(INTERNAL))
     return replace(stage, counters=own, timing=None, description="")
-
-
-def _side_results(state: JobState) -> tuple[SideResults, ...]:
-    """The side results in the order of a run without failures: a repeated task keeps its place."""
-    tasks = [(key, state.task(key)) for key in state.with_side_results]
-    tasks.sort(key=lambda one: (one[0][0], one[1].put_version or one[1].finished_version))
-    return tuple(
-        replace(task.side_results, stage=stage, task=number)
-        for (stage, number), task in tasks
-        if task.side_results and not (task.is_outdated or state.is_sampling)
-    )
 
 
 def _sources(state: JobState) -> tuple[ResultSource, ...]:

@@ -270,14 +270,15 @@ class _TaskProcess:
     def _ask_for_extent(self, request: ExtentWanted) -> Extent:
         return decode(self._call(request) or b"", Extent)
 
-    def _ask(self, key: str) -> bytes | None:
-        """Request a side result from the node, for `get`."""
+    def _ask(self, key: str) -> dict[str, bytes]:
+        """Request side results from the node, for `get` and `values_with`."""
         found = decode(self._call(SideResultWanted(key)) or b"", SideResultFound)
         if found.error:
             raise ConnectionError(found.error)
-        if found.records is None or key.endswith(ANY):
-            return found.records
-        return dict(read_records(BytesIO(found.records))).get(key)
+        if found.records is None:
+            return {}
+        streams = decode(found.records, list[bytes]) if key.endswith(ANY) else [found.records]
+        return dict(pair for stream in streams for pair in read_records(BytesIO(stream)))
 
     def _enter_directory(self, request: RunTask) -> None:
         """Change to a working directory for this task alone, or to that of a persistent process."""

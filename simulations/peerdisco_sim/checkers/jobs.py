@@ -36,6 +36,7 @@ from peerdisco.coordination.state.log_events import (
     RangesFixed,
     ResultsWithheld,
     StageOpened,
+    StageRepeated,
 )
 from peerdisco.coordination.state.messages import JobHandle, JobStatus
 from peerdisco.coordination.state.state import JobState
@@ -241,8 +242,8 @@ class JobChecker:
             case JobRestarted():
                 self.marks["job.restarted"] += 1
                 rules.restarted(job)
-            case RangesFixed():
-                self.marks["job.ranges_fixed"] += 1
+            case RangesFixed() | StageRepeated():
+                self.marks["job.ranges_fixed"] += isinstance(event, RangesFixed)
                 rules.restarted(job)
                 self._reported.pop(job, None)
                 self._digests = {key: one for key, one in self._digests.items() if key[0] != job}

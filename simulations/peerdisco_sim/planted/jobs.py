@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from peerdisco.coordination.agent.headroom import Devices, Headroom
 from peerdisco.coordination.leader.coordinator import Coordinator
 from peerdisco.coordination.leader.finalizer import Finalizer
-from peerdisco.coordination.scheduling.core import Turn
+from peerdisco.coordination.scheduling.turn import Turn
 from peerdisco.coordination.state import transitions
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.state import JobState
