@@ -213,10 +213,12 @@ class _Server:
 
 async def _hand_over(movers: Movers, request: web.Request) -> web.Response:
     """Leave a connection to a mover; see `peerdisco/host/movers/connections.py`."""
-    if (transport := request.transport) is None:
+    transport = request.transport
+    # A TLS connection that is closing has a transport, but no socket any more.
+    if transport is None or (socket := transport.get_extra_info("socket")) is None:
         raise ConnectionResetError("the caller is gone")
     try:
-        movers.serve(request[SENDER], transport.get_extra_info("socket").fileno())
+        movers.serve(request[SENDER], socket.fileno())
     except OSError as error:
         raise web.HTTPServiceUnavailable(text=str(error)) from None
     # No await from here on: the next bytes that arrive are the mover's.

@@ -452,6 +452,21 @@ async def test_a_question_that_is_cut_short_is_no_error_of_this_node(method, cap
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
 
 
+async def test_a_mover_that_hangs_up_before_its_turn_is_no_error_of_this_node():
+    """A TLS connection that is closing still has its transport, but no socket."""
+    everybody = cast("TransportSecurity", SimpleNamespace(identify=lambda *_: "a peer"))
+    app = peer_app(Handlers(), lambda *_: None, NoMovers(), everybody, web.RouteTableDef(), ())
+
+    @web.middleware
+    async def closing(request, handler):
+        request.transport.get_extra_info = lambda name, default=None: default
+        return await handler(request)
+
+    app.middlewares.append(closing)
+    async with TestServer(app) as server, aiohttp.ClientSession() as session:
+        assert 400 == (await session.get(server.make_url("/mover"))).status
+
+
 async def test_a_node_of_another_cluster_is_refused_both_ways():
     async with Pair((SECRET, bytes(32))) as pair:
         for peers in pair.peers:
