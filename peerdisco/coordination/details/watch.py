@@ -58,8 +58,8 @@ class Watch:
         """Add the counters of the running tasks, of each only those of its first attempt."""
         counters: dict[int, list[tuple[str, int]]] = {}
         for attempt, live in () if state.is_sampling else self._running(state):
-            is_first = state.task((attempt.stage, attempt.task)).running[0] == live.attempt
-            if live.counters and is_first:
+            task = state.task((attempt.stage, attempt.task))
+            if live.counters and task.running[0] == live.attempt and not task.is_reopened:
                 counters.setdefault(attempt.stage, []).extend(live.counters)
         stages = list(status.stages)
         for number, more in counters.items():

@@ -35,9 +35,9 @@ def add_reused(state: JobState, at: float) -> None:
         return
     counts = []
     for number, stage in enumerate(state.stages):
-        reused, void = state.totals(number).reused, sum(task.is_void for task in stage.tasks)
-        run = stage.done - void - reused
-        counts.append(f"{state.stage_name(number)} {reused} reused, {run} run")
+        totals, void = state.totals(number), sum(task.is_void for task in stage.tasks)
+        run = totals.tasks - void - totals.reused
+        counts.append(f"{state.stage_name(number)} {totals.reused} reused, {run} run")
     text = ". ".join(("; ".join(counts), *(state.recipe_changes or ())))
     state.history.add_event(at, "", REUSED + text)
 

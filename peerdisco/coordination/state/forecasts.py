@@ -48,14 +48,14 @@ class SizeConfig:
 def expected(state: JobState, stage: int) -> tuple[int, int]:
     """The bytes and the records that all tasks of a stage will have written."""
     known, totals = state.stages[stage], state.totals(stage)
-    scale = len(known.tasks) / known.done if known.done >= TASKS_MIN else 1
+    scale = len(known.tasks) / totals.tasks if totals.tasks >= TASKS_MIN else 1
     return int(totals.bytes_out * scale), int(totals.records_out * scale)
 
 
 def bytes_to_come(state: JobState, stage: int, replicas: int) -> int:
     """The disk space that the unfinished tasks of a stage will take."""
-    known = state.stages[stage]
-    each = state.totals(stage).bytes_out // max(1, known.done)
+    known, totals = state.stages[stage], state.totals(stage)
+    each = totals.bytes_out // max(1, totals.tasks)
     return each * (len(known.tasks) - known.done) * (replicas if state.is_final(stage) else 1)
 
 

@@ -43,6 +43,15 @@ def reopen_lost(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> N
             state.history.add_event(at, "", message, reopened, state.stage_name(number))
 
 
+def close_reopened(state: JobState) -> None:
+    """Let the re-opened tasks of a job that is ready be done: nothing needs their outputs."""
+    for stage, idle in enumerate(state.idle):
+        for number in [one for one in idle if state.task((stage, one)).is_reopened]:
+            idle.take(number)
+            state.change_task(stage, number, done=True)
+            state.count_done(stage, number)
+
+
 def _needed_by(
     readers: Sequence[JobTask], grouping: Grouping, producers: Sequence[JobTask]
 ) -> list[int]:

@@ -31,6 +31,8 @@ VOID = {
     "side_results": None,
     "records_in": 0,
     "records_out": 0,
+    "bytes_in": 0,
+    "lost_bytes": 0,
     "made_by": "",
     "counters": b"",
 }

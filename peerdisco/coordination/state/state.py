@@ -560,9 +560,9 @@ class JobState:
     def totals(self, stage: int) -> Totals:
         if stage not in self._totals:
             totals = self._totals[stage] = Totals()
-            for task in self.stages[stage].tasks:
-                if task.done:
-                    totals.add(task)
+            for number, task in enumerate(self.stages[stage].tasks):
+                if task.done or task.is_reopened:
+                    totals.count(number, task)
         return self._totals[stage]
 
     def holders(self) -> list[str]:
@@ -668,13 +668,15 @@ class JobState:
         if stage + 1 in self._bundles:
             self._bundles[stage + 1][1][number] = None
         if stage in self._totals:
-            self._totals[stage].add(self.task((stage, number)))
+            self._totals[stage].count(number, self.task((stage, number)))
 
     def reopen(self, stage: int, number: int) -> None:
         """Make a done task run again, since its outputs are lost."""
+        task = self.task((stage, number))
         if stage in self._totals:
-            self._totals[stage].add(self.task((stage, number)), -1)
-        self.change_task(stage, number, done=False, outputs=(), holder="")
+            self._totals[stage].reopened[number] = task
+        lost_bytes = task.bytes_out
+        self.change_task(stage, number, done=False, outputs=(), holder="", lost_bytes=lost_bytes)
         self.stages[stage].done -= 1
         self.idle[stage].put_back(number)
 

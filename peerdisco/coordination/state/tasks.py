@@ -125,6 +125,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
         last_label: The last label, if the task reads a range that begins with `label`.
         stamp, made_by, findings: Copied from the `Finished` of the attempt that counts.
         counters: Those of the attempt that counts, packed by its stage's `counter_names`.
+        lost_bytes: The size of the outputs that it had when it was re-opened.
     """
 
     label: int
@@ -160,6 +161,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
     made_by: str = ""
     counters: bytes = b""
     findings: Findings = ()
+    lost_bytes: int = 0
 
     @property
     def labels(self) -> Iterable[int]:
@@ -177,6 +179,14 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def bytes_out(self) -> int:
         return sum(output.size for output in self.outputs)
+
+    @property
+    def is_reopened(self) -> bool:
+        """Whether it runs again only for its lost outputs.
+
+        Its last success still counts: tasks that have read these may complete the job meanwhile.
+        """
+        return bool(self.finished_version) and not (self.done or self.is_outdated)
 
     @property
     def is_untried(self) -> bool:
@@ -249,9 +259,10 @@ class StageState(msgspec.Struct, array_like=True):
 
 @dataclass(slots=True)
 class Totals:
-    """What the done tasks of a stage have processed.
+    """What the tasks of a stage that are done or re-opened have processed.
 
     Attributes:
+        reopened: The re-opened tasks by their numbers, as they were when they were counted.
         measured: How many tasks ran and succeeded, and were not reused.
         work_s: The sum of the measured tasks' durations.
         since: When the first measured task began.
@@ -260,6 +271,8 @@ class Totals:
         timing: The sum of the measured tasks' timings.
     """
 
+    tasks: int = 0
+    reopened: dict[int, JobTask] = field(default_factory=dict)
     records_in: int = 0
     records_out: int = 0
     cpu_s: float = 0.0
@@ -273,12 +286,20 @@ class Totals:
     counts: dict[int, int] = field(default_factory=dict)
     timing: Timing = field(default_factory=Timing)
 
-    def add(self, task: JobTask, times: int = 1) -> None:
-        """Count a task that is done; with -1, one that is not done any more."""
+    def count(self, number: int, task: JobTask) -> None:
+        """Count a task's success, in place of its earlier one."""
+        if (earlier := self.reopened.pop(number, None)) is not None:
+            self._add(earlier, -1)
+        self._add(task, 1)
+        if not task.done:
+            self.reopened[number] = task
+
+    def _add(self, task: JobTask, times: int) -> None:
+        self.tasks += times
         self.records_in += times * task.records_in
         self.records_out += times * task.records_out
         self.cpu_s += times * task.cpu_s
-        self.bytes_out += times * task.bytes_out
+        self.bytes_out += times * (task.bytes_out or task.lost_bytes)
         self.reused += times * bool(task.made_by)
         self.bytes_in += times * task.bytes_in
         for place, count in unpacked(task.counters).items():

@@ -59,7 +59,7 @@ from peerdisco.coordination.state.log_events import (
     StageOpened,
     StageRepeated,
 )
-from peerdisco.coordination.state.losses import lose, reopen_lost
+from peerdisco.coordination.state.losses import close_reopened, lose, reopen_lost
 from peerdisco.coordination.state.messages import AttemptState
 from peerdisco.coordination.state.next_parts import next_parts
 from peerdisco.coordination.state.repetition import forget_round
@@ -386,6 +386,7 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
         state.items.finish(state.item_range(attempt.task)[0], outcome)
         add_item_errors(state, attempt, outcome, at)
     # If a task only remade lost outputs, its old side results stay: others have read them.
+    # So do its counters, which count the bad records that these list.
     is_repeated = outcome.digest == task.digest != "" and not task.is_outdated
     side_results = task.side_results if is_repeated else outcome.side_results
     if side_results:
@@ -407,7 +408,7 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
         bytes_in=outcome.bytes_in,
         stamp=outcome.stamp,
         made_by=outcome.made_by,
-        counters=counters,
+        counters=task.counters if is_repeated else counters,
         findings=outcome.findings or task.findings,
     )
 
@@ -426,6 +427,7 @@ def _complete(
     state.idle[attempt.stage].take(attempt.task)
     changes |= {"done": True, "available": True, "finished_version": state.version}
     changes |= {"digest": digest, "side_results": side_results, "is_outdated": False}
+    changes["lost_bytes"] = 0
     if side_results != state.task((attempt.stage, attempt.task)).side_results:
         changes["put_version"] = state.version
     earlier = state.task((attempt.stage, attempt.task))
@@ -602,7 +604,8 @@ def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> 
         state.attributed(attempt, error),
     )
     digest = NO_OUTPUTS if supports(state.wire, Feature.CHECKSUMS) else ""
-    _complete(state, attempt, at, digest, None, outputs=(), holder="", made_by="", counters=b"")
+    nothing = {"records_in": 0, "records_out": 0, "bytes_in": 0, "counters": b""}
+    _complete(state, attempt, at, digest, None, outputs=(), holder="", made_by="", **nothing)
     _check_failed_inputs(state)
 
 
@@ -713,6 +716,8 @@ def _job_ended(state: JobState, event: JobEnded) -> None:
     for number in list(state.attempts):
         retire(state, number, event.at, AttemptState.STOPPED, "the job ended")
     state.lost_attempts.clear()
+    if was_ready or state.phase is JobPhase.READY:
+        close_reopened(state)
     if was_ready:  # clients have seen the job ready, so it stays ready
         state.phase, state.ended_at = JobPhase.READY, state.ready_at
         why = f": {event.error.message}" if event.error else ""

@@ -51,7 +51,7 @@ REUSE_SHARE = 0.12
 """The share of seeds without item jobs whose first workload becomes `reuse`."""
 LIBRARIES_SHARE = 0.05
 """The share of seeds without item or reuse jobs whose first workload becomes `libraries`."""
-DIRTY_SHARE = 0.08
+DIRTY_SHARE = 0.16
 """The share of the remaining seeds whose first workload becomes `dirty`."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty"),

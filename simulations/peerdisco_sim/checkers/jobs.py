@@ -193,7 +193,13 @@ class JobChecker:
             if job in self._smooth and _is_setback(event):
                 del self._smooth[job]
                 self._note(job, "setback")
-        return lambda _: self._look_for_versions(job, replica.state)
+        return lambda _: self._look_at(job, replica.state)
+
+    def _look_at(self, job: str, state: JobState) -> None:
+        self._look_for_versions(job, state)
+        if state.phase is JobPhase.READY:
+            tasks = (task for stage in state.stages for task in stage.tasks)
+            self.marks["job.outran"] += any(task.lost_bytes for task in tasks)
 
     def _look_for_versions(self, job: str, state: JobState) -> None:
         """Record when the state accepts outputs that differ from their task's earlier ones."""
@@ -244,6 +250,7 @@ class JobChecker:
                 rules.restarted(job)
             case RangesFixed() | StageRepeated():
                 self.marks["job.ranges_fixed"] += isinstance(event, RangesFixed)
+                self.marks["job.repeated"] += isinstance(event, StageRepeated)
                 rules.restarted(job)
                 self._reported.pop(job, None)
                 self._digests = {key: one for key, one in self._digests.items() if key[0] != job}

@@ -53,6 +53,8 @@ MARKS: Mapping[str, str] = {
     "job.taken_over": "another node became the coordinator of a job",
     "job.restarted": "a job started again, since no node of its release was left",
     "job.ranges_fixed": "a job had sampled its keys for a total order",
+    "job.repeated": "a first stage ran again for its findings",
+    "job.outran": "a job was ready before tasks had made their lost outputs again",
     "job.late": "an attempt that was abandoned succeeded after all",
     "job.killed": "a job was killed",
     "job.failed": "a job failed because of its own code",

@@ -189,6 +189,19 @@ def stale_consumer() -> None:
     put(transitions, "_make_void", make_void)
 
 
+@bug("J1 wrong counters", schedule=lambda seed: _lost_outputs(seed, "dirty"))
+def forgotten_counts() -> None:
+    """A re-opened task's counters are gone, although a reader of its outputs may end the job."""
+    original = JobState.reopen
+
+    def reopen(self: JobState, stage: int, number: int) -> None:
+        self.change_task(stage, number, counters=b"")
+        self._totals.pop(stage, None)
+        original(self, stage, number)
+
+    put(JobState, "reopen", reopen)
+
+
 @bug("J1 wrong result", "J2", schedule=lambda seed: _lost_outputs(seed, "foreign"))
 def unchecked_outputs() -> None:
     """Readers trust outputs as they find them, although nothing has synced them."""

@@ -2,6 +2,10 @@
 
 Attempts fail halfway and partition differently, so that tasks of both stages run again even with
 few faults. Jobs share a cache, and one that has exceeded its limit is resumed with a higher one.
+Some have a finding, so that their maps run twice.
+
+In slow jobs one reduce reads its inputs and then works on. If these are lost meanwhile, its backups
+or the node's death re-open maps, and it may end the job before they are done again.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ from typing import Any
 
 from peerdisco.functions import Task, json_reader
 from peerdisco.functions.counters import increment_counter
+from peerdisco.functions.findings import findings, report_finding
 from peerdisco.messages import Grouping, Recipe, Reuse, RunOptions, StageSpec
 from peerdisco.spec.bad_records import TOO_MANY
 from peerdisco_common.rest.bad_records import BadRecordList
@@ -26,6 +31,7 @@ from peerdisco_sim.workloads.batch import BatchWork
 from peerdisco_sim.workloads.jobs import READ_S, JobRunner
 from peerdisco_sim.workloads.programs import SampleProgram
 from peerdisco_sim.workloads.work import API
+from peerdisco_sim.world.processes import computing
 
 LINES = (*['{"n": %d, "size": 2}'] * 6, '{"n": %d}', '{"n": %d, "si')
 """Good lines, one for which the map raises, and one that does not parse."""
@@ -34,6 +40,9 @@ RECIPES = tuple(Recipe(f"dirty {one.name}".encode().hex(), ()) for one in STAGES
 STAY_S = 3600.0
 INPUTS_MAX = 6
 FAILING_ATTEMPTS = (2, 5)
+HEAVY, HEAVY_EVERY = "heavy", 97
+"""A row whose number is a multiple of this is a finding, which doubles the weight of all rows."""
+SLOW_SHARE, ROW_S, REDUCE_S = 0.5, 0.05, 4.0
 
 
 def _attempt() -> int:
@@ -41,11 +50,14 @@ def _attempt() -> int:
     return Task.unasked.attempt  # unnoticed by the cache
 
 
-def weigh(row: Mapping[str, int], params: object) -> Iterator[tuple[int, int]]:
+def weigh(row: Mapping[str, int], is_slow: bool) -> Iterator[tuple[int, int]]:
     """Map: yields and counts before it may fail."""
-    del params
+    computing().spend(is_slow * ROW_S)
     increment_counter("parsed")
-    yield row["n"], 1
+    is_heavy = findings(HEAVY) is not None
+    if row["n"] % HEAVY_EVERY == 0 and not is_heavy:
+        report_finding(HEAVY, b"%d" % row["n"])
+    yield row["n"], 1 + is_heavy
     if _attempt() in FAILING_ATTEMPTS and row["n"] % 5 == 0:
         raise ConnectionError("the scales do not respond")
     increment_counter(f"size of kind {row['n'] % 3}", row["size"])
@@ -57,12 +69,13 @@ def by_attempt(key: int, partitions: int, params: object) -> int:
     return (key + _attempt() % 2) % partitions
 
 
-def tally(pairs: Iterator[tuple[int, int]], params: object) -> Iterator[tuple[int, int]]:
+def tally(pairs: Iterator[tuple[int, int]], is_slow: bool) -> Iterator[tuple[int, int]]:
     """Reduce: counts what it passes on."""
-    del params
     for pair in pairs:
         increment_counter("sum", pair[0])
         yield pair
+    if is_slow and Task.unasked is not None and Task.unasked.taskid == 0:
+        computing().spend(REDUCE_S)
 
 
 class _PlainLoop:
@@ -72,19 +85,23 @@ class _PlainLoop:
         self.records: Counter[Any] = Counter()
         self.counters: Counter[str] = Counter()
         self.bad: list[tuple[int, int, str]] = []
+        numbers, good = [], []
         for task, text in enumerate(texts):
             for number, line in enumerate(text.splitlines(), 1):
                 try:
                     row = json.loads(line)
-                    self.counters["parsed"] += 1
+                    numbers.append(row["n"])
                     self.counters[f"size of kind {row['n'] % 3}"] += row["size"]
                 except ValueError:
                     self.bad.append((task, number, line))
                 except KeyError:
                     self.bad.append((task, number, repr(row)))
                 else:
-                    self.counters["sum"] += row["n"]
-                    self.records[row["n"], 1] += 1
+                    good.append(row["n"])
+        self.counters.update(parsed=len(numbers), sum=sum(good))
+        weight = 1 + any(number % HEAVY_EVERY == 0 for number in numbers)
+        self.records.update((number, weight) for number in good)
+        self.records_in = [len(good) + len(self.bad), len(good)]
 
 
 class DirtyWork(BatchWork):
@@ -100,8 +117,9 @@ class DirtyWork(BatchWork):
         bad = len(truth.bad)
         unit = draws.choice((1, bad + truth.records.total()))  # a count or a share
         reuse = draws.choice((Reuse(RECIPES, STAY_S), None))
+        functions = {"map_reader": json_reader, "map": weigh, "partition": by_attempt}
         program = SampleProgram(
-            {"map_reader": json_reader, "map": weigh, "partition": by_attempt, "reduce": tally},
+            {**functions, "reduce": tally, "params": draws.random() < SLOW_SHARE},
             self._texts,
             draws.choice((3, 3, 22)),
             truth=truth.records,
@@ -121,6 +139,8 @@ class DirtyWork(BatchWork):
     async def _judge(self, client: Client, view: JobView, truth: _PlainLoop) -> None:
         if dict(view.counters) != dict(truth.counters):
             self.wrong("J1 wrong counters", f"{view.name}: {view.counters} for {truth.counters}")
+        if (passed := [one.records_in for one in view.stages]) != truth.records_in:
+            self.wrong("J1 wrong totals", f"{view.name}: {passed} for {truth.records_in}")
         path = f"{API}/jobs/{view.name}/bad-records"
         began = self.now
         try:

@@ -287,6 +287,8 @@ class JobRunner:
                 f"lost {list(lost.items())[:2]}, extra {list(extra.items())[:2]}"
             )
             self._work.wrong("J1 wrong result", detail)
+        if not program.temporary and finished.view.tasks_done != finished.view.tasks:
+            self._work.wrong("J1 wrong totals", f"{finished.view.name}: {finished.view.stages}")
         results = [tuple(chain(*finished.records))] if program.is_total else finished.records
         for result in results if program.ordered else ():
             keys = [key for key, _ in result]

@@ -15,13 +15,18 @@ from peerdisco.coordination.state.log_events import (
     AttemptEnded,
     AttemptLost,
     InputsResolved,
+    JobEnded,
+    JobPhase,
     JobSubmitted,
     NodeLost,
     OutputsLost,
     OutputsSummed,
     StageOpened,
+    StageRepeated,
 )
 from peerdisco.coordination.state.messages import InputsRequest
+from peerdisco.coordination.state.repetition import is_repetition_due
+from peerdisco.coordination.state.side_results import look_up, urls_among
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.coordination.state.view import job_status
@@ -42,6 +47,7 @@ from peerdisco.messages import (
     Sums,
     TaskError,
 )
+from peerdisco.spec import bad_records
 from peerdisco.spec.output_index import digest_of
 from peerdisco_common.codec import decode
 
@@ -77,6 +83,8 @@ class Job:
         self.state, self.choose, self.log = JobState(), choose, []
         self.files, self.read, self.missing, self.attempts = {}, {}, {}, {}
         self.put = lambda attempt: None
+        self.finds = lambda attempt: ()
+        self.counter = "records"
         urls = tuple((f"raw://{number}",) for number in range(INPUTS))
         for number, (url,) in enumerate(urls):
             self.files[url] = [(record,) for record in RECORDS[number::INPUTS]]
@@ -98,6 +106,8 @@ class Job:
         self.log.append(event)
         apply(self.state, event)
         self.state.prepare_bundles()
+        if is_repetition_due(self.state) and not self.state.fatal_error:
+            self.tell(StageRepeated(2.0))
         if (stage := self.state.next_stage) is not None:
             self.tell(StageOpened(stage, 2.0))
 
@@ -173,8 +183,17 @@ class Job:
         self.outputs[f"segment://{attempt.node}/{number}"] = outputs
         if len(outputs) > self.width and self.state.may_bundle(attempt.stage):
             outputs = [Output(0, outputs[0].url, 1, len(records), count=len(outputs))]
-        side = self.put(number)
-        return Finished(tuple(outputs), side_results=side, digest="" if is_final else digest)
+        return Finished(
+            tuple(outputs),
+            len(records),
+            side_results=self.put(number),
+            digest="" if is_final else digest,
+            counters=((self.counter, len(records)),),
+            findings=self.finds(attempt),
+        )
+
+    def status(self):
+        return job_status("j", self.state, coordinator="", term=1, voters=())
 
     def run(self, key, node="n0"):
         self.finish(self.assign(key, node))
@@ -215,8 +234,18 @@ def assert_exact(records):
     assert_one_version(records)
 
 
+def assert_counted_once(status):
+    for stage in status.stages:
+        assert (len(RECORDS), (("records", len(RECORDS)),)) == (stage.records_in, stage.counters)
+
+
 def storm(job, rng, steps):
     for _ in range(steps):
+        shown = job.status()  # so that the totals are kept up to date, and not counted afresh
+        for number, key in product(range(len(job.state.stages)), "ab"):
+            assert urls_among(shown.side_results, number, key) == look_up(job.state, number, key)
+        if job.state.complete:
+            assert_counted_once(shown)
         state, ready, move = job.state, job.ready(), rng.random()
         running, stage = list(state.attempts), rng.randrange(len(state.stages))
         if rng.random() < 0.3:
@@ -263,8 +292,10 @@ def test_whatever_is_handed_out_has_each_record_once_and_one_version_of_each_tas
     seed, stages, temporary
 ):
     job = scattering(seed, stages, temporary)
+    job.put = lambda attempt: SideResults(f"blob:{attempt}", 1, ("ab"[attempt % 2],))
     storm(job, random.Random(seed), 200)
     job.run_out()
+    assert_counted_once(job.status())
     assert_exact(job.records())
     for number, inputs in job.read.items():  # no function is called for a group that is gone
         is_early = stages[job.attempts[number].stage].concurrent
@@ -388,3 +419,55 @@ def test_temporary_results_do_not_shrink_when_an_input_fails_the_second_time():
     job.tell(AttemptEnded(job.assign((0, 0)), Failed(error), 6.0))
     assert not job.is_whole(0)
     assert "the file is gone" == job.state.fatal_error.message
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_maps_that_run_again_still_count_when_a_slow_reduce_ends_the_job(restarts):
+    job = half_reduced(lambda attempt, record: record % 2)
+    slow, backup = job.assign((1, 1), "n1"), job.assign((1, 1), "n2")
+    before = job.status().stages[0]
+    job.tell(AttemptEnded(backup, InputsLost((0, 2)), 5.0))
+    job.assign((0, 0), "n2")
+    if restarts:
+        job.state = JobState.restored(job.state.snapshot())
+    job.finish(slow)
+    job.tell(JobEnded(JobPhase.READY, job.state.final_results(), None, 6.0))
+    assert before == job.status().stages[0]
+
+
+def test_the_bad_records_of_a_map_that_runs_again_count_towards_the_limit():
+    job = Job(MAP_REDUCE, lambda attempt, record: 0, max_bad_records=2 * len(RECORDS) - 1)
+    job.counter = bad_records.COUNTER
+    for task in range(INPUTS):
+        job.run((0, task), NODES[task])
+    slow = job.assign((1, 0), "n1")
+    job.tell(NodeLost("n0", 5.0))
+    job.finish(slow)
+    assert bad_records.TOO_MANY in job.state.fatal_error.message
+
+
+def test_an_input_that_fails_the_second_time_is_not_in_the_totals():
+    job = Job(MAP_REDUCE, lambda attempt, record: 0, max_failed_inputs=0.5)
+    for task in range(INPUTS):
+        job.run((0, task), NODES[task])
+    job.tell(NodeLost("n0", 5.0))
+    job.tell(AttemptEnded(job.assign((0, 0)), Failed(TaskError(ErrorKind.USER, "gone")), 6.0))
+    job.run_out()
+    assert [len(RECORDS) - EACH] * 2 == [stage.records_in for stage in job.status().stages]
+
+
+@settings(max_examples=40)
+@given(seed=st.integers(0, 2**32), stages=pipelines, cut=st.floats(0, 1))
+def test_no_attempt_of_a_round_with_findings_counts(seed, stages, cut):
+    job = scattering(seed, stages, temporary=False)
+    job.finds = lambda of: () if of.stage or not of.task else (("key", b"%d" % of.task),)
+    storm(job, random.Random(seed), int(cut * 100))
+    job.state = JobState.restored(job.state.snapshot())
+    job.run_out()
+    assert_exact(job.records())
+    assert_counted_once(job.status())
+    assert (("key", b"1"), ("key", b"2")) == job.status().findings
+    [repeated] = [place for place, one in enumerate(job.log) if isinstance(one, StageRepeated)]
+    first_round = {one.attempt for one in job.log[:repeated] if isinstance(one, Assigned)}
+    tasks = (task for stage in job.state.stages for task in stage.tasks)
+    assert not first_round & {attempt.number for task in tasks for attempt in task.past}
