@@ -15,6 +15,9 @@ says how the peers are installed. The last line is one JSON object, with null fo
     unhinted   tpch_x_duckdb_unhinted   the same without any broadcast=True
     words      words_x_job              a word count as a dataset, over a job with a combiner
     spill      spill_worker_mb          the largest worker of query 18 with memory="1G"
+    csv        csv_x_duckdb             a filter and a group-by over 1 GB of orders, without
+                                        schema=, over DuckDB alone on the same file
+    jsonl      jsonl_x_duckdb           the same over 1 GB of JSON lines
 """
 
 from __future__ import annotations
@@ -36,13 +39,14 @@ from common_parts.session import summary
 from common_parts.system import WORK_S_MAX, System, SystemFailed
 from common_parts.usage import Usage
 from datasets_parts.data import TIMED, generate
+from datasets_parts.orders import make_orders
 from datasets_parts.statements import STATEMENTS
 from jobs_parts.data import files, make_once, make_words
 
 PACKAGE, JUDGE, PEERS = "datasets_parts", "duckdb", ("dask", "spark")
 SCALE, EQUAL_SCALE = 5, 1
 KEYS = ("tpch_equal", "tpch_x_peer", "tpch_x_duckdb", "tpch_x_duckdb_unhinted")
-KEYS += ("words_x_job", "spill_worker_mb")
+KEYS += ("words_x_job", "spill_worker_mb", "csv_x_duckdb", "jsonl_x_duckdb")
 Figures = dict[str, Any]
 
 
@@ -98,6 +102,22 @@ def spill(options: Any) -> Figures:
     return {"spill_worker_mb": round(usage.peak_mb["worker"])}
 
 
+def csv(options: Any) -> Figures:
+    """Query a CSV file whose types are guessed."""
+    return _orders(options, "csv")
+
+
+def jsonl(options: Any) -> Figures:
+    """Query JSON lines whose types are learnt."""
+    return _orders(options, "jsonl")
+
+
+def _orders(options: Any, form: str) -> Figures:
+    make_once(folder := options.inputs / f"orders-{options.size:g}", make_orders, options.size)
+    runs = compare(PACKAGE, folder, {form: ""}, (JUDGE, OURS), options.rounds, options.limit)
+    return {f"{form}_x_duckdb": ratio(runs, form, [JUDGE])}
+
+
 def _system(name: str, folder: Path, options: Any) -> closing[System]:
     return closing(System(PACKAGE, name, folder, options.limit))
 
@@ -125,7 +145,7 @@ def _mean(runs: Runs, others: Sequence[str]) -> float | None:
 
 def main() -> None:
     """Measure and print the results."""
-    parts = {part.__name__: part for part in (equal, tpch, unhinted, words, spill)}
+    parts = {part.__name__: part for part in (equal, tpch, unhinted, words, spill, csv, jsonl)}
     parser = comparison_parser(__doc__, parts, PEERS, WORK_S_MAX)
     parser.add_argument("--queries", type=among(STATEMENTS), default=list(STATEMENTS))
     parser.add_argument("--rounds", type=int, default=3)

@@ -4,23 +4,36 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import duckdb
 from common_parts.clusters import PROCESSORS
 from common_parts.session import Work
 from datasets_parts.data import TABLES, cells
+from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
 from datasets_parts.statements import STATEMENTS
 
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
     """The workloads of this system, for `common_parts.session`."""
+
+    def answer(statement: str) -> list[Any]:
+        return cells(database.execute(statement).fetchall())
+
+    def orders(form: str) -> list[Any]:
+        columns = ", ".join([*KEYS, *AGGREGATES.values()])
+        source = f"'{path_of(data, form)}'"
+        return answer(f"from {source} select {columns} where {CONDITION} group by all order by all")
+
     with duckdb.connect(config={"threads": PROCESSORS}) as database:
         database.execute("set enable_progress_bar = false")
         for table in TABLES:
-            database.read_parquet(str(data / f"{table}.parquet")).create_view(table)
+            if (path := data / f"{table}.parquet").exists():
+                database.read_parquet(str(path)).create_view(table)
         yield {
-            name: lambda text=text: cells(database.execute(text).fetchall())
-            for name, text in STATEMENTS.items()
+            **{name: partial(answer, text) for name, text in STATEMENTS.items()},
+            **{form: partial(orders, form) for form in ROW_BYTES},
         }

@@ -12,6 +12,7 @@ from common_parts.clusters import peerdisco_cluster
 from common_parts.readme_program import map, reduce  # noqa: A004
 from common_parts.session import Work
 from datasets_parts.data import cells
+from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
 from datasets_parts.queries import QUERIES, Database
 from jobs_parts.data import files
 
@@ -28,6 +29,10 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
     def query(name: str, hints: bool, memory: str | None = None) -> list[Any]:
         return cells(QUERIES[name](Database(data, hints=hints, peer=peers, memory=memory)))
 
+    def orders(form: str) -> list[Any]:
+        kept = read(f"file://{path_of(data, form)}", peer=peers).filter(CONDITION)
+        return cells(sorted(kept.group_by(*KEYS).agg(**AGGREGATES).collect().rows()))
+
     def words() -> dict[str, int]:
         every = read(WORDS, "text", peer=peers).flat_map(str.split)
         return dict(every.group_by("value").agg(n="count(*)").collect().rows())
@@ -43,6 +48,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         yield {
             **{name: partial(query, name, True) for name in QUERIES},
             **{f"{name}_unhinted": partial(query, name, False) for name in QUERIES},
+            **{form: partial(orders, form) for form in ROW_BYTES},
             "words": words,
             "words_job": words_job,
         }
