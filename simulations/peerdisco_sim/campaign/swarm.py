@@ -53,6 +53,8 @@ LIBRARIES_SHARE = 0.05
 """The share of seeds without item or reuse jobs whose first workload becomes `libraries`."""
 DIRTY_SHARE = 0.16
 """The share of the remaining seeds whose first workload becomes `dirty`."""
+SOURCE_LOST_EVERY_S = 6.0
+"""The mean interval of the extra faults that take the inputs of running reduces of `dirty`."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty"),
     *ITEM_JOBS,
@@ -278,8 +280,19 @@ def _permanent(
         ("dirty", DIRTY_SHARE, ("dirty",)),
     ):
         if stream(seed, "swarm", name).random() < share and all(one in workloads for one in kinds):
-            return _with_first(schedule, kinds)
+            schedule = _with_first(schedule, kinds)
+            return with_lost_sources(schedule) if name == "dirty" else schedule
     return schedule
+
+
+def with_lost_sources(schedule: Schedule) -> Schedule:
+    """The schedule with nodes that lose their outputs just after reduces have read them."""
+
+    def fault(at: float, draws: Stream) -> Fault:
+        back_s, after_s = _seconds(draws, 0.2, 5.0), _seconds(draws, 0.1, 0.5)
+        return Fault(at, "power_cut", "source", {"back_s": back_s, "after_s": after_s})
+
+    return _with_recurring(schedule, "lost sources", SOURCE_LOST_EVERY_S, fault)
 
 
 def _with_full_disks(schedule: Schedule) -> Schedule:

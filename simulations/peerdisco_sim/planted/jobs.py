@@ -14,7 +14,7 @@ from peerdisco.coordination.scheduling.turn import Turn
 from peerdisco.coordination.state import transitions
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import Attempt, TaskKey
+from peerdisco.coordination.state.tasks import Attempt, JobTask, TaskKey
 from peerdisco.execution.shuffle.merging import Merge
 from peerdisco.messages import GPU, WIRE, Finished
 from peerdisco.peers.service import Peers
@@ -28,6 +28,7 @@ from peerdisco_dht.calls import NOTHING, Nothing
 from peerdisco_gossip.ledger import Ledger
 from peerdisco_gossip.members import MemberState
 from peerdisco_gossip.messages import Alive, Claim
+from peerdisco_sim.campaign.swarm import with_lost_sources
 from peerdisco_sim.planted.bug import DURATION_S, NO_FAULTS, bug, focused, put, with_work
 from peerdisco_sim.run.schedule import Fault, Place, Schedule, WorkloadSpec
 from peerdisco_sim.streams import stream
@@ -189,17 +190,23 @@ def stale_consumer() -> None:
     put(transitions, "_make_void", make_void)
 
 
-@bug("J1 wrong counters", schedule=lambda seed: _lost_outputs(seed, "dirty"))
+def _slow_reduces(seed: int) -> Schedule:
+    knobs = {"coordination.wire": WIRE, "coordination.scheduler.backup_after_s": 0.5}
+    work = {"dirty": {"pause_s": 0.1}}
+    return with_lost_sources(focused(seed, work=work, kinds=NO_FAULTS, knobs=knobs))
+
+
+@bug("J1 wrong counters", "J1 wrong totals", schedule=_slow_reduces)
 def forgotten_counts() -> None:
-    """A re-opened task's counters are gone, although a reader of its outputs may end the job."""
+    """A re-opened task no longer counts, although a reader of its outputs may end the job."""
     original = JobState.reopen
 
     def reopen(self: JobState, stage: int, number: int) -> None:
-        self.change_task(stage, number, counters=b"")
         self._totals.pop(stage, None)
         original(self, stage, number)
 
     put(JobState, "reopen", reopen)
+    put(JobTask, "is_reopened", property(lambda _: False))
 
 
 @bug("J1 wrong result", "J2", schedule=lambda seed: _lost_outputs(seed, "foreign"))

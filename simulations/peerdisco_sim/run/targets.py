@@ -11,7 +11,7 @@ found is recorded, so that a schedule can be written down again with node names 
     follower      votes in a job's group leader:layout  leads the storage layout
     worker        runs an attempt        holder:last    hold the rarest blob
     writer        is being written to    joined:new     has just joined
-    all           all nodes
+    all           all nodes              source         is idle, and others read its outputs
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ import re
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
+from peerdisco.execution.paths import split_segment_url
+from peerdisco_common.urls import SEGMENT
 from peerdisco_sim.run.schedule import BadSchedule
 from peerdisco_sim.streams import Stream
 
@@ -105,6 +107,14 @@ class TargetResolver:
         """A node that runs an attempt."""
         return self._one([name for name, node in self._nodes() if node.runner.running()])
 
+    def source(self, _: str) -> list[str]:
+        """A node that runs no attempt, and holds outputs that a running one was given."""
+        running = {name: node.runner.running() for name, node in self._nodes()}
+        inputs = (one for some in running.values() for of in some for one in of.assignment.inputs)
+        urls = (url for one in inputs for url in one.urls if url.startswith(SEGMENT))
+        holders = [self._arena.name_of(split_segment_url(url)[0]) for url in urls]
+        return self._one([name for name, some in running.items() if name in holders and not some])
+
     def holder(self, _argument: str) -> list[str]:
         """All nodes that hold the blob with the fewest copies."""
         holders: dict[str, list[str]] = {}
@@ -174,6 +184,7 @@ SELECTORS: Mapping[str, Callable[[TargetResolver, str], list[str]]] = {
     "leader": TargetResolver.leader,
     "follower": TargetResolver.follower,
     "worker": TargetResolver.worker,
+    "source": TargetResolver.source,
     "holder": TargetResolver.holder,
     "writer": TargetResolver.writer,
     "joined": TargetResolver.joined,

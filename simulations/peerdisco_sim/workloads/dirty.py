@@ -42,7 +42,7 @@ INPUTS_MAX = 6
 FAILING_ATTEMPTS = (2, 5)
 HEAVY, HEAVY_EVERY = "heavy", 97
 """A row whose number is a multiple of this is a finding, which doubles the weight of all rows."""
-SLOW_SHARE, ROW_S, REDUCE_S = 0.5, 0.05, 4.0
+SLOW_SHARE, SLOW_S = 0.4, 3.0
 
 
 def _attempt() -> int:
@@ -50,9 +50,15 @@ def _attempt() -> int:
     return Task.unasked.attempt  # unnoticed by the cache
 
 
-def weigh(row: Mapping[str, int], is_slow: bool) -> Iterator[tuple[int, int]]:
+def warm_up(rows: object, is_slow: bool) -> None:
+    """Before a map: a slow one takes as long as the slow reduce."""
+    del rows
+    computing().spend(is_slow * SLOW_S)
+
+
+def weigh(row: Mapping[str, int], params: object) -> Iterator[tuple[int, int]]:
     """Map: yields and counts before it may fail."""
-    computing().spend(is_slow * ROW_S)
+    del params
     increment_counter("parsed")
     is_heavy = findings(HEAVY) is not None
     if row["n"] % HEAVY_EVERY == 0 and not is_heavy:
@@ -63,10 +69,9 @@ def weigh(row: Mapping[str, int], is_slow: bool) -> Iterator[tuple[int, int]]:
     increment_counter(f"size of kind {row['n'] % 3}", row["size"])
 
 
-def by_attempt(key: int, partitions: int, params: object) -> int:
-    """Partition: a map that runs again may outdate the reduces."""
-    del params
-    return (key + _attempt() % 2) % partitions
+def by_attempt(key: int, partitions: int, is_slow: bool) -> int:
+    """Partition: a map that runs again may outdate the reduces, unless these take long."""
+    return (key + (not is_slow) * _attempt() % 2) % partitions
 
 
 def tally(pairs: Iterator[tuple[int, int]], is_slow: bool) -> Iterator[tuple[int, int]]:
@@ -75,7 +80,7 @@ def tally(pairs: Iterator[tuple[int, int]], is_slow: bool) -> Iterator[tuple[int
         increment_counter("sum", pair[0])
         yield pair
     if is_slow and Task.unasked is not None and Task.unasked.taskid == 0:
-        computing().spend(REDUCE_S)
+        computing().spend(SLOW_S)
 
 
 class _PlainLoop:
@@ -116,10 +121,11 @@ class DirtyWork(BatchWork):
         truth, runner = _PlainLoop(self._texts), JobRunner(self, client)
         bad = len(truth.bad)
         unit = draws.choice((1, bad + truth.records.total()))  # a count or a share
-        reuse = draws.choice((Reuse(RECIPES, STAY_S), None))
+        is_slow = draws.random() < SLOW_SHARE
+        reuse = None if is_slow else draws.choice((Reuse(RECIPES, STAY_S), None))
         functions = {"map_reader": json_reader, "map": weigh, "partition": by_attempt}
         program = SampleProgram(
-            {**functions, "reduce": tally, "params": draws.random() < SLOW_SHARE},
+            {**functions, "map_init": warm_up, "reduce": tally, "params": is_slow},
             self._texts,
             draws.choice((3, 3, 22)),
             truth=truth.records,
@@ -128,7 +134,7 @@ class DirtyWork(BatchWork):
             reuse=reuse,
             resumable_s=STAY_S,
         )
-        if bad > 1 and draws.random() < 0.4:
+        if bad > 1 and not is_slow and draws.random() < 0.4:
             strict = RunOptions(max_bad_records=(bad - 1) / unit)
             await runner.run(f"{job}-strict", replace(program, options=strict, fails=TOO_MANY))
             if runner.taken:
