@@ -17,6 +17,8 @@ _EXCLUDES: dict[str, Callable[[Any, Any, Any], bool]] = {
     ">": lambda _, most, value: most <= value and not isinstance(most, float),
     ">=": lambda _, most, value: most < value and not isinstance(most, float),
 }
+_UNKNOWN = (AttributeError, KeyError, TypeError, ValueError, ArithmeticError, NotImplementedError)
+"""Statistics may be missing, of another type, or of one that this pyarrow cannot decode."""
 
 
 def may_hold(bounds: Iterable[Bound], constants: Mapping[str, object], group: Any) -> bool:
@@ -28,7 +30,7 @@ def may_hold(bounds: Iterable[Bound], constants: Mapping[str, object], group: An
     for column, operator, value in bounds:
         if operator not in _EXCLUDES:
             raise ValueError(f"unknown operator {operator!r}: use one of {', '.join(_EXCLUDES)}")
-        with suppress(AttributeError, KeyError, TypeError, ValueError, ArithmeticError):
+        with suppress(*_UNKNOWN):
             if column in by_path:
                 least, most = (known := by_path[column].statistics).min, known.max
             else:

@@ -6,6 +6,7 @@ Imported only where tables are used: it needs pyarrow.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import reduce
 from importlib import import_module
 from typing import Any
 
@@ -13,14 +14,17 @@ from peerdisco.dataflow.collect import columns
 from peerdisco.dataflow.columns import ARROW
 from peerdisco.dataflow.columns.arrays import array_of, values_of
 from peerdisco.dataflow.columns.categories import aligned, decoded, have_own_order, is_ordered
+from peerdisco.dataflow.columns.conversion import Misfit, converted
 from peerdisco.dataflow.columns.frames import (
     NULLABLE,
     from_frame,
-    leaves,
     nullable_columns,
     with_pandas_metadata,
     with_pandas_types,
 )
+from peerdisco.dataflow.columns.json_types import NO_KEYS
+from peerdisco.dataflow.columns.nesting import inner_types, with_inner_types
+from peerdisco.dataflow.columns.widening import NoCommonType, common_type
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.runs import expand
@@ -41,8 +45,6 @@ _PLAIN_TYPES = frozenset(
     for name in names.split()
 )
 _PLAIN_METADATA = (None, {NULLABLE: b""})
-_LOSSY = ({"decimals", "floats"}, {"text", "bytes"})
-"""Pairs of types that Arrow would join by converting the first to the second."""
 
 
 def as_table(data: Any) -> Any:
@@ -201,7 +203,7 @@ def _joined_column(name: str, parts: list[Any], are_read: bool) -> Any:
         if any(one.type != kind for one in parts):
             parts = _promoted(name, parts)
             kind = parts[0].type
-    except pa.ArrowException as error:
+    except (NoCommonType, pa.ArrowException) as error:
         reason = f"the column {name!r}: {error}"
         kinds = [one.type for one in parts]
         if are_read and pa.int64() in kinds and any(text in kinds for text in _TEXTS):
@@ -215,16 +217,7 @@ def _joined_column(name: str, parts: list[Any], are_read: bool) -> Any:
 
 
 def _promoted(name: str, parts: list[Any]) -> list[Any]:
-    """Convert columns of different types to one type. Raises the exceptions of Arrow."""
-    found: dict[tuple[str, ...], set[str]] = {}
-    for one in parts:
-        for path, kind in leaves(one.type):
-            found.setdefault(path, set()).add(_family(kind))
-    for families in _LOSSY:
-        if any(families <= some for some in found.values()):
-            raise pa.ArrowTypeError(
-                f"it has both {' and '.join(sorted(families))} (refused since 0.3.0)"
-            )
+    """Convert columns of different types to one type."""
     ordered = [one for one in parts if is_ordered(one.type)]
     if ordered and any(len(one) > one.null_count for one in parts if not is_ordered(one.type)):
         if any(map(have_own_order, ordered)):
@@ -234,16 +227,13 @@ def _promoted(name: str, parts: list[Any]) -> list[Any]:
         parts = [
             one if is_ordered(one.type) else pa.chunked_array([pa.nulls(len(one))]) for one in parts
         ]
-    tables = [pa.table({name: one}) for one in parts]
-    return [pa.concat_tables(tables, promote_options="permissive")[name]]
-
-
-def _family(kind: Any) -> str:
-    if pa.types.is_decimal(kind) or pa.types.is_floating(kind):
-        return "decimals" if pa.types.is_decimal(kind) else "floats"
-    if pa.types.is_binary(kind) or pa.types.is_large_binary(kind):
-        return "bytes"
-    return "text" if kind in _TEXTS else ""
+    kind = reduce(common_type, (one.type for one in parts))
+    try:
+        return [converted(one, kind) for one in parts]
+    except Misfit as misfit:
+        raise BadRecord(
+            f"{misfit.within(name, kind)}. Convert its values to one type before you yield them"
+        ) from None
 
 
 def _common_metadata(fields: Iterable[Any]) -> dict[bytes, bytes] | None:
@@ -282,7 +272,15 @@ def for_parquet(table: Any) -> Any:
                     "make them text"
                 )
             table = table.set_column(place, field.name, decoded(table[place]))
+        elif (kind := _without_empty_structs(field.type)) != field.type:
+            table = table.set_column(place, field.name, converted(table[place], kind))
     return with_pandas_metadata(table)
+
+
+def _without_empty_structs(kind: Any) -> Any:
+    if kind == pa.struct([]):
+        return NO_KEYS
+    return with_inner_types(kind, list(map(_without_empty_structs, inner_types(kind))))
 
 
 def pairs_table(batch: Batch) -> Any:

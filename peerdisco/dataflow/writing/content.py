@@ -44,8 +44,6 @@ def write_text(content: Content, writer: TextWriter) -> None:
 
 def write_parquet(content: Content, writer: ParquetWriter) -> None:
     """Write content as Parquet, in a new file whenever the types widen. Raises BadRecord."""
-    from peerdisco.dataflow.writing.parquet import check_keys, encoded
-
     order, has_tables = ColumnOrder(), False
     for table in content.tables():
         has_tables = True
@@ -53,4 +51,3 @@ def write_parquet(content: Content, writer: ParquetWriter) -> None:
     for records in () if has_tables else chain([[]], chunks_of(content.records)):
         writer.add_records(records, content.columns)
     writer.finish()
-    check_keys(encoded(writer.shape))

@@ -20,7 +20,7 @@ from peerdisco.dataflow.columns.frames import NULLABLE, batches_of, with_pandas_
 from peerdisco.dataflow.columns.tables import as_table, for_parquet, pa
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.writing.cells import columns_of
-from peerdisco.dataflow.writing.widening import NO_KEYS, widened
+from peerdisco.dataflow.writing.widening import widened
 
 parquet: Any = import_module("pyarrow.parquet")
 
@@ -216,12 +216,6 @@ def common_shape(tables: Iterable[Any]) -> Any:
     for table in tables:
         shapes = [shape_of(widened([*shapes, table]))]
     return shapes[0]
-
-
-def check_keys(shape: bytes) -> None:
-    """Raises BadRecord unless Parquet can hold a whole table with this encoded shape."""
-    if NO_KEYS.encode() in shape:
-        raise BadRecord("Parquet cannot hold dictionaries of which none has a key: yield None")
 
 
 def encoded(shape: Any) -> bytes:

@@ -63,12 +63,11 @@ class CommitTask(Task):
 
     def _common_shape(self, manifests: Sequence[PartsManifest]) -> tuple[Any, set[str]]:
         """Return the shape of the whole table, or None if all parts agree, and the parts to fix."""
-        from peerdisco.dataflow.writing.parquet import check_keys, common_shape, decoded, encoded
+        from peerdisco.dataflow.writing.parquet import common_shape, decoded, encoded
 
         first = {one.shape: one for one in reversed(manifests)}
         shapes = list(dict.fromkeys(one.shape for one in manifests))
         if len(shapes) < 2:
-            check_keys(b"".join(shapes))
             return None, set()
         shape = decoded(shapes[0])
         for other in shapes[1:]:
@@ -83,7 +82,6 @@ class CommitTask(Task):
                     f"{earliest} on: {error}. Convert the values to one type before you yield them"
                 ) from error
         data = encoded(shape)
-        check_keys(data)
         self._warn(REWRITTEN)
         return shape, {path for one in manifests if one.shape != data for path, _ in one.parts}
 

@@ -1,0 +1,92 @@
+"""Two types of Arrow for JSON that fits no table. Their values reach Python as they were written.
+
+Programs that do not know these types see what stores them: a text of JSON, and a map.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from importlib import import_module
+from typing import Any
+
+pa: Any = import_module("pyarrow")
+
+_ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
+
+
+class _Named(pa.ExtensionType):  # type: ignore[misc]  # pyarrow has no types
+    """A type of which its name and its storage say everything."""
+
+    name: str
+
+    def __init__(self, storage: Any) -> None:
+        super().__init__(storage, self.name)
+
+    def __arrow_ext_serialize__(self) -> bytes:
+        return b""
+
+    @classmethod
+    def __arrow_ext_deserialize__(cls, storage: Any, _data: bytes) -> _Named:
+        return cls(storage)
+
+    def __hash__(self) -> int:
+        return hash((self.name, self.storage_type))
+
+
+class _JsonScalar(pa.ExtensionScalar):  # type: ignore[misc]  # pyarrow has no types
+    def as_py(self, **_: object) -> Any:
+        return None if self.value is None else json.loads(self.value.as_py())
+
+
+class _ObjectScalar(pa.ExtensionScalar):  # type: ignore[misc]  # pyarrow has no types
+    def as_py(self, **_: object) -> Any:
+        return None if self.value is None else dict(self.value.as_py())
+
+
+class JsonType(_Named):
+    """Any value of JSON, stored as its text."""
+
+    name = "peerdisco.json"
+
+    def __arrow_ext_scalar_class__(self) -> type:
+        return _JsonScalar
+
+    def __str__(self) -> str:
+        return "json"
+
+
+class ObjectType(_Named):
+    """Dictionaries whose keys are data, stored as a map."""
+
+    name = "peerdisco.object"
+
+    def __arrow_ext_scalar_class__(self) -> type:
+        return _ObjectScalar
+
+    @property
+    def item_type(self) -> Any:
+        return self.storage_type.item_type
+
+    def __str__(self) -> str:
+        return f"object<{self.item_type}>"
+
+
+def object_of(item: Any) -> ObjectType:
+    """The type of dictionaries with any keys and with values of this type."""
+    return ObjectType(pa.map_(pa.string(), item))
+
+
+JSON = JsonType(pa.string())
+NO_KEYS = object_of(pa.null())
+"""Dictionaries that are all empty, as Parquet can store them."""
+
+pa.register_extension_type(JSON)
+pa.register_extension_type(NO_KEYS)
+
+
+def json_texts(values: Iterable[Any]) -> Any:
+    """An array with the JSON of each value; null for None. Raises TypeError and ValueError."""
+    texts = (None if one is None else _ENCODER.encode(one) for one in values)
+    # UTF-8 has no lone surrogates, and Python's escape for them is also that of JSON.
+    return pa.array([one and one.encode(errors="backslashreplace") for one in texts], pa.string())
