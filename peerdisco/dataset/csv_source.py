@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import io
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from bisect import bisect
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
@@ -18,20 +19,23 @@ from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import text_of, unpacked
 from peerdisco.dataflow.reader_kinds import Dialect
+from peerdisco.dataflow.texts.csv_exact import is_marked
 from peerdisco.dataflow.texts.csv_parts import Layout
-from peerdisco.dataflow.texts.csv_rows import DELIMITERS, TableParser
+from peerdisco.dataflow.texts.csv_rows import DELIMITERS, NEVER_CLOSED
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.lines import START_BYTES_MAX
-from peerdisco.dataset import csv_types, decoding
+from peerdisco.dataset import decoding
+from peerdisco.dataset.csv_spellings import named
 from peerdisco.dataset.csv_tables import csv_tables
+from peerdisco.dataset.csv_texts import UNNAMED, BlockParser, header_of
+from peerdisco.dataset.csv_types import Sampled, guessed
 from peerdisco.dataset.declared import (
     Columns,
-    arrow_type,
     check_declared,
+    declared_schema,
 )
-from peerdisco.dataset.files import File, of_each
+from peerdisco.dataset.files import File, of_each, warn_of_folders
 from peerdisco.dataset.python_steps import Read
-from peerdisco.dataset.schemas import unified
 from peerdisco.dataset.sources import Source
 from peerdisco.spec.written_output import is_part
 
@@ -46,10 +50,13 @@ _TOTAL = re.compile(r'"?((grand )?total|sum|summe|gesamt):?"?[,;\t|]', re.IGNORE
 
 @dataclass(frozen=True)
 class _Sample:
+    """The first rows of a file; `quoted` has the columns that exact CSV shows to be text."""
+
     file: str
     dialect: tuple[str, int]
-    names: Sequence[str]
-    rows: Sequence[Sequence[str]]
+    texts: pa.Table
+    is_whole: bool
+    quoted: Collection[str]
     doubts: Sequence[str]
 
 
@@ -61,6 +68,7 @@ def csv_source(
     options: Mapping[str, Any],
 ) -> Source:
     """Give a source the reader and the columns of its CSV files. Raises BadInput and BadQuery."""
+    chunked = {file for file, above in (origin_of(one.name) for one in files) if above}
     firsts = [file for file in files if not origin_of(file.name)[1]]
     found = of_each(cluster, firsts, partial(_sample, source.encoding, options, len(firsts)))
     if isinstance(found, Exception):
@@ -79,26 +87,36 @@ def csv_source(
         )
     for doubt in islice((doubt for one in samples for doubt in one.doubts), DOUBTS_MAX):
         warn(doubt)
-    texts: dict[str, list[str]] = {}
-    for one in samples:
-        for place, name in enumerate(one.names):
-            texts.setdefault(name, []).extend(row[place] for row in one.rows)
-    check_declared(source.name, declared, list(texts))
-    kinds = {n: csv_types.named(str(kind)) or arrow_type(n, kind) for n, kind in declared.items()}
-    delimiter, skip = next(iter(dialects), (",", 0))
-    spellings = csv_types.guessed(texts or dict.fromkeys(kinds, ()), delimiter, kinds, warn)
-    has_rows = any(texts.values())
-    fields = {
-        csv_types.column_name(name): one.kind if has_rows or name in kinds else pa.null()
-        for name, one in spellings.items()
+    columns = _by_column(samples, chunked)
+    warn_of_folders(source.name, files, columns)
+    names = {name.lower(): name for name in columns} | {"": UNNAMED}
+    declared = {names.get(name.lower(), name): kind for name, kind in declared.items()}
+    check_declared(source.name, declared, list(columns))
+    kinds = {
+        name: named(str(kind)) or declared_schema({name: kind}).types[0]
+        for name, kind in declared.items()
     }
-    schema, dialect = (
-        unified([pa.schema(fields)] if fields else []),
-        {**options, "delimiter": delimiter, "skip": skip},
-    )
-    read = Read(decoding.tables, False, schema, [one.name for one in spellings.values()])
-    reader = partial(csv_tables, spellings=spellings, **dialect)
-    return replace(source, read=read, reader=reader, schema=schema, selects=True)
+    delimiter, skip = next(iter(dialects), (",", 0))
+    guess = guessed(columns or dict.fromkeys(kinds, Sampled(())), delimiter, kinds, warn)
+    read = Read(decoding.tables, False, guess.schema, guess)
+    reader = partial(csv_tables, guess=guess, **{**options, "delimiter": delimiter, "skip": skip})
+    return replace(source, read=read, reader=reader, schema=guess.schema, selects=True)
+
+
+def _by_column(samples: Sequence[_Sample], chunked: Collection[str]) -> dict[str, Sampled]:
+    """Names that differ in case are one column, which is called as in its first file."""
+    places: dict[str, list[tuple[_Sample, str]]] = {}
+    for one in samples:
+        for name in one.texts.column_names:
+            places.setdefault(name.lower(), []).append((one, name))
+    return {
+        found[0][1]: Sampled(
+            [(one.file, one.texts[name].combine_chunks()) for one, name in found],
+            is_whole=all(one.is_whole and one.file not in chunked for one, _ in found),
+            is_text=any(name in one.quoted for one, name in found),
+        )
+        for found in places.values()
+    }
 
 
 def _sample(
@@ -106,40 +124,65 @@ def _sample(
 ) -> _Sample | None:
     """Read the header and the first rows of one of `count` files; None if it is empty."""
     name, size = origin_of(file.name)[0], max(START_BYTES_MAX, SAMPLE_BYTES // count)
+    text, is_cut = _start(content, name, encoding, size)
+    doubts: list[str] = []
+    delimiter, skip = _dialect(name, text, options, doubts)
+    lines = io.TextIOWrapper(io.BytesIO(text.encode()), "utf-8", newline="")
+    parser = BlockParser(name, lines, options.get("quoting"))
+    parser.tells_quotes = True
+    if not parser.begin(skip, delimiter) or not (
+        fields := options.get("header") or parser.columns()
+    ):
+        return None
+    header, rows_max = header_of(fields), max(FILE_ROWS_MIN, SAMPLE_ROWS // count)
+    tables, quoted = [pa.schema(dict.fromkeys(header.names, "string")).empty_table()], set[str]()
+    for block in parser.blocks(header, header.names):
+        # Where the sample has cut a row of several lines, these must not count as rows.
+        ends = [one.line for one in block.bad if is_cut and NEVER_CLOSED in one.problem]
+        tables.append(block.texts[: bisect(block.lines, ends[0]) if ends else None])
+        quoted.update(block.quoted)
+    texts = pa.concat_tables(tables)
+    is_whole, texts = not is_cut and len(texts) <= rows_max, texts[:rows_max]
+    while texts.num_columns > header.least and texts.columns[-1].null_count == len(texts):
+        texts = texts.remove_column(texts.num_columns - 1)
+    last = text.rstrip().rpartition("\n")[2]
+    if not is_cut and len(texts) > 1 and not parser.is_output and _TOTAL.match(last):
+        doubts.append(
+            f"{name}: the last row, {last!r:.60}, counts as data; filter it out if it is a total"
+        )
+    return _Sample(name, (parser.delimiter, skip), texts, is_whole, quoted, doubts)
+
+
+def _start(content: Any, name: str, encoding: str | None, size: int) -> tuple[str, bool]:
+    """The whole lines in the first bytes of a file, and whether more follow."""
     form, content = unpacked(content, name)
     data = utf8(text_of(content, name), encoding or None, stored=form.is_chunk).read(size)
     is_cut = len(data) == size
     try:
-        text = (data[: max(map(data.rfind, b"\r\n")) + 1] if is_cut else data).decode()
+        return (data[: max(map(data.rfind, b"\r\n")) + 1] if is_cut else data).decode(), is_cut
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise BadRow(
             f"{name}, line {line}: not valid UTF-8. Pass its encoding, as in encoding='cp1252'"
         ) from None
-    delimiter, skip, quoting = options.get("delimiter"), options.get("skip"), options.get("quoting")
-    doubts: list[str] = []
-    if is_part(name.rpartition("/")[2]):
-        delimiter, skip = ",", 0
-    elif delimiter is None or skip is None:
-        layout = Layout(data[:START_BYTES_MAX], Dialect(delimiter, None, quoting is not False))
+
+
+def _dialect(
+    name: str, text: str, options: Mapping[str, Any], doubts: list[str]
+) -> tuple[str | None, int]:
+    """The delimiter, if the first rows show one, and the number of lines above the header."""
+    delimiter, skip = options.get("delimiter"), options.get("skip")
+    if is_part(name.rpartition("/")[2]) or (not options and is_marked(text)):
+        return ",", 0
+    if delimiter is None or skip is None:
+        start, quoting = text.encode(), options.get("quoting") is not False
+        layout = Layout(start[:START_BYTES_MAX], Dialect(delimiter, None, quoting))
         delimiter = layout.delimiter if layout.delimiter in DELIMITERS else delimiter
         if skip is None and "header" not in options:
-            top = Layout(data[:START_BYTES_MAX], Dialect(delimiter, 0, quoting is not False))
+            top = Layout(start[:START_BYTES_MAX], Dialect(delimiter, 0, quoting))
             layout = top if layout.notes and top.begins_widest() else layout
             skip = _title_lines(name, layout, text, doubts)
-    parser = TableParser(name, lines := list(io.StringIO(text, newline="")), quoting)
-    if not parser.begin(skip or 0, delimiter):
-        return None
-    names = list(options.get("header") or parser.columns())
-    rows = list(
-        islice(parser.parser(lines[parser.passed :]), max(FILE_ROWS_MIN, SAMPLE_ROWS // count))
-    )
-    whole = _whole(rows[:-1] if is_cut else rows, len(names))
-    if not is_cut and len(rows) > 1 and _TOTAL.match(last := text.rstrip().rpartition("\n")[2]):
-        doubts.append(
-            f"{name}: the last row, {last!r:.60}, counts as data; filter it out if it is a total"
-        )
-    return _Sample(name, (parser.delimiter, skip or 0), names, list(whole), doubts)
+    return delimiter, skip or 0
 
 
 def _title_lines(name: str, layout: Layout, text: str, doubts: list[str]) -> int:
@@ -154,7 +197,3 @@ def _title_lines(name: str, layout: Layout, text: str, doubts: list[str]) -> int
             f"{text.strip().splitlines()[0]!r:.60}; pass skip={layout.notes} to confirm that"
         )
     return layout.notes
-
-
-def _whole(rows: Iterable[Sequence[str]], width: int) -> Iterator[Sequence[str]]:
-    return (row for row in rows if len(row) >= width and not any(row[width:]))

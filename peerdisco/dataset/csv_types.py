@@ -1,269 +1,233 @@
-"""The types of CSV columns: how each is spelled, and which spelling a sample of a column has.
+"""Which spelling a column of CSV has: by the sample of its files, and by what tasks find later.
 
-A guess never chooses between two readings of the same text: then it asks for `schema=`.
+A guess never chooses between two readings of the same text: then it asks for `schema=`. What may
+have been chosen wrongly is in `csv_doubts.py`.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
-from datetime import UTC, date, datetime
-from decimal import Decimal
-from functools import lru_cache, partial
-from typing import Any
+import json
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
 
 import pyarrow as pa
 from pyarrow import types
 
+from peerdisco.dataset.csv_columns import EMPTY, GUESSED, NO_COMMA, NO_ROWS, ONLY_MISSING, Column
+from peerdisco.dataset.csv_doubts import doubt_of_file, doubt_of_values, is_list
+from peerdisco.dataset.csv_spellings import (
+    ADDRESS,
+    BOOLEAN,
+    COMMA,
+    DIGITS,
+    FLOATS,
+    INTEGER,
+    ISO,
+    PATTERNS,
+    POINT,
+    TEXT,
+    Misfits,
+    Spelling,
+    commonest,
+    distinct,
+)
+from peerdisco.dataset.schemas import unified
 from peerdisco.errors import BadQuery
 
-MISSING = frozenset({"", "NA", "N/A", "n/a", "#N/A", "null", "NULL", "None", "\\N"})
-"""What stands for null in a column that is not text."""
-POINT, COMMA = "1,234.5", "1.234,5"
-"""The spellings of numbers, as `schema=` names them."""
-DATES_MAX = 1 << 14
-"""How many parsed dates a process remembers."""
-PROBES = 20
-"""How many values show whether a column of text is mostly of another type."""
-
-_NUMBER = r"[-+]?((\d+|[1-9]\d{{0,2}}([{1}' \xa0\u202f]\d{{3}})+)([{0}]\d*)?|[{0}]\d+)(e[-+]?\d+)?"
-_NUMBERS = {
-    name: re.compile(_NUMBER.format(*marks) + "|[-+]?(nan|inf(inity)?)", re.ASCII | re.IGNORECASE)
-    for name, marks in ((POINT, ".,"), (COMMA, ",."))
-}
-_DIGITS = {
-    POINT: str.maketrans("", "", ",' \xa0\u202f"),
-    COMMA: str.maketrans(",", ".", ".' \xa0\u202f"),
-}
-_WHOLE = r"0|-?[1-9]\d{0,14}"
-_FRACTIONS = {POINT: rf"{_WHOLE}|-?\d+\.\d+", COMMA: rf"{_WHOLE}|-?\d+,\d+"}
-_DAY = r"[12]\d{3}-\d\d-\d\d"
-_MOMENT = _DAY + r"[ T]\d\d:\d\d:\d\d(\.\d{1,6})?"
-_AMOUNT = re.compile(r"-?[$€£¥] ?-?[\d.,]+|-?[\d.,]+ ?[$€£¥%]")
-_CODE = re.compile(r"0\d+|\+\d{7,}|-?\d{19,}")
-"""Digits that a number would not keep, such as those of postcodes and telephones."""
-_BOOLEANS = {"true": True, "false": False}
-_ISO = re.compile(r"\d{4}-\d\d-\d\d")
-_LIKE_DATE = re.compile(r"\d{1,4}([-/.])\w{1,3}\1\d\d(\d\d)?( .*)?")
-_DAYS = (
-    *(day.replace("/", mark) for day in ("%d/%m/%Y", "%m/%d/%Y", "%Y/%m/%d") for mark in "/.-"),
-    *("%d %b %Y", "%d %B %Y", "%d-%b-%Y", "%b %d, %Y", "%B %d, %Y"),
-)
-_TIMES = ("", " %H:%M", " %H:%M:%S", " %H:%M:%S.%f", " %I:%M %p", " %I:%M:%S %p")
+_WITH_POINT = {FLOATS[""]: FLOATS[POINT], DIGITS[""]: DIGITS[POINT]}
+"""Where a point is usual, a first one is no reason to read all files again."""
 
 
 @dataclass(frozen=True)
-class Spelling:
-    """A type, and the function that reads its texts or raises ValueError.
+class Guess:
+    """The columns of a source as its sample shows them. It names no file.
 
     Attributes:
-        plain: Matches texts of which a cast of Arrow, with a point for a comma, makes the same.
+        mark: POINT or COMMA, if the columns that show a decimal mark agree.
     """
 
-    name: str
-    kind: pa.DataType
-    parse: Callable[[str], Any]
-    plain: str = ""
+    columns: tuple[Column, ...]
+    delimiter: str
+    mark: str = ""
 
-    def fits(self, text: str) -> bool:
-        try:
-            self.parse(text)
-        except ValueError:
-            return False
-        return True
+    @property
+    def schema(self) -> pa.Schema:
+        return unified([pa.schema((c.name, c.kind) for c in self.columns)] if self.columns else [])
 
+    @property
+    def unseen(self) -> frozenset[str]:
+        """The columns that are text only until a task finds a value in them."""
+        return frozenset(one.name for one in self.columns if one.is_unseen)
 
-def _integer(text: str) -> int:
-    number = int(text)
-    is_plain = str(number) == text or (f"{number:+}" == text and not _CODE.fullmatch(text))
-    if not is_plain or number.bit_length() > 63:
-        raise ValueError(text)
-    return number
+    def revised(self, findings: Sequence[bytes]) -> pa.Schema:
+        """The schema that follows from what all tasks have found. Raises BadQuery."""
+        return self.widened(findings).schema
 
+    def widened(self, findings: Sequence[bytes]) -> Guess:
+        """The columns that follow from each task's `Survey.finding`. Raises BadQuery."""
+        found = [json.loads(one) for one in findings]
 
-def _number(name: str, make: Callable[[str], Any], text: str) -> Any:
-    if not _NUMBERS[name].fullmatch(text := text.replace("\N{MINUS SIGN}", "-")):
-        raise ValueError(text)
-    return make(text.translate(_DIGITS[name]))
+        def widened(column: Column) -> Column:
+            lists = [one[column.name] for one in found if column.name in one]
+            if not lists:
+                return column
+            fitting = [one for one in column.wider if all(one.name in names for names in lists)]
+            has_values = len(fitting) < len(column.wider) or not column.is_unseen
+            spelling = self.chosen(column.name, fitting if has_values else ())
+            if spelling == TEXT and not column.is_unseen:  # both marks occur, and one is a misfit
+                usual = POINT if self.has_usual_points else COMMA
+                spelling = [one for one in column.wider if one.mark == usual][-1]
+            return replace(column, spelling=spelling, is_watched=True, is_widened=True)
 
+        return replace(self, columns=tuple(map(widened, self.columns)))
 
-def _guessed_float(text: str) -> float:
-    if text.lstrip("+-").isdigit() and (_CODE.fullmatch(text) or float(text) != int(text)):
-        raise ValueError(text)
-    return float(text)
+    def chosen(self, name: str, fitting: Sequence[Spelling], example: str = "") -> Spelling:
+        """The spelling of a column among those that fit its values. Raises BadQuery."""
+        first = next((one for one in fitting if one != NO_COMMA), TEXT)
+        if first.mark:
+            readings = {one.mark: one for one in reversed(fitting) if one.mark}
+            mark = self.mark or (POINT if self.has_usual_points and NO_COMMA in fitting else "")
+            options = [mark] if mark in readings else sorted(readings)
+        else:
+            readings = {one.name: one for one in fitting if one in PATTERNS or one == first}
+            options = list(readings) if first in PATTERNS else []
+        if len(options) <= 1:
+            found = readings[options[0]] if options else first
+            return _WITH_POINT.get(found, found) if self.has_usual_points else found
+        remedies = " or ".join(f"schema={ {name: one} }" for one in options)
+        shown = f", as in {example!r}" if example else ""
+        raise BadQuery(f"the column {name!r} can be read in two ways{shown}: pass {remedies}")
 
-
-def _boolean(text: str) -> bool:
-    if (value := _BOOLEANS.get(text.lower())) is None:
-        raise ValueError(text)
-    return value
-
-
-def _nothing(text: str) -> None:
-    raise ValueError(text)
-
-
-def _iso_date(text: str) -> date:
-    return date.fromisoformat(text if _ISO.match(text) else "")
-
-
-def _iso_moment(has_zone: bool, text: str) -> datetime:
-    moment = datetime.fromisoformat(text if _ISO.match(text) else "")
-    if (moment.tzinfo is not None) != has_zone or re.search(r"[.,]\d{6}0*[1-9]", text):
-        raise ValueError(text)
-    return moment.astimezone(UTC) if has_zone else moment
-
-
-def _by_pattern(pattern: str, has_time: bool, text: str) -> date:
-    moment = _strptime(text, pattern)
-    return moment if has_time else moment.date()
-
-
-_strptime = lru_cache(DATES_MAX)(datetime.strptime)
+    @property
+    def has_usual_points(self) -> bool:
+        """Whether nothing speaks against a decimal point, as semicolons between fields do."""
+        return self.mark == POINT or (self.delimiter != ";" and not self.mark)
 
 
-def named(name: str) -> Spelling | None:
-    """The spelling that `schema=` means by a sample number or a pattern of `strptime`."""
-    if name in _NUMBERS:
-        return Spelling(name, pa.float64(), partial(_number, name, float), _FRACTIONS[name])
-    if "%" not in name:
-        return None
-    has_time = re.search("%[HIMSXcz]", name) is not None
-    kind = pa.timestamp("us", "UTC" if "%z" in name else None) if has_time else pa.date32()
-    return Spelling(name, kind, partial(_by_pattern, name, has_time))
+@dataclass(frozen=True)
+class Sampled:
+    """The first texts of a column, by file.
 
+    Attributes:
+        is_whole: Whether there are no further ones.
+        is_text: Whether exact CSV says so.
+    """
 
-TEXT = Spelling("text", pa.string(), str)
-_UNSEEN = Spelling("empty, as it is in the first rows", pa.string(), _nothing)
-"""Of a column without a sampled value. Read as text, later numbers would put 9 above 10."""
-_PLAIN = (
-    Spelling("integer", pa.int64(), _integer, _WHOLE),
-    Spelling("boolean", pa.bool_(), _boolean),
-    Spelling("date", pa.date32(), _iso_date, _DAY),
-    Spelling("timestamp", pa.timestamp("us"), partial(_iso_moment, False), _MOMENT),
-    Spelling(
-        "timestamp with a zone",
-        pa.timestamp("us", "UTC"),
-        partial(_iso_moment, True),
-        _MOMENT + "Z",
-    ),
-)
-"""Spellings with one reading; the first that fits is taken."""
-_FLOATS = [
-    Spelling(name, pa.float64(), partial(_number, name, _guessed_float), _FRACTIONS[name])
-    for name in _NUMBERS
-]
-_DATES = [one for day in _DAYS for time in _TIMES if (one := named(day + time))]
+    files: Sequence[tuple[str, pa.Array]]
+    is_whole: bool = True
+    is_text: bool = False
+
+    @cached_property
+    def texts(self) -> pa.Array:
+        return pa.chunked_array([one for _, one in self.files], pa.string()).combine_chunks()
 
 
 def guessed(
-    sample: Mapping[str, Sequence[str]],
+    sample: Mapping[str, Sampled],
     delimiter: str,
     declared: Mapping[str, Spelling | pa.DataType],
     warn: Callable[[str], None],
-) -> dict[str, Spelling]:
+) -> Guess:
     """The spelling of each column of a sample. Raises BadQuery if two would fit."""
+    columns = {name: Column(name, TEXT) for name in sample}
     values = {
-        name: [text for text in dict.fromkeys(map(str.strip, texts)) if text not in MISSING]
-        for name, texts in sample.items()
+        name: distinct(one.texts)
+        for name, one in sample.items()
+        if name in declared or not one.is_text
+        if declared.get(name) != TEXT.kind
     }
-    fitting = {name: _fitting(texts) for name, texts in values.items()}
-    # One file has one decimal mark, so a column that shows it decides for the others.
-    marks = [one for one in _FLOATS if [one] in fitting.values()]
-    found = {}
-    for name, options in fitting.items():
-        kind = declared.get(name)
-        if options == _FLOATS:
-            is_usual = delimiter != ";" and not any("," in text for text in values[name])
-            has_mark = any(set(text) & {".", ","} for text in values[name])
-            options = marks if len(marks) == 1 else _FLOATS[: 1 if is_usual or not has_mark else 2]
-        if isinstance(kind, Spelling) or kind == TEXT.kind:
-            found[name] = kind if isinstance(kind, Spelling) else TEXT
-        elif len(options) > 1 and (len(options) > 2 or "%b" not in options[0].name):
-            remedies = " or ".join(f"schema={ {name: one.name} }" for one in options)
-            raise BadQuery(
-                f"the column {name!r} can be read in two ways, as in {values[name][0]!r}: pass "
-                f"{remedies}"
-            )
-        elif kind is not None:
-            found[name] = _as_type(kind, [*options, *_mostly(values[name]), *marks])
-        elif not any(sample[name]):
-            found[name] = _UNSEEN
+    fitting = {name: _fitting(one, delimiter) for name, one in values.items()}
+    # One file has one decimal mark, so a column that shows it decides for those that do not.
+    shown = [{one.mark for one in found} - {""} for found in fitting.values()]
+    marks = {mark for one in shown if len(one) == 1 for mark in one}
+    guess = Guess((), delimiter, marks.pop() if len(marks) == 1 else "")
+    has_rows = any(len(one.texts) or not one.is_whole for one in sample.values())
+    for name, texts in values.items():
+        if isinstance(kind := declared.get(name), Spelling):
+            columns[name] = Column(name, kind)
+            continue
+        if kind is not None:
+            column = Column(name, _suiting(guess, name, kind, texts), kind)
+        elif len(texts):
+            spelling = guess.chosen(name, fitting[name], _example(texts))
+            column = Column(name, spelling, is_watched=spelling == TEXT)
         else:
-            found[name] = _narrowest(options[0], values[name]) if options else TEXT
-            if not options and (doubt := _doubt(name, values[name])):
-                warn(doubt)
-    return found
+            column = Column(name, _without_values(sample[name]) if has_rows else NO_ROWS)
+        if doubt := next(filter(None, _doubts(guess, column, sample[name])), ""):
+            warn(doubt)
+        columns[name] = replace(column, is_watched=False) if doubt else column
+    return replace(guess, columns=tuple(columns.values()))
 
 
-def _fitting(texts: Sequence[str]) -> list[Spelling]:
-    if not texts:
+def _fitting(values: pa.Array, delimiter: str) -> list[Spelling]:
+    if not len(values) or (delimiter != ";" and is_list(values)):
         return []
-    plain = next((one for one in _PLAIN if all(map(one.fits, texts))), None)
-    if plain is not None:
-        return [plain]
-    others = _FLOATS + (_DATES if re.search(r"\d{4}", texts[0]) else [])
-    return [one for one in others if all(map(one.fits, texts))]
+    for plain in (ADDRESS, INTEGER, BOOLEAN, *ISO):
+        if plain.fits_all(values):
+            return [plain]
+    return [one for one in GUESSED if one.fits_all(values)]
 
 
-def _narrowest(spelling: Spelling, texts: Sequence[str]) -> Spelling:
-    """Numbers with marks between their thousands may be integers, too."""
-    whole = Spelling("integer", pa.int64(), partial(_number, spelling.name, _integer), _WHOLE)
-    return whole if spelling in _FLOATS and all(map(whole.fits, texts)) else spelling
+def _example(values: pa.Array) -> str:
+    return next((text for text in values.to_pylist() if not INTEGER.fits(text)), "")
 
 
-def _mostly(texts: Sequence[str]) -> list[Spelling]:
-    """The one spelling that most of the first values have, if there is one."""
-    probes = texts[:PROBES]
-    fitting = _fitting([text for text in probes if _fitting([text])])
-    is_most = len(fitting) == 1 and 2 * sum(map(fitting[0].fits, probes)) > len(probes)
-    return fitting if is_most else []
+def _without_values(sampled: Sampled) -> Spelling:
+    if sampled.texts.null_count == len(sampled.texts):
+        return EMPTY
+    return TEXT if sampled.is_whole else ONLY_MISSING
 
 
-def _doubt(name: str, texts: Sequence[str]) -> str:
-    """Say why a column that looks like numbers or dates is text."""
-    if any(map(_CODE.fullmatch, texts)):
-        return ""
-    for usual in _mostly(texts):
-        odd = next(text for text in texts if not usual.fits(text))
-        return (
-            f"the column {name!r} is read as text, because of {odd!r:.100}. Name its type in "
-            "schema=; max_bad_records= can then set such rows aside"
-        )
-    if texts and all(map(_AMOUNT.fullmatch, texts[:PROBES])):
-        return f"the column {name!r} is read as text, because of the unit in {texts[0]!r}"
-    if texts and all(map(_LIKE_DATE.fullmatch, texts[:PROBES])):
-        return (
-            f"the column {name!r} is read as text. If {texts[0]!r} is a date, give its pattern, "
-            f"as in schema={ {name: '%d/%m/%y'} }"
-        )
-    return ""
-
-
-def _as_type(kind: pa.DataType, likely: Sequence[Spelling]) -> Spelling:
-    """A declared type, in the first likely spelling that suits it."""
-    parse: Callable[[str], Any] = str
-    plain = ""
+def _suiting(guess: Guess, name: str, kind: pa.DataType, values: pa.Array) -> Spelling:
+    """The spelling that suits a declared type and most values."""
+    fitting: list[Spelling] = []
     if types.is_integer(kind) or types.is_floating(kind) or types.is_decimal(kind):
-        name = next((one.name for one in likely if one in _FLOATS), POINT)
-        make = int if types.is_integer(kind) else float if types.is_floating(kind) else Decimal
-        parse, plain = partial(_number, name, make), _FRACTIONS[name] * (kind != pa.float32())
+        fitting = commonest(DIGITS.values(), values) or [DIGITS[""]]
+        fitting += [NO_COMMA] if NO_COMMA.fits_all(values) else []
     elif types.is_date(kind) or types.is_timestamp(kind):
-        parse = next((one.parse for one in likely if types.is_temporal(one.kind)), str)
-    return Spelling(str(kind), kind, partial(_cast, parse, kind), plain)
+        fitting = commonest((*ISO, *PATTERNS), values)
+    return guess.chosen(name, fitting, _example(values))
 
 
-def _cast(parse: Callable[[str], Any], kind: pa.DataType, text: str) -> Any:
-    try:
-        value = (given := pa.scalar(parse(text))).cast(kind)
-    except (OverflowError, TypeError) as error:
-        raise ValueError(text) from error
-    if types.is_timestamp(given.type) and value.cast(given.type) != given:  # a date has no time
-        raise ValueError(text)
-    return value.as_py()
+def _doubts(guess: Guess, column: Column, sampled: Sampled) -> Iterable[str]:
+    yield doubt_of_values(column, sampled.texts, guess.delimiter)
+    for file, texts in sampled.files:
+        yield doubt_of_file(column, texts, guess.delimiter, file)
 
 
-def column_name(header: str) -> str:
-    """The name of a column; pandas writes its index without one."""
-    return header or "unnamed"
+class Survey:
+    """What the values that widen their columns have in common, among the rows of one task.
+
+    Only those values count, and each by itself. So how rows are divided among tasks cannot matter.
+    """
+
+    def __init__(self) -> None:
+        self._fitting: dict[str, Sequence[Spelling]] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._fitting)
+
+    def add(self, column: Column, texts: pa.Array, misfits: Misfits, *, is_text: bool) -> None:
+        """Look at the texts that a column has refused; `is_text` if exact CSV says so."""
+        if column.is_unseen and is_text:
+            self._fitting[column.name] = ()
+        elif misfits:
+            values = distinct(texts.take(misfits))
+            values = values if column.is_unseen else _numbers(values, column.wider)
+            if len(values) or column.is_unseen:
+                fitting = self._fitting.get(column.name, column.wider)
+                self._fitting[column.name] = [one for one in fitting if one.fits_all(values)]
+
+    def finding(self) -> bytes:
+        names = {name: [one.name for one in found] for name, found in self._fitting.items()}
+        return json.dumps(names, sort_keys=True).encode()
+
+
+def _numbers(values: pa.Array, spellings: Sequence[Spelling]) -> pa.Array:
+    """The values that one of these spellings of numbers reads; other misfits widen nothing."""
+    if FLOATS[POINT] in spellings and FLOATS[POINT].fits_all(values):  # the usual case, and fast
+        return values
+    numbers = [one for one in spellings if one != NO_COMMA]
+    texts = (text for text in values.to_pylist() if not ADDRESS.fits(text))
+    return pa.array([text for text in texts if any(one.fits(text) for one in numbers)], "string")

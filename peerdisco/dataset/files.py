@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 from typing import IO, Any, TypeVar
+from urllib.parse import unquote
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
@@ -16,8 +17,15 @@ from peerdisco.client.jobs.inputs import Input, TableFile, find_inputs
 from peerdisco.client.jobs.splitting import opened_in_ranges
 from peerdisco.client.opening import open_any
 from peerdisco.client.tagging.walking import expand
+from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRow, CorruptRecords, NoText, UnreadableKind
-from peerdisco.spec.table_folders import is_marker, name_in_table
+from peerdisco.dataflow.texts.decoding import origin_of
+from peerdisco.spec.table_folders import (
+    is_marker,
+    name_in_table,
+    partition_folders,
+    partition_values,
+)
 from peerdisco.stores.urls import locate
 from peerdisco_common.range_file import RangeFile, ReadAt
 from peerdisco_common.rest.file_names import file_name, readable
@@ -100,3 +108,20 @@ def of_each(
         return error
     finally:
         pool.shutdown(cancel_futures=True)
+
+
+def warn_of_folders(source: str, files: Iterable[File], columns: Iterable[str]) -> None:
+    """Name the columns of folders that these files of a pattern or a list do not get."""
+    known = {name.lower() for name in columns}
+    for file in files:
+        name = origin_of(file.name)[0]
+        is_alone = name.endswith(source.removeprefix("./"))
+        folders = [] if is_alone or partition_values(name) else partition_folders(name)
+        lost = [one for one in folders if unquote(one.partition("=")[0]).lower() not in known]
+        if lost:
+            names = ", ".join(repr(one.partition("=")[0]) for one in lost)
+            warn(
+                f"{source} leaves out the columns of folders such as {'/'.join(lost)}: {names}. To "
+                "get them, read the folder of the whole table, which must have Parquet files"
+            )
+            return

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, groupby, islice, pairwise
@@ -14,6 +14,7 @@ from pyarrow import compute
 
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataflow.snapshot_records import copied
+from peerdisco.dataset.csv_types import Guess
 from peerdisco.dataset.engine import BATCH_ROWS
 from peerdisco.dataset.rows import FORMATS, concatenated, in_tables, returned_tables, table_of
 from peerdisco.dataset.schemas import Wanted, conformed, empty, names_of, narrowed
@@ -36,7 +37,7 @@ class Read(Step):
     decode: Decode
     gives_rows: bool
     schema: pa.Schema | None = None
-    spellings: Sequence[str] = ()
+    guess: Guess | None = None
 
 
 @dataclass(frozen=True)

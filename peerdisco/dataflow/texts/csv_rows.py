@@ -13,7 +13,7 @@ import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from itertools import chain, islice
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, TypeVar
 
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import ReadOptions, unpacked
@@ -23,6 +23,8 @@ from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.decoding import lines, origin_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, LinesFile
 from peerdisco.spec.written_output import is_part
+
+Parser = TypeVar("Parser", bound="TableParser")
 
 DELIMITERS = ",;\t|"
 """The delimiters that are looked for in the first row."""
@@ -37,8 +39,9 @@ _LINE_END = re.compile(r"\r\n?|\n")
 
 _AS_CSV = "Store it with `peerdisco ddfs chunk --reader csv` (reader='csv') in the format zstd"
 _NO_QUOTING = "if quotes are ordinary characters in this table, pass quoting=False"
+NEVER_CLOSED = "a quote in the row that starts here is never closed"
 _MEANINGS = {
-    "unexpected end": "a quote in the row that starts here is never closed",
+    "unexpected end": NEVER_CLOSED,
     "field larger": "a quote in the row that starts here is probably never closed",
     "expected after": "unexpected text after a closing quote; double the quotes within a field",
 }
@@ -83,7 +86,7 @@ def csv_reader(
 
     Raises BadRow, UnreadableKind and CorruptRecords.
     """
-    table, columns = opened_table(fd, url, header, delimiter, skip, encoding, quoting)
+    table, columns = opened_table(TableParser, fd, url, header, delimiter, skip, encoding, quoting)
     with at_lines(url, table.line):
         if columns is None:
             yield from table.rows()
@@ -93,6 +96,7 @@ def csv_reader(
 
 
 def opened_table(
+    make: Callable[[str, io.TextIOWrapper, bool | None], Parser],
     fd: BinaryIO,
     url: str,
     header: bool | Sequence[str] = True,
@@ -100,23 +104,23 @@ def opened_table(
     skip: int = 0,
     encoding: str | None = None,
     quoting: bool | None = None,
-) -> tuple[TableParser, list[str] | None]:
+) -> tuple[Parser, list[str] | None]:
     """A parser that is at the first row of data, and the names of the columns; see `csv_reader`."""
     name = url or str(getattr(fd, "name", "a table"))
     form, fd = unpacked(fd, name)
     stored = form.is_chunk or isinstance(getattr(fd, "raw", None), LinesFile)
     fd = form.text(fd, ReadOptions(name=name))
     text = lines(fd, encoding, name=name, warn=_warn, stored=stored, exact_ends=True)
-    first = list(islice(text, 1))  # a stream knows its beginning after the first read
-    table = top = TableParser(name, chain(first, text), quoting)
+    table = top = make(name, text, quoting)
+    table.read_ahead()  # a stream knows its beginning after the first read
     beginning = streams.beginning_of(fd)
     file, lines_before = origin_of(name)
     if beginning or lines_before:
-        above = list(lines(io.BytesIO(beginning), encoding, stored=stored, exact_ends=True))
-        top = TableParser(file, above, quoting)
+        above = lines(io.BytesIO(beginning), encoding, stored=stored, exact_ends=True)
+        top = make(file, above, quoting)
         if top.begin(skip, delimiter):
             table.delimiter, table.spaced = top.delimiter, top.spaced
-        elif header is True or skip > max(lines_before, len(above)):
+        elif header is True or skip > max(lines_before, len(beginning.splitlines())):
             raise BadRow(_without_header(name, is_table=bool(beginning)))
         else:
             table.advice = f". The file was split as plain lines, maybe within a row. {_AS_CSV}"
@@ -129,6 +133,7 @@ def opened_table(
     else:
         table.begin(skip, delimiter)
     columns = top.columns() if header is True else header
+    table.is_output = top.is_output
     table.watcher = skipping_watcher()  # only now, since a bad header cannot be skipped
     return table, None if columns is False else list(columns)
 
@@ -182,39 +187,24 @@ class TableParser:
         self._text = iter(text)
         self._quoting = quoting
         # A job's own output always uses commas, and a blank row in it is a record of nulls.
-        self._is_output = is_part(origin_of(name)[0].rpartition("/")[2])
+        self.is_output = is_part(origin_of(name)[0].rpartition("/")[2])
         self._begin = self.passed = 0  # `_begin`: lines before the current row
         self.delimiter = ","
         self.spaced = False
         self.advice = ""  # ends each error message
         self.watcher: RowWatcher | None = None  # takes the bad rows
-        self._row_lines: list[str] = []  # kept only for a watcher
+        self._row_lines: list[str] = []  # kept only if it `_goes_on`
 
     def line(self) -> int:
         """The line of the file on which the current row begins."""
         return origin_of(self._name)[1] + self._begin + 1
 
-    @property
-    def has_quoting(self) -> bool:
-        return has_quoting(self._quoting)
-
-    def take_lines(self, characters: int) -> list[str]:
-        """Pass about so much text, for another parser; `line` is then the first of these."""
-        taken = []
-        for line in self._text:
-            taken.append(line)
-            if (characters := characters - len(line)) <= 0:
-                break
-        self._begin, self.passed = self.passed, self.passed + len(taken)
-        return taken
-
-    def put_back(self, taken: list[str]) -> None:
-        """Undo `take_lines`."""
-        self._text, self.passed = chain(taken, self._text), self.passed - len(taken)
+    def read_ahead(self) -> None:
+        self._text = chain(list(islice(self._text, 1)), self._text)
 
     def begin(self, skip: int, delimiter: str | None) -> bool:
         """Go to the first row, and find out what separates the fields. False if there is none."""
-        delimiter = delimiter or ("," if self._is_output else None)
+        delimiter = delimiter or ("," if self.is_output else None)
         self.passed += sum(1 for _ in islice(self._text, skip))
         first_line = next(self._text, "")
         if declared := SEPARATOR.fullmatch(first_line):
@@ -292,16 +282,16 @@ class TableParser:
         is_doubtful = self._quoting is None and self.delimiter == "\t"
         again: list[str] = []
         while True:
-            text = self._text if self.watcher is None else self._remembered(again)
+            text = self._remembered(again) if self._goes_on() else self._text
             parser, above = self.parser(text, strict=True), self.passed
             try:
                 for fields in self._watched(parser) if is_doubtful else parser:
                     self._begin, self.passed = self.passed, above + parser.line_num
-                    if any(map(str.strip, fields)) or (fields and self._is_output):
+                    if any(map(str.strip, fields)) or self._is_of_nulls(fields):
                         yield fields
             except csv.Error as error:
                 self._begin, problem = self.passed, self._meaning(str(error))
-                if self.watcher is None:
+                if not self._goes_on():
                     raise self._bad(problem) from error
             else:
                 return
@@ -309,6 +299,14 @@ class TableParser:
             self._set_aside(problem, self._row_lines[0])
             again += reversed(self._row_lines[1:])
             self.passed += 1
+
+    def _goes_on(self) -> bool:
+        """Whether a bad row goes to `_set_aside`."""
+        return self.watcher is not None
+
+    def _is_of_nulls(self, fields: Sequence[str]) -> bool:
+        """Whether a blank row is a record."""
+        return bool(fields) and self.is_output
 
     def _remembered(self, again: list[str]) -> Iterator[str]:
         """Yield the lines of the stack `again` and of the text; keep those of the current row."""
@@ -338,6 +336,7 @@ class TableParser:
                     f"{self._place(self.passed)}: a quote joins {parser.line_num - number + 1} "
                     f"lines into one row; {_NO_QUOTING}, otherwise quoting=True"
                 )
+                self._quoting = True
                 yield fields
                 break
             yield fields

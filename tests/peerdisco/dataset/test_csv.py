@@ -3,15 +3,16 @@
 import gzip
 import io
 import random
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 
 import pytest
 
 pytest.importorskip("duckdb")
 
-from peerdisco import BadInput, BadQuery, csv_reader, read
-from peerdisco.dataset import csv_source, csv_tables, csv_types
+from peerdisco import BadInput, BadQuery, read
+from peerdisco.dataflow.texts.csv_rows import TableParser, opened_table
+from peerdisco.dataset import csv_source, csv_texts
 
 CLEAN = "city,zip,day,price,n\nZürich,08001,2026-01-13,1200.5,1\nOslo,10150,2026-02-01,0.25,\n"
 ROWS = [
@@ -83,7 +84,6 @@ def test_day_and_month_are_never_swapped_in_silence(rows, monkeypatch):
         ('a,price\nx,"1,200"\n', "'price' can be read in two ways"),
         (CLEAN.encode("cp1252"), "line 2: not valid UTF-8. Pass its encoding"),
         ("ada,1\nben,2\n", "seems to have no header"),
-        ("name,Name\na,b\n", "differ only in their letter case"),
     ],
 )
 def test_what_cannot_be_known_is_asked_for(rows, content, problem):
@@ -108,7 +108,7 @@ def test_no_digit_is_lost(rows):
     assert [dict(zip(["unnamed", "id", "phone", "t"], expected, strict=True))] == found
 
 
-@pytest.mark.parametrize("misfit", ["007", "1.5", "many"])
+@pytest.mark.parametrize("misfit", ["007", "007.5", "many", "192.168.100.200"])
 def test_a_misfit_beyond_the_sample_names_its_line(rows, monkeypatch, misfit):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
     content = "n\n" + "1\n" * 20 + f"{misfit}\n2\n"
@@ -117,19 +117,105 @@ def test_a_misfit_beyond_the_sample_names_its_line(rows, monkeypatch, misfit):
     assert [{"n": 1}] * 20 + [{"n": 2}] == rows(content, max_bad_records=1)
 
 
-def test_a_column_that_is_empty_in_the_sample_is_not_taken_for_text(rows, monkeypatch):
-    monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
-    content = "k,n\n" + "a,\n" * 20
-    assert [{"k": "a", "n": None}] * 20 == rows(content)
-    with pytest.raises(ValueError, match="line 22: '9' does not fit the column 'n'"):
-        rows(content + "a,9\n")
-    assert {"k": "a", "n": 9} == rows(content + "a,9\n", schema={"n": int})[-1]
-
-
 def test_a_misfit_within_the_sample_is_named(rows):
     with pytest.warns(UserWarning, match="'n' is read as text, because of 'many'"):
         assert {"n": "1"} in rows("n\n1\n2\nmany\n")
     assert [{"n": 1}, {"n": 2}] == rows("n\n1\n2\nmany\n", schema={"n": int}, max_bad_records=1)
+
+
+@pytest.mark.parametrize(
+    "values",
+    [["007.1", "038.10"], ["192.168.100.200", "10.0.0.1"], ["12E3", "45E1"], ["2026-01-05-12"]],
+)
+@pytest.mark.filterwarnings("ignore:the column 'v' is read as text")
+def test_codes_and_addresses_are_text(rows, values):
+    assert values == [row["v"] for row in rows("v,n\n" + "".join(f"{v},1\n" for v in values))]
+
+
+@pytest.mark.parametrize(
+    ("values", "warning"),
+    [
+        ([*range(1, 40), 1.5, "-"], "as text, because of '-'"),
+        (["?", *range(40)], "as text, because of '\\?'"),
+        ([0, 1] * 20 + ["x", "y", "z"], "as text, because of 'x'"),
+        ([*range(40), "007"], "as text, because of '007'"),
+        (["2026-01-05", "2026-01-06", "soon"], "as text, because of 'soon'"),
+        (["2026-01-05 10:00:00 UTC"], "as text. If '2026-01-05 10:00:00 UTC' is a date"),
+        (["10:11:12"], "as text. If '10:11:12' is a time of day"),
+        (['"2,3"', '"4,10"', 7], "as text, because it seems to have lists"),
+        (['"2,3"', 7], "as double, but '2,3' may be a list"),
+        (['"101,102,103"'], "as int64, but '101,102,103' may be a list"),
+        (["4711-01-02"], "but '4711-01-02' may be a list or a code"),
+        (["12345678901234567.89"], "but '12345678901234567.89' .* more digits"),
+    ],
+)
+def test_a_doubt_names_the_column_and_the_value(rows, values, warning):
+    with pytest.warns(UserWarning, match=f"the column 'v' is read .*{warning}"):
+        rows("k,v\n" + "".join(f"a,{one}\n" for one in values))
+
+
+def test_a_spelling_from_elsewhere_is_named(rows):
+    with pytest.warns(UserWarning, match="'kg' can be read in two ways, as in '1.250'"):
+        assert [{"price": 2.5, "kg": 1250}] == rows("price;kg\n2,5;1.250\n")
+    with pytest.warns(UserWarning, match="'shelves' is read as text"):
+        assert 1.25 == rows('shelves,kg\n"2,3",1.250\n"4,10",2.500\n')[0]["kg"]
+    with pytest.warns(UserWarning, match="1.CSV: the column 'day' can be read in two ways"):
+        rows("day\n25/03/2026\n", "day\n03/04/2026\n")
+
+
+def test_nanoseconds_are_kept(tmp_path):
+    (tmp_path / "t.csv").write_text("t\n1970-01-01T02:00:01.1234567+02:00\n")
+    times = read(tmp_path / "t.csv").collect(runner="inline").to_arrow()["t"]
+    assert [1_123_456_700] == times.cast("int64").to_pylist()
+
+
+def test_every_column_gets_a_name(rows):
+    names = ["id", "Other", "other_1", "column3", "column4", "x", "column6"]
+    assert names == list(rows("id,Other,other,,,x,,\na,b,c,d,e,f,g,\n")[0])
+
+
+def test_names_that_differ_in_case_are_one_column(rows):
+    assert [{"N": 1.0}, {"N": 2.0}] == rows("N\n1\n", "n\n2\n", schema={"n": float})
+
+
+def test_a_file_that_comes_after_read_is_not_taken_for_nulls(tmp_path):
+    (tmp_path / "a.csv").write_text("id,n\n1,10\n")
+    found = read(f"{tmp_path}/*.csv")
+    (tmp_path / "b.csv").write_text("id,count\n2,5\n")
+    with pytest.warns(UserWarning, match="b.csv has the column 'count'"):
+        found.collect(runner="inline")
+    (tmp_path / "b.csv").write_text("id;n\n2;5\n")
+    with pytest.raises(ValueError, match=r"b\.csv has the column 'id;n'"):
+        found.count(runner="inline")
+
+
+def test_a_bad_row_is_bad_in_every_query_and_listed_in_order(tmp_path):
+    (tmp_path / "t.csv").write_text('id,n\n1,x\n2,"2\n3,3,3\n4,y\n5,5\n')
+    found = read(tmp_path / "t.csv", schema={"n": int})
+    assert 1 == found.count(runner="inline", max_bad_records=4)
+    ids = found.select("id").collect(runner="inline", max_bad_records=4)
+    assert [{"id": 5}] == list(ids)
+    assert [2, 3, 4, 5] == [one.line for one in ids.jobs[-1].bad_records()]
+
+
+def test_without_max_bad_records_unused_columns_are_not_read(tmp_path):
+    (tmp_path / "t.csv").write_text("id,n\n1,x\n2,2\n")
+    assert 2 == read(tmp_path / "t.csv", schema={"n": int}).count(runner="inline")
+
+
+def test_the_advice_for_a_short_row_is_for_read(rows):
+    with pytest.raises(ValueError, match=r"line 3: the row has 1 fields.*max_bad_records="):
+        rows("a,b\n1,2\n3\n4,5\n")
+
+
+def test_declared_types_read_plain_texts(rows):
+    schema = {"t": "time", "l": "int[]", "d": "timestamp"}
+    content = 't,l,d\n10:11:12,"[1, 2]",13.01.2026\nNA,,2026-01-14 10:00\n,,15.01.2026\n'
+    found = rows(content, schema=schema)[:2]
+    assert [
+        {"t": time(10, 11, 12), "l": [1, 2], "d": datetime.fromisoformat("2026-01-13")},
+        {"t": None, "l": None, "d": datetime.fromisoformat("2026-01-14 10")},
+    ] == found
 
 
 def test_files_are_matched_by_their_headers(rows):
@@ -153,32 +239,49 @@ def test_a_function_that_fails_names_the_line_of_its_row(tmp_path):
 
 
 def test_arrow_parses_only_what_csv_reader_reads_alike(monkeypatch):
-    def outcome(rows):
+    def by_csv_reader(data, quoting):
+        parser, names = opened_table(TableParser, io.BytesIO(data), "t", quoting=quoting)
+        found = []
         try:
-            return [{name: text or None for name, text in row.items()} for row in rows]
-        except ValueError as error:
-            return str(error)
+            for row in parser.records(names):
+                found += [(parser.line(), {name: text or None for name, text in row.items()})]
+        except ValueError:
+            found += [(parser.line(), "bad")]
+        return found
 
-    monkeypatch.setattr(csv_tables, "BLOCK_CHARACTERS", 8)
-    draws, spellings = random.Random(1), dict.fromkeys("ab", csv_types.TEXT)
-    fields = ["x", "é", "NA"] * 4 + [
-        "",
-        " ",
-        "\xa0",
-        '""',
-        '"a,""b"',
-        '"\n"',
-        'a"',
-        '"a"b',
-        ",",
-        "\r",
-    ]
-    for _ in range(300):
+    def by_blocks(data, quoting):
+        parser, names = opened_table(csv_texts.BlockParser, io.BytesIO(data), "t", quoting=quoting)
+        found = []
+        for block in parser.blocks(csv_texts.header_of(names), names):
+            found += zip(block.lines, block.texts.to_pylist(), strict=True)
+            if block.bad:
+                line = block.bad[0].line
+                return [*(one for one in found if one[0] < line), (line, "bad")]
+        return found
+
+    draws = random.Random(1)
+    fields = ["x", "é", "NA", '"y"'] * 4 + ["", " ", "\xa0", '"a,""b"', '"\nz"', '"z\r\n\r"']
+    fields += ['a"', '"a"b', '"z', ",", "\r", "\0"]
+    for _ in range(1000):
+        monkeypatch.setattr(csv_texts, "BLOCK_BYTES", draws.choice([1, 8, 100]))
         lines = (",".join(draws.choices(fields, k=2)) for _ in range(4))
         data = draws.choice(["\n", "\r\n"]).join(["a,b", *lines]).encode()
-        options = {"quoting": draws.random() < 0.8}
-        batches = csv_tables.csv_tables(
-            io.BytesIO(data), 0, "t", None, spellings=spellings, columns=None, **options
-        )
-        found = outcome(row for batch in batches for row in batch.to_pylist())
-        assert outcome(csv_reader(io.BytesIO(data), 0, "t", **options)) == found
+        quoting = draws.random() < 0.8
+        assert by_csv_reader(data, quoting) == by_blocks(data, quoting), data
+
+
+def test_an_odd_row_sends_only_its_own_block_through_python(monkeypatch):
+    monkeypatch.setattr(csv_texts, "BLOCK_BYTES", 100)
+    data = b'a,b\n,\n5" nail,x\n' + b'1,"two\nlines"\n3,4\n' * 500
+    slow = []
+
+    class Counting(csv_texts.BlockParser):
+        def rows(self):
+            for row in super().rows():
+                slow.append(row)
+                yield row
+
+    parser, names = opened_table(Counting, io.BytesIO(data), "t")
+    blocks = parser.blocks(csv_texts.header_of(names), names)
+    assert 1001 == sum(len(block.texts) for block in blocks)
+    assert len(slow) < 50

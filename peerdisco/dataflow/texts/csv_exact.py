@@ -1,0 +1,41 @@
+"""Exact CSV, as datasets write it: what is in quotes is text, and a blank row is a record.
+
+Other writers mean nothing by quotes, and spreadsheets leave blank rows. So a reader must know such
+a file: a part by its name, and any other by its header, in which one word has needless quotes.
+Other programs read that header as they would without them. Next: `writing/exact_csv.py`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+
+_FIELD = re.compile(r'("(?:[^"]|"")*"|[^,"\r\n]*)(,|\r?\n|\Z)')
+_WORD = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+
+
+def is_marked(text: str) -> bool:
+    """Whether a text begins with the header of exact CSV."""
+    fields = list(fields_of(text))
+    words = [one for one in fields if one.startswith('"') and _WORD.fullmatch(one[1:-1])]
+    # Writers that quote all names, or all but numbers, leave none like this.
+    return len(words) == 1 and any(one[:1].isalpha() for one in fields)
+
+
+def marked(header: Sequence[str]) -> Sequence[str] | None:
+    """The written fields of a header, with the mark; None if its names cannot have one."""
+    for place in reversed(range(len(header))):
+        fields = [*header[:place], f'"{header[place]}"', *header[place + 1 :]]
+        if _WORD.fullmatch(header[place]) and is_marked(",".join(fields)):
+            return fields
+    return None
+
+
+def fields_of(text: str) -> Iterator[str]:
+    """The fields of the first row, with their quotes."""
+    start = 0
+    while field := _FIELD.match(text, start):
+        yield field[1]
+        if field[2] != ",":
+            return
+        start = field.end()

@@ -1,0 +1,179 @@
+"""The warnings about a column of CSV that may have been meant otherwise than it is read.
+
+Each function returns a warning, or an empty text.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from decimal import Decimal
+
+import pyarrow as pa
+
+from peerdisco.dataset.csv_columns import GUESSED, NO_COMMA, Column
+from peerdisco.dataset.csv_spellings import (
+    ADDRESS,
+    COMMA,
+    DIGITS,
+    INTEGER,
+    PATTERNS,
+    POINT,
+    TEXT,
+    commonest,
+    distinct,
+    probes,
+    trimmed,
+)
+
+YEARS = range(1500, 2300)
+FAR_YEARS = (1, 2999, 9999)
+"""A column with other years alone may have codes. The far ones stand for never and for ever."""
+WATCHED_MIN = 100
+"""Fewer values in a block of text say nothing against its sample."""
+FLOAT_DIGITS = 15
+"""A float keeps at least so many."""
+
+_TYPED = tuple(one for one in GUESSED if one not in (ADDRESS, NO_COMMA))
+_LOOKS = {
+    r"-?[$€£¥] ?-?[\d.,]+|-?[\d.,]+ ?[$€£¥%]": ", because of the unit in {text!r}",
+    r"(\d{1,4}([-/.])\w{1,3}\2\d\d(\d\d)?|\d\d? [A-Za-z]{3,9} \d{4})([ T].*)?"
+    r"|(\w{3},? )?[A-Za-z]{3,9} +\d\d?,? (\d{4}|\d\d:\d\d).*|\w{3}, \d\d? \w{3} \d{4} .*": (
+        ". If {text!r} is a date, give its pattern, as in schema={{{name!r}: '%d/%m/%y'}}"
+    ),
+    r"\d\d?:\d\d(:\d\d([.,]\d+)?)?( ?[AaPp][Mm]|Z|[-+]\d\d(:\d\d)?)?": (
+        ". If {text!r} is a time of day, pass schema={{{name!r}: 'time'}}"
+    ),
+    r"\([\d.,]+\)|[\d.,]+-|-?\d\d?(,\d\d)+,\d{3}(\.\d+)?|-?(0|[1-9]\d{0,17})([.,]\d+)?": (
+        ", because its numbers, such as {text!r}, have no spelling in common that is known"
+    ),
+}
+"""What a column of text may look like, and the rest of its warning."""
+_GROUPS = re.compile(r"\+?\d{3}([,. ]\d{3}){2,}|\d{3} \d{3}|\+\d+( \d{3})+|\d[eE]\d+")
+"""Numbers that might as well be lists, telephones or seats."""
+_TWO_NUMBERS = re.compile(r"\d+(,(\d+))?")
+_HAS_DIGIT_FIRST = re.compile(r"\W*\d")
+_ELSEWHERE = "values in other rows"
+
+
+class Watch:
+    """Warns of what the sample could not show, for the blocks that one task reads."""
+
+    def __init__(self, file: str, delimiter: str, warn: Callable[[str], None]) -> None:
+        self._file, self._delimiter, self._warn = file, delimiter, warn
+        self._said: dict[str, str] = {}
+        self._settled: set[str] = set()
+
+    def add(self, column: Column, texts: pa.Array) -> None:
+        is_text, count = column.spelling == TEXT, len(texts) - texts.null_count
+        if column.name in self._settled or count < (1 if column.is_widened else WATCHED_MIN):
+            return
+        if is_text and not any(map(_HAS_DIGIT_FIRST.match, probes(texts.drop_null()))):
+            return
+        doubt = doubt_of_values(column, texts, self._delimiter)
+        doubt = doubt or doubt_of_file(column, texts, self._delimiter, self._file)
+        if doubt and self._said.get(column.name) != doubt:
+            self._said[column.name] = doubt
+            self._warn(doubt)
+        # Any block of text may have the odd value; the first one of numbers shows their spelling.
+        if not is_text or (doubt and _ELSEWHERE not in doubt):
+            self._settled.add(column.name)
+
+
+def doubt_of_values(column: Column, texts: pa.Array, delimiter: str) -> str:
+    """Whether a column's guessed type is not what its texts suggest."""
+    if column.declared is not None or column.spelling == ADDRESS:
+        return ""
+    if column.spelling == TEXT:
+        return _of_text(column.name, trimmed(texts).drop_null())
+    if column.spelling == INTEGER or not len(values := distinct(texts)):
+        return ""
+    if pa.types.is_temporal(column.kind):
+        years = {
+            day.year for day in column.read(values)[0].cast(pa.date32(), False).to_pylist() if day
+        }
+        odd = "" if any(one in YEARS or one in FAR_YEARS for one in years) else values[0].as_py()
+    else:
+        odd = _odd_number(column, values, delimiter)
+    return odd and (
+        f"the column {column.name!r} is read as {column.kind}, but {odd!r:.100} may be a list or a "
+        f"code, or have more digits than that holds. Name its type in schema=, as in "
+        f"schema={{{column.name!r}: str}}"
+    )
+
+
+def _odd_number(column: Column, values: pa.Array, delimiter: str) -> str:
+    texts = [text for text in values.to_pylist() if not INTEGER.fits(text)]
+    is_list_like = column.spelling.mark == COMMA and (
+        is_list(values) or (delimiter != ";" and all(map(_TWO_NUMBERS.fullmatch, texts)))
+    )
+    if texts and (is_list_like or all(map(_GROUPS.fullmatch, texts))):
+        return str(texts[0])
+    digits = DIGITS[column.spelling.mark]
+    long = (text for text in texts if len(text) > FLOAT_DIGITS and digits.fits(text))
+    return next((text for text in long if _is_rounded(digits.parse(text))), "")
+
+
+def _is_rounded(digits: str) -> bool:
+    """Whether a text has digits that no float would have been printed with."""
+    number, exact = float(digits), Decimal(digits)
+    count = len(exact.normalize().as_tuple().digits)
+    return exact not in (Decimal(repr(number)), Decimal(f"{number:.{count - 1}e}"))
+
+
+def is_list(values: pa.Array) -> bool:
+    """Whether texts are like `2,3` and `4,10`; decimals have one length, or no last zero."""
+    if not all(map(_TWO_NUMBERS.fullmatch, probes(values))):
+        return False
+    found = list(map(_TWO_NUMBERS.fullmatch, values.to_pylist()))
+    ends = [one[2] for one in found if one and one[2]]
+    has_zero = any(len(end) > 1 and end.endswith("0") for end in ends)
+    return all(found) and has_zero and len(set(map(len, ends))) > 1
+
+
+def _of_text(name: str, texts: pa.Array) -> str:
+    start = f"the column {name!r} is read as text"
+    if is_list(texts):
+        return (
+            f"{start}, because it seems to have lists. For numbers, pass schema={ {name: COMMA} }"
+        )
+    for values in (texts, texts.unique()):
+        for usual in commonest(_TYPED, values)[:1]:
+            misfits = usual.read(values)[1]
+            if 2 * len(misfits) < len(values):
+                odd = f"{values[misfits[0]].as_py()!r:.100}" if misfits else _ELSEWHERE
+                return (
+                    f"{start}, because of {odd}. Name its type in schema=; max_bad_records= can "
+                    "then set such rows aside"
+                )
+    some = list(probes(texts))
+    for pattern, rest in _LOOKS.items():
+        alike = [text for text in some if re.fullmatch(pattern, text)]
+        if 2 * len(alike) > len(some):
+            return start + rest.format(name=name, text=alike[0])
+    return ""
+
+
+def doubt_of_file(column: Column, texts: pa.Array, delimiter: str, file: str) -> str:
+    """Whether the spelling of a file's values is known only from other columns or files."""
+    spelling = column.spelling
+    if spelling.mark:
+        own, rivals = DIGITS[spelling.mark], [DIGITS[COMMA if spelling.mark == POINT else POINT]]
+    elif spelling in PATTERNS:
+        swapped = spelling.name.translate(str.maketrans("dm", "md"))
+        own, rivals = spelling, [one for one in PATTERNS if one.name == swapped]
+    else:
+        return ""
+    values = distinct(texts)
+    if not any(rival.fits_all(values) for rival in rivals):
+        return ""
+    if spelling.mark == POINT and delimiter != ";" and NO_COMMA.fits_all(values):
+        return ""
+    both = (text for text in values.to_pylist() if own.fits(text))
+    odd = next((text for text in both if own.parse(text) != rivals[0].parse(text)), "")
+    name = spelling.mark or spelling.name
+    return odd and (
+        f"{file}: the column {column.name!r} can be read in two ways, as in {odd!r}. It is read "
+        f"as {name}, like other columns, rows or files; pass schema={ {column.name: name} } to "
+        "confirm that"
+    )
