@@ -14,12 +14,8 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.storage.folders import TEXT, with_partition_types
 from peerdisco.dataflow.columns.parquet import read_parquet
 from peerdisco.dataset import decoding
-from peerdisco.dataset.declared import (
-    Columns,
-    check_declared,
-    declared_schema,
-)
-from peerdisco.dataset.files import File, of_each
+from peerdisco.dataset.declared import Columns, check_declared, declared_schema
+from peerdisco.dataset.files import File, of_each, warn_of_folders
 from peerdisco.dataset.python_steps import Read
 from peerdisco.dataset.schemas import unified
 from peerdisco.dataset.sources import Source
@@ -43,12 +39,14 @@ def parquet_source(
         ).schema
 
     found, own = of_each(cluster, files, schema_of), declared_schema(declared)
+    known = [] if isinstance(found, Exception) else [*{n: 0 for one in found for n in one.names}]
+    warn_of_folders(source.name, files, known)
     if isinstance(found, Exception):
         schema = own if declared else None
         return replace(
             source, read=Read(decoding.tables, False, schema), reader=reader, schema=schema
         )
-    check_declared(source.name, declared, [*{name: 0 for one in found for name in one.names}])
+    check_declared(source.name, declared, known)
     fitted = (
         pa.schema(own.field(f.name) if f.name in declared else f for f in one) for one in found
     )

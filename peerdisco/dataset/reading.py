@@ -22,7 +22,7 @@ from peerdisco.dataset.declared import (
     Columns,
     types_of,
 )
-from peerdisco.dataset.files import File, files_of
+from peerdisco.dataset.files import File, files_of, warn_of_folders
 from peerdisco.dataset.parquet_source import parquet_source
 from peerdisco.dataset.python_steps import Read
 from peerdisco.dataset.schemas import VALUE
@@ -70,6 +70,7 @@ def source_of(
     if form == "parquet":
         return parquet_source(cluster, replace(source, encoding=None), files, declared)
     if form == "jsonl":
+        warn_of_folders(source.name, files, declared)
         return replace(source, reader=json_reader)
     if declared:
         raise BadInput(f"the format {form} has fixed columns, so it takes no schema=")

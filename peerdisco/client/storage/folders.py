@@ -49,7 +49,7 @@ def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]
 
 
 def with_partition_types(reader: Any, names: Iterable[str]) -> tuple[Any, dict[str, str]]:
-    """Set a `parquet_reader` to read partition columns with mixed values as text.
+    """Set a `parquet_reader` to read partition columns as text that are no distinct integers.
 
     Tasks cannot decide that, since each sees the name of one file only. Returns the reader (any
     other kind unchanged) and the types of the partition columns that it reads; the key "" stands
@@ -74,10 +74,22 @@ def with_partition_types(reader: Any, names: Iterable[str]) -> tuple[Any, dict[s
     found = {(key, type(one)) for name in names for key, one in partition_values(name).items()}
     read = sorted(column for column in {*known, *texts} if wanted is None or column in wanted)
     mixed = [column for column in read if {(column, int), (column, str)} <= found]
+    mixed += [one for one in read if one not in (*mixed, *texts) and _would_merge(one, names)]
     types = {column: INTEGERS for column in read if (column, int) in found}
-    types |= {column: TEXT for column in read if column in texts or (column, str) in found}
+    types |= {
+        column: TEXT for column in read if column in (*texts, *mixed) or (column, str) in found
+    }
     typed = partial(reader, text_partitions=[*texts, *mixed]) if mixed else reader
     return typed, types if known else {"": INTEGERS, **types}
+
+
+def _would_merge(column: str, names: Iterable[str]) -> bool:
+    """Whether two folders differ only in leading zeros, as `shop=01234` and `shop=1234` do."""
+    pairs = {
+        (partition_values(name).get(column), partition_values(name, [column]).get(column))
+        for name in names
+    }
+    return len(dict(pairs)) < len(pairs)
 
 
 def is_table(name: str) -> bool:

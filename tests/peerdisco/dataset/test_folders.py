@@ -1,0 +1,38 @@
+"""The columns in the names of folders arrive as they were written, or a warning names them."""
+
+import pytest
+
+pytest.importorskip("duckdb")
+
+import pyarrow as pa
+from pyarrow import parquet
+
+from peerdisco import read
+
+
+def sales(folder, *shops):
+    for shop in shops:
+        (folder / f"shop={shop}").mkdir()
+        parquet.write_table(pa.table({"n": [1]}), folder / f"shop={shop}/0.parquet")
+    return folder
+
+
+@pytest.mark.parametrize(
+    ("names", "expected"), [(["01", "1"], ["01", "1"]), (["01", "02", "10"], [1, 2, 10])]
+)
+def test_leading_zeros_stay_if_two_folders_would_merge(tmp_path, names, expected):
+    found = read(sales(tmp_path, *names)).collect(runner="inline")
+    assert expected == [row["shop"] for row in found]
+
+
+def test_a_pattern_names_the_columns_that_it_leaves_out(tmp_path):
+    sales(tmp_path, "a", "b")
+    with pytest.warns(UserWarning, match="leaves out the columns of folders such as shop=a"):
+        read(f"{tmp_path}/*/*.parquet")
+    read(tmp_path / "shop=a/0.parquet")
+
+
+def test_a_column_that_the_files_have_is_not_missed(tmp_path):
+    (tmp_path / "shop=a").mkdir()
+    (tmp_path / "shop=a/0.csv").write_text("shop,n\na,1\n")
+    assert 1 == read(f"{tmp_path}/*/*.csv").count(runner="inline")
