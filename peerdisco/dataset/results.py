@@ -28,6 +28,8 @@ class Rows(Records):
             last one holds the rows, until it is purged.
     """
 
+    _is_exact = True
+
     def __init__(self, urls: ResultUrls, schema: pa.Schema, jobs: Sequence[Job]) -> None:
         super().__init__(jobs[-1].cluster, lambda _: map(rows_of, self._tables()))
         self._urls = urls

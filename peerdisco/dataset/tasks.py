@@ -346,6 +346,8 @@ def _written(output: Node) -> Node:
 
 def _as_result(table: pa.Table) -> pa.Table:
     """Integers are marked as nullable in all parts: if only some had nulls, all were rewritten."""
+    assert Task.unasked is not None
+    Task.unasked.exact_formats.add("csv")
     schema = pa.schema(
         one.with_metadata({NULLABLE: b""}) if pa.types.is_integer(one.type) else one
         for one in visible(table.schema)

@@ -63,6 +63,7 @@ class TaskFacts:
     watcher: RowWatcher | None = None  # for `bad_records.py`
     findings: Findings = ()  # for `findings.py`, like the next
     reported: dict[tuple[str, bytes], None] | None = None  # None if the task may not report
+    exact_formats: set[str] = field(default_factory=set)  # see `dataflow/texts/csv_exact.py`
     put_version: int | None = None  # for `values_with`
 
 

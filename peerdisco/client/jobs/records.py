@@ -44,6 +44,8 @@ class Records:
     rename all columns in order, unless one would get the name of another.
     """
 
+    _is_exact = False  # whether its CSV is that of datasets: `dataflow/texts/csv_exact.py`
+
     def __init__(self, cluster: Cluster, parts: Parts, *, is_stream: bool = False) -> None:
         self.cluster = cluster
         self._parts = parts
@@ -139,7 +141,9 @@ class Records:
         from peerdisco.dataflow.writing.content import Content
 
         content = Content(columns, self, self._tables)
-        save(self.cluster, content, target, format, spreadsheet=spreadsheet)
+        save(
+            self.cluster, content, target, format, spreadsheet=spreadsheet, is_exact=self._is_exact
+        )
 
     def table(self, columns: Sequence[str] = COLUMNS) -> pa.Table | None:
         """What functions have yielded as `Columns`, as one table; None if they yielded pairs.

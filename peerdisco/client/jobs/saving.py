@@ -29,7 +29,9 @@ from peerdisco.client.storage.sources import sources_of
 from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import istag, parse_tag
 from peerdisco.client.warnings import warn
+from peerdisco.dataflow.writing.cells import with_columns
 from peerdisco.dataflow.writing.content import Content, write_parquet, write_text
+from peerdisco.dataflow.writing.exact_csv import ExactCsv
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
 from peerdisco.spec.written_output import EXTENSIONS, FORMATS, PARQUET
@@ -57,6 +59,7 @@ def save(
     form: str | None,
     *,
     spreadsheet: bool = False,
+    is_exact: bool = False,
 ) -> None:
     """Write a file as `Records.save` describes. The cluster is used only if the target is a tag."""
     columns = content.columns
@@ -86,7 +89,11 @@ def save(
             _save_parquet(content, path)
         else:
             with COMPRESSIONS[compression](path) if compression else path.open("wb") as file:
-                write_text(content, TextWriter(form, lambda: file, formulas))
+                writer = TextWriter(form, lambda: file, formulas)
+                if is_exact and form == "csv" and not spreadsheet:
+                    tables = (with_columns(table, columns) for table in content.tables())
+                    writer.exact = ExactCsv.of_file(tables)
+                write_text(content, writer)
     if warning := formulas.warning():
         warn(f"{name}: {warning}")
 

@@ -20,6 +20,7 @@ from peerdisco.dataflow.writing.cells import (
     row_of,
     texts_of,
 )
+from peerdisco.dataflow.writing.exact_csv import ExactCsv, values_in
 from peerdisco.dataflow.writing.formulas import Formulas
 
 ROWS_MAX = 2048
@@ -38,6 +39,7 @@ class TextWriter:
 
     Attributes:
         counts: The records in each file.
+        exact: How a dataset's CSV is spelled; None for that of jobs.
         errors: How surrogates are encoded. JSON must be UTF-8, and has an escape for them.
     """
 
@@ -55,6 +57,7 @@ class TextWriter:
         self._file: BinaryIO | None = None
         self._size = 0
         self.counts: list[int] = []
+        self.exact: ExactCsv | None = None
         self.errors = "backslashreplace" if form == "jsonl" else "surrogateescape"
 
     def add_records(self, records: Sequence[Any], columns: Sequence[str]) -> None:
@@ -69,9 +72,10 @@ class TextWriter:
     def add_table(self, table: Any) -> None:
         from peerdisco.dataflow.columns.arrays import values_of
 
+        values = values_in if self.exact else values_of
         step = max(1, min(ROWS_MAX, table.num_rows * ROWS_BYTES // max(1, table.nbytes)))
         for start in range(0, max(1, table.num_rows), step):
-            self._add(list(map(values_of, table.slice(start, step).columns)), table.column_names)
+            self._add(list(map(values, table.slice(start, step).columns)), table.column_names)
 
     def finish(self) -> None:
         """Do nothing, since this writer buffers nothing."""
@@ -81,7 +85,8 @@ class TextWriter:
 
     def _add(self, values: Sequence[Sequence[Any]], columns: Sequence[str]) -> None:
         if self._form == "csv":
-            text = _csv(list(map(self._cells, values)))
+            cells = list(map(self._cells, values))
+            text = self.exact.rows(values, cells) if self.exact else _csv(cells)
         elif self._form == "jsonl":
             text = "".join(map(_json_line, zip(*values, strict=True), repeat(columns)))
         else:
@@ -98,7 +103,8 @@ class TextWriter:
             self._file, self._size = self._next_file(), 0
             self.counts.append(0)
             if self._form == "csv":
-                text = _csv([self._cells([name]) for name in columns]) + text
+                names = [self._cells([name]) for name in columns]
+                text = (self.exact.header(columns) if self.exact else _csv(names)) + text
         data = text.encode(errors=self.errors)
         self._file.write(data)
         self._size += len(data)

@@ -22,8 +22,10 @@ from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import PairColumns
 from peerdisco.dataflow.writing.cells import COLUMNS, chunks_of, selects, with_columns
+from peerdisco.dataflow.writing.exact_csv import ExactCsv
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
+from peerdisco.functions.task import Task
 from peerdisco.messages import JobSpec
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.library_notes import WHERE_NEEDED
@@ -96,7 +98,10 @@ class Parts:
     def writer(self) -> TextWriter | ParquetWriter:
         """The writer for the output's format. Raises MissingHere without pyarrow."""
         if self.form != PARQUET:
-            return TextWriter(self.form, self._next_file, self._formulas, PART_BYTES)
+            writer = TextWriter(self.form, self._next_file, self._formulas, PART_BYTES)
+            if Task.unasked is not None and self.form in Task.unasked.exact_formats:
+                writer.exact = ExactCsv(is_known=True)
+            return writer
         try:
             from peerdisco.dataflow.writing.parquet import ParquetWriter
         except ImportError as error:

@@ -1,0 +1,133 @@
+"""`ExactCsv`: how datasets spell CSV, so that `read` gets the same back; see `texts/csv_exact.py`.
+
+It differs from the CSV of jobs only where that would be read as something else.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from peerdisco.dataflow.texts.csv_exact import marked
+from peerdisco.dataflow.writing.cells import NUMBERS, as_text
+
+_BLANK = "[\t-\r\x1c- \x85\xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000]"
+_SIGN = "[-+\N{MINUS SIGN}]?"
+_WORDS = rf"NA|N/A|n/a|#N/A|null|NULL|None|\\N|(?i:true|false|{_SIGN}(nan|inf|infinity))"
+_DIGITS = f"{_SIGN}[.,]?[0-9]([-+.,:/'\u20190-9eEtTzZ]|{_BLANK})*([AaPp][Mm])?"
+_MONTHS = "([0-9]+[- ]+[A-Za-z]+[- ]+|[A-Za-z]+ +[0-9]+, +)[0-9]{4}.*"
+_NO_TEXT = f"{_BLANK}*(|{_WORDS}|{_DIGITS}|{_MONTHS}){_BLANK}*"
+"""Texts that may be taken for null, a number or a time; for Arrow's expressions, and Python's."""
+_IS_NO_TEXT = re.compile(_NO_TEXT)
+_SPECIAL = re.compile(r'[,"\r\n]')
+_SPECIAL_AT_FIRST = re.compile(r'[,;\t|"\r\n]|^\s|\s$')
+"""In a header and in a single column, readers look for other delimiters, too."""
+
+
+@dataclass(frozen=True)
+class ExactCsv:
+    """The lines of one table.
+
+    Attributes:
+        is_known: Whether readers will know that the file is exact.
+        has_mark: Whether they must learn that from its header.
+    """
+
+    is_known: bool
+    has_mark: bool = False
+
+    @classmethod
+    def of_file(cls, tables: Iterable[Any]) -> ExactCsv:
+        """For a file of any name. It gets the mark if it needs one, and its header can have it."""
+        for table in tables:
+            if marked(_names(table.column_names)) is None:
+                break
+            if _needs_mark(table):
+                return cls(is_known=True, has_mark=True)
+        return cls(is_known=False)
+
+    def header(self, columns: Sequence[str]) -> str:
+        names = _names(columns)
+        return ",".join((self.has_mark and marked(names)) or names) + "\n"
+
+    def rows(self, values: Sequence[Sequence[Any]], cells: Sequence[Sequence[str]]) -> str:
+        """The lines of some columns; `cells` has the text of each of their `values`."""
+        special = _SPECIAL if len(cells) > 1 else _SPECIAL_AT_FIRST
+        fields = [self._fields(*pair, special) for pair in zip(values, cells, strict=True)]
+        lines: Iterable[str] = map(",".join, zip(*fields, strict=True))
+        if len(cells) == 1 or not self.is_known:
+            lines = map(_set_off, lines)
+        return "\n".join([*lines, ""])
+
+    def _fields(
+        self, values: Sequence[Any], cells: Sequence[str], special: re.Pattern[str]
+    ) -> Sequence[str]:
+        if set(map(type, values)) <= NUMBERS:
+            return cells
+        return [
+            _quoted(cell)
+            if special.search(cell)
+            or (self.is_known and type(value) is str and _IS_NO_TEXT.fullmatch(cell))
+            else cell
+            for value, cell in zip(values, cells, strict=True)
+        ]
+
+
+def values_in(column: Any) -> list[Any]:
+    """The values of a column; as texts those for which Python has none that can be read back."""
+    import pyarrow as pa
+
+    from peerdisco.dataflow.columns.arrays import values_of
+
+    kind = column.type
+    if (pa.types.is_timestamp(kind) or pa.types.is_time(kind)) and kind.unit == "ns":
+        coarse = pa.time64("us") if pa.types.is_time(kind) else pa.timestamp("us", kind.tz)
+        with suppress(pa.ArrowInvalid):
+            return values_of(column.cast(coarse))
+        return [one and _Spelled(one) for one in column.cast(pa.string()).to_pylist()]
+    values = values_of(column)
+    if pa.types.is_nested(kind):
+        encoder = json.JSONEncoder(ensure_ascii=False, default=as_text)
+        return [one if one is None else _Spelled(encoder.encode(one)) for one in values]
+    return values
+
+
+class _Spelled(str):
+    """The text of a value that is no text."""
+
+
+def _names(columns: Sequence[str]) -> list[str]:
+    return [_quoted(one) if not one or _SPECIAL_AT_FIRST.search(one) else one for one in columns]
+
+
+def _quoted(text: str) -> str:
+    return '"' + text.replace('"', '""') + '"'
+
+
+def _set_off(line: str) -> str:
+    """Quote the first field of a blank row, or readers would skip it."""
+    if line.replace(",", "").strip():
+        return line
+    first, comma, rest = line.partition(",")
+    return _quoted(first) + comma + rest
+
+
+def _needs_mark(table: Any) -> bool:
+    import pyarrow as pa
+    from pyarrow import compute
+
+    names = table.column_names
+    if any(_IS_NO_TEXT.fullmatch(name) or name != name.strip() for name in names):
+        return True
+    is_blank = True
+    for column in table.columns:
+        is_blank = compute.and_(is_blank, column.is_null())
+        if column.type == pa.string():
+            found = compute.match_substring_regex(column, f"^(?:{_NO_TEXT})$")
+            if compute.any(found).as_py():
+                return True
+    return bool(compute.any(is_blank).as_py())
