@@ -7,7 +7,7 @@ Readers reach it as their `RowWatcher`. The job's totals are judged in
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain
+from itertools import chain, takewhile
 from typing import Any
 
 from peerdisco.dataflow.collect import CHUNK_RECORDS, ENTRY_BYTES, columns, entry_bytes
@@ -100,13 +100,21 @@ class BadRecords:
             file, line, row, _ = self._completed(given)
             message = without_addresses(_message(error))  # so that each attempt lists the same
             text = record_text(record, CHARACTERS_MAX + 1)
-            self.listed.append(
+            self._list(
                 SetAside(_cut(file), int(line), int(row), given.rows, _cut(text), _cut(message))
             )
         if problem := over_count(self._limit, self.count):
             too_many = TooManyBadRecords(f"{problem}. The last error: {_message(error)}")
             too_many.add_note(listing(self.listed))
             raise too_many from error
+
+    def _list(self, one: SetAside) -> None:
+        """Keep the order of a file's lines, though a reader of tables is ahead of the functions."""
+        later = takewhile(
+            lambda other: other.file == one.file and 0 < one.line < other.line,
+            reversed(self.listed),
+        )
+        self.listed.insert(len(self.listed) - len(list(later)), one)
 
     def _completed(self, given: Place) -> Place:
         entries = self._entries()
