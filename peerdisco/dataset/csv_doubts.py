@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from decimal import Decimal
 
 import pyarrow as pa
 
@@ -16,12 +15,14 @@ from peerdisco.dataset.csv_spellings import (
     ADDRESS,
     COMMA,
     DIGITS,
+    FLOAT_DIGITS,
     INTEGER,
     PATTERNS,
     POINT,
     TEXT,
     commonest,
     distinct,
+    is_rounded,
     probes,
     trimmed,
 )
@@ -31,8 +32,6 @@ FAR_YEARS = (1, 2999, 9999)
 """A column with other years alone may have codes. The far ones stand for never and for ever."""
 WATCHED_MIN = 100
 """Fewer values in a block of text say nothing against its sample."""
-FLOAT_DIGITS = 15
-"""A float keeps at least so many."""
 
 _TYPED = tuple(one for one in GUESSED if one not in (ADDRESS, NO_COMMA))
 _LOOKS = {
@@ -52,6 +51,7 @@ _LOOKS = {
 _GROUPS = re.compile(r"\+?\d{3}([,. ]\d{3}){2,}|\d{3} \d{3}|\+\d+( \d{3})+|\d[eE]\d+")
 """Numbers that might as well be lists, telephones or seats."""
 _TWO_NUMBERS = re.compile(r"\d+(,(\d+))?")
+_LAST_ZERO = re.compile(r"\d+\.[1-9]0")
 _HAS_DIGIT_FIRST = re.compile(r"\W*\d")
 _ELSEWHERE = "values in other rows"
 
@@ -65,19 +65,26 @@ class Watch:
         self._settled: set[str] = set()
 
     def add(self, column: Column, texts: pa.Array) -> None:
-        is_text, count = column.spelling == TEXT, len(texts) - texts.null_count
-        if column.name in self._settled or count < (1 if column.is_widened else WATCHED_MIN):
-            return
-        if is_text and not any(map(_HAS_DIGIT_FIRST.match, probes(texts.drop_null()))):
+        is_text = column.spelling == TEXT
+        if column.name in self._settled or not _may_show_doubt(column, texts):
             return
         doubt = doubt_of_values(column, texts, self._delimiter)
         doubt = doubt or doubt_of_file(column, texts, self._delimiter, self._file)
         if doubt and self._said.get(column.name) != doubt:
             self._said[column.name] = doubt
             self._warn(doubt)
-        # Any block of text may have the odd value; the first one of numbers shows their spelling.
+        # Any block of text may have the odd value; the first of others shows their spelling.
         if not is_text or (doubt and _ELSEWHERE not in doubt):
             self._settled.add(column.name)
+
+
+def _may_show_doubt(column: Column, texts: pa.Array) -> bool:
+    """A quick look, since most columns of text are watched in every block."""
+    if column.spelling != TEXT:
+        return bool(INTEGER.read(texts)[1])
+    values = texts.drop_null()
+    is_enough = column.is_widened or len(values) >= WATCHED_MIN
+    return is_enough and any(map(_HAS_DIGIT_FIRST.match, probes(values)))
 
 
 def doubt_of_values(column: Column, texts: pa.Array, delimiter: str) -> str:
@@ -109,16 +116,13 @@ def _odd_number(column: Column, values: pa.Array, delimiter: str) -> str:
     )
     if texts and (is_list_like or all(map(_GROUPS.fullmatch, texts))):
         return str(texts[0])
+    # As versions and codes, 1.1 and 1.10 are two.
+    known = set(texts)
+    if longer := [text for text in texts if _LAST_ZERO.fullmatch(text) and text[:-1] in known]:
+        return str(longer[0])
     digits = DIGITS[column.spelling.mark]
     long = (text for text in texts if len(text) > FLOAT_DIGITS and digits.fits(text))
-    return next((text for text in long if _is_rounded(digits.parse(text))), "")
-
-
-def _is_rounded(digits: str) -> bool:
-    """Whether a text has digits that no float would have been printed with."""
-    number, exact = float(digits), Decimal(digits)
-    count = len(exact.normalize().as_tuple().digits)
-    return exact not in (Decimal(repr(number)), Decimal(f"{number:.{count - 1}e}"))
+    return next((text for text in long if is_rounded(digits.parse(text))), "")
 
 
 def is_list(values: pa.Array) -> bool:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any
 
@@ -23,6 +24,8 @@ POINT, COMMA = "1,234.5", "1.234,5"
 """The spellings of numbers, as `schema=` names them."""
 DATES_MAX = 1 << 14
 """How many parsed dates a process remembers."""
+FLOAT_DIGITS = 15
+"""A float keeps at least so many."""
 PROBES = 20
 """How many values show which spellings are worth trying on all."""
 
@@ -176,9 +179,18 @@ def _float(text: str) -> float:
 
 
 def _guessed_float(text: str) -> float:
-    if _CODE.fullmatch(text):
+    number = _float(text)
+    is_long = abs(number) >= 10**FLOAT_DIGITS and "e" not in text.lower() and math.isfinite(number)
+    if _CODE.fullmatch(text) or (is_long and is_rounded(text)):
         raise ValueError(text)
-    return _float(text)
+    return number
+
+
+def is_rounded(digits: str) -> bool:
+    """Whether a number has digits that no float would have been printed with."""
+    number, exact = float(digits), Decimal(digits)
+    count = len(exact.normalize().as_tuple().digits)
+    return exact not in (Decimal(repr(number)), Decimal(f"{number:.{count - 1}e}"), Decimal(number))
 
 
 INTEGER = Spelling("integer", pa.int64(), _integer, _WHOLE)

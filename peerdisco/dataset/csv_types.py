@@ -151,12 +151,12 @@ def guessed(
             column = Column(name, _suiting(guess, name, kind, texts), kind)
         elif len(texts):
             spelling = guess.chosen(name, fitting[name], _example(texts))
-            column = Column(name, spelling, is_watched=spelling == TEXT)
+            column = Column(name, spelling)
         else:
             column = Column(name, _without_values(sample[name]) if has_rows else NO_ROWS)
         if doubt := next(filter(None, _doubts(guess, column, sample[name])), ""):
             warn(doubt)
-        columns[name] = replace(column, is_watched=False) if doubt else column
+        columns[name] = replace(column, is_watched=not doubt and _is_open(column, sample[name]))
     return replace(guess, columns=tuple(columns.values()))
 
 
@@ -194,6 +194,14 @@ def _doubts(guess: Guess, column: Column, sampled: Sampled) -> Iterable[str]:
     yield doubt_of_values(column, sampled.texts, guess.delimiter)
     for file, texts in sampled.files:
         yield doubt_of_file(column, texts, guess.delimiter, file)
+
+
+def _is_open(column: Column, sampled: Sampled) -> bool:
+    """Whether later rows may raise a doubt: in any text, and in a file that has shown no marks."""
+    if column.spelling.mark or column.spelling in PATTERNS:
+        is_plain = (INTEGER.fits_all(distinct(texts)) for _, texts in sampled.files)
+        return not sampled.is_whole and len(sampled.files) > 1 and any(is_plain)
+    return column.spelling == TEXT and column.declared is None
 
 
 class Survey:

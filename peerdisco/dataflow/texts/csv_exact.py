@@ -1,8 +1,9 @@
 """Exact CSV, as datasets write it: what is in quotes is text, and a blank row is a record.
 
 Other writers mean nothing by quotes, and spreadsheets leave blank rows. So a reader must know such
-a file: a part by its name, and any other by its header, in which one word has needless quotes.
-Other programs read that header as they would without them. Next: `writing/exact_csv.py`.
+a file: a part by its name, and any other by its header, in which only the last word has needless
+quotes. Other programs read that header as they would without them.
+Next: `writing/exact_csv.py`.
 """
 
 from __future__ import annotations
@@ -17,18 +18,16 @@ _WORD = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 def is_marked(text: str) -> bool:
     """Whether a text begins with the header of exact CSV."""
     fields = list(fields_of(text))
-    words = [one for one in fields if one.startswith('"') and _WORD.fullmatch(one[1:-1])]
-    # Writers that quote all names, or all but numbers, leave none like this.
-    return len(words) == 1 and any(one[:1].isalpha() for one in fields)
+    plain = [one.strip('"') if _WORD.fullmatch(one.strip('"')) else one for one in fields]
+    return marked(plain) == fields
 
 
-def marked(header: Sequence[str]) -> Sequence[str] | None:
+def marked(header: Sequence[str]) -> list[str] | None:
     """The written fields of a header, with the mark; None if its names cannot have one."""
-    for place in reversed(range(len(header))):
-        fields = [*header[:place], f'"{header[place]}"', *header[place + 1 :]]
-        if _WORD.fullmatch(header[place]) and is_marked(",".join(fields)):
-            return fields
-    return None
+    words = [place for place, one in enumerate(header) if _WORD.fullmatch(one)]
+    fields = [f'"{one}"' if [place] == words[-1:] else one for place, one in enumerate(header)]
+    # Writers that quote all names, or all but numbers, leave none that begins with a letter.
+    return fields if words and any(one[:1].isalpha() for one in fields) else None
 
 
 def fields_of(text: str) -> Iterator[str]:

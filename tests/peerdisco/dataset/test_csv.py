@@ -146,7 +146,9 @@ def test_codes_and_addresses_are_text(rows, values):
         (['"2,3"', 7], "as double, but '2,3' may be a list"),
         (['"101,102,103"'], "as int64, but '101,102,103' may be a list"),
         (["4711-01-02"], "but '4711-01-02' may be a list or a code"),
-        (["12345678901234567.89"], "but '12345678901234567.89' .* more digits"),
+        (["1.1", "1.9", "1.10"], "but '1.10' may be a list or a code"),
+        (["123456789012345.678"], "but '123456789012345.678' .* more digits"),
+        (["12345678901234567.89"], "as text, because its numbers"),
     ],
 )
 def test_a_doubt_names_the_column_and_the_value(rows, values, warning):
@@ -161,6 +163,12 @@ def test_a_spelling_from_elsewhere_is_named(rows):
         assert 1.25 == rows('shelves,kg\n"2,3",1.250\n"4,10",2.500\n')[0]["kg"]
     with pytest.warns(UserWarning, match="1.CSV: the column 'day' can be read in two ways"):
         rows("day\n25/03/2026\n", "day\n03/04/2026\n")
+
+
+def test_a_file_whose_sample_shows_no_spelling_is_watched(rows, monkeypatch):
+    monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
+    with pytest.warns(UserWarning, match="1.CSV: the column 'kg' can be read in two ways"):
+        rows("k;kg\na;2,5\n", "k;kg\n" + "a;1\n" * 9 + "a;1.250\n")
 
 
 def test_nanoseconds_are_kept(tmp_path):
@@ -196,6 +204,13 @@ def test_a_bad_row_is_bad_in_every_query_and_listed_in_order(tmp_path):
     ids = found.select("id").collect(runner="inline", max_bad_records=4)
     assert [{"id": 5}] == list(ids)
     assert [2, 3, 4, 5] == [one.line for one in ids.jobs[-1].bad_records()]
+
+
+def test_the_bad_rows_of_a_function_are_listed_among_those_of_the_file(tmp_path):
+    (tmp_path / "t.csv").write_text("id,n\n1,0\n2,x\n3,1\n")
+    found = read(f"file://{tmp_path}/t.csv", schema={"n": int}).map(lambda row: 1 / row["n"])
+    job = found.collect(runner="inline", max_bad_records=2).jobs[-1]
+    assert [2, 3] == [one.line for one in job.bad_records()]
 
 
 def test_without_max_bad_records_unused_columns_are_not_read(tmp_path):

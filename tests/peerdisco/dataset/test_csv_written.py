@@ -95,6 +95,11 @@ def test_ordinary_rows_get_no_quotes(tmp_path):
     assert "name,n\nada,1\n,2\n" == (tmp_path / "t.csv").read_text()
 
 
+def test_a_first_name_in_quotes_is_no_mark(tmp_path):
+    (tmp_path / "t.csv").write_text('"ID",n\n"1",2\n,\n')
+    assert [{"ID": 1, "n": 2}] == list(read(tmp_path / "t.csv").collect(runner="inline"))
+
+
 def test_others_read_a_file_with_the_mark(tmp_path):
     rows = [{"zip": "10150", "n": 1}, {"zip": None, "n": None}]
     from_items(rows).write(path := tmp_path / "t.csv", runner="inline")
