@@ -25,13 +25,17 @@ from peerdisco_common.codec import encode
 from peerdisco_common.urls import JOB
 
 KEY_BYTES = 16
+OUTPUTS_WIRE = 4
+"""Later wire versions make the same outputs, so a job can be resumed after an upgrade to one."""
 
 
 def key_of(state: JobState, task: TaskKey) -> bytes:
     """The key of a task, by the versions of the outputs that it reads or has read."""
     stage, known = task[0], state.task(task)
     reads = (_reads(state, task), _equal_before(state, task)) if _has_own(state, stage) else None
-    layout = state.wire, state.partitions, state.ranges, state.sample_keys, state.is_final(stage)
+    assert state.spec is not None
+    wire = max(state.spec.wire, min(state.wire, OUTPUTS_WIRE))
+    layout = wire, state.partitions, state.ranges, state.sample_keys, state.is_final(stage)
     parts = layout, state.grouping(stage), known.label_range, _common_inputs(state, stage), reads
     return blake3(encode(parts)).digest(KEY_BYTES)
 

@@ -40,11 +40,11 @@ A, B, C = (Input((f"raw://{text}",)) for text in "abc")
 class Run:
     """A job on one node, whose tasks write a digest that follows from their inputs."""
 
-    def __init__(self, inputs, reuse=CACHED, *, cached=({}, {}), resumed=(), **fields):
+    def __init__(self, inputs, reuse=CACHED, *, cached=({}, {}), resumed=(), on=WIRE, **fields):
         self.state, self.number, self.given = JobState(), 0, []
         spec = replace(JobSpec("new", "me", STAGES, (), 1, "3.11", reuse=reuse), **fields)
         self.core = CoordinatorCore("new", JobState(), lambda _: (), CoordinationConfig(), 0.0)
-        self.core.start(spec, "b3-pack", 1.0, wire=WIRE)
+        self.core.start(spec, "b3-pack", 1.0, wire=on)
         self.core.listed(inputs, (), 1.0, is_last=True)
         if reuse is not None and cached is not None:
             self.core.reusable.found(cached, resumed)
@@ -52,7 +52,7 @@ class Run:
 
     def beat(self, reports=()):
         self.number += 1
-        request = Heartbeat("new", "s", self.number, 9, (), tuple(reports), WIRE)
+        request = Heartbeat("new", "s", self.number, 9, (), tuple(reports), self.core.wire)
         self.core.heartbeat("n0", request, 0.0)
         turn = self.core.turn(["n0"], 0.0, 1.0)
         for event in turn.events:
@@ -152,6 +152,13 @@ def test_a_failed_job_keeps_what_it_has_finished():
         False,
         True,
     ]
+
+
+@pytest.mark.parametrize(("needs", "is_kept"), [(1, True), (5, False)])
+def test_tasks_outlive_the_upgrade_from_0_4_0_unless_their_functions_need_it(needs, is_kept):
+    before = Run([A], None, on=4).to_end().kept
+    after = Run([A], RESUMED, cached=(), resumed=before, wire=needs).to_end()
+    assert [[is_kept]] * 2 == after.reused
 
 
 def test_an_input_that_was_skipped_is_not_done():
