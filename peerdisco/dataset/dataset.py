@@ -6,10 +6,11 @@ import operator
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import partial, reduce
 from itertools import islice, pairwise
 from pathlib import Path
 from typing import Any, Literal, NoReturn
+from weakref import WeakSet
 
 import pyarrow as pa
 
@@ -20,30 +21,33 @@ from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.output import check_target
 from peerdisco.client.resolve import Peer
 from peerdisco.client.submitting.stages import accepts, checked_resources
+from peerdisco.client.warnings import warn
 from peerdisco.dataflow.columns import is_table
+from peerdisco.dataflow.columns.json_types import has_json
 from peerdisco.dataflow.columns.tables import as_table, copied
 from peerdisco.dataflow.snapshot_records import copied as snapshot
 from peerdisco.dataset import decoding
+from peerdisco.dataset.batches import FORMATS
 from peerdisco.dataset.declared import Columns, declared_schema
 from peerdisco.dataset.engine import planning_engine
 from peerdisco.dataset.expressions import Sql, column, divided, expression, order_terms
 from peerdisco.dataset.files import files_of
-from peerdisco.dataset.nodes import Node, bound, known_schema, walk
+from peerdisco.dataset.nodes import Node, bound_early, has_unseen, known_schema, walk
 from peerdisco.dataset.python_steps import (
     BatchFunction,
     Function,
     Limit,
     Read,
     RowFunction,
+    Settle,
     Tabulate,
     Union,
-    Write,
 )
 from peerdisco.dataset.reading import source_of
 from peerdisco.dataset.results import Rows
-from peerdisco.dataset.rows import FORMATS, table_of
+from peerdisco.dataset.rows import chunk_of, table_of
 from peerdisco.dataset.running import Explanation, Run
-from peerdisco.dataset.schemas import names_of, unified
+from peerdisco.dataset.schemas import lowered, names_of, unified
 from peerdisco.dataset.sources import Source
 from peerdisco.dataset.stages import copy_of
 from peerdisco.dataset.steps import (
@@ -56,10 +60,12 @@ from peerdisco.dataset.steps import (
     PartialAggregate,
     Project,
     Sort,
+    SqlStep,
     Step,
-    lowered,
+    drawn_once,
 )
 from peerdisco.errors import BadQuery
+from peerdisco.functions.readers import json_reader
 from peerdisco.spec.job_options import BadOption
 from peerdisco.spec.option_checks import check_not_async
 from peerdisco.spec.written_output import EXTENSIONS
@@ -74,6 +80,9 @@ STEPS_MAX = 100
 """The most steps after one another; each nests the SQL and the calls of a task deeper."""
 TAKE_GROWTH = 8
 """`take` tries this many times more files each time."""
+
+_DRAWN: WeakSet[Node] = WeakSet()
+"""The steps that an action has run."""
 
 
 def read(
@@ -130,7 +139,7 @@ def from_items(
     whole: Any = copied(as_table(items)) if is_table(items) else list(map(snapshot, items))
     has_rows, known, size = isinstance(whole, list), None, float("inf")
     with suppress(BadQuery):  # any objects may go to a function
-        table = table_of(whole) if has_rows else whole
+        table = table_of(chunk_of(whole)) if has_rows else whole
         known, size = unified([table.schema] if whole or not has_rows else []), table.nbytes
     count = max(1, min(_count("tasks", tasks, 1), len(whole)))
     ends = pairwise(len(whole) * number // count for number in range(count + 1))
@@ -161,7 +170,7 @@ class Dataset:
 
     def __init__(self, node: Node, peer: Peer, schema: pa.Schema | None = None) -> None:
         self._node, self._peer = node, peer
-        self._table = node if node.is_typed else _node(Tabulate(schema), node)
+        self._table = node if node.is_typed else _tabulated(node, schema)
 
     def filter(self, condition: str | Sql | Callable[[Any], object], **resources: Any) -> Dataset:
         """The rows for which SQL, or a function, is true."""
@@ -232,7 +241,7 @@ class Dataset:
         order = [] if keep is None else order_terms(keep)
         step = Distinct(_unique("distinct", *keys) if keys else EVERY, order, is_final=True)
         _node(step, self._table)
-        return self._then(replace(step, is_final=False), step)
+        return self._then(*drawn_once(step))
 
     def join(
         self,
@@ -304,27 +313,29 @@ class Dataset:
             return rows.jobs[-1]
         run = Run(self._peer, options)
         check_target(run.cluster, str(target))
-        root = _node(Write(), self._table) if self._table.is_learning else self._table
-        run.result(root, output=str(target), output_format=form)
+        _note_draws(self._table)
+        run.result(self._table, output=str(target), output_format=form)
         return run.jobs[-1]
 
     def collect(self, **options: Any) -> Rows:
         """Compute all rows, to iterate over them or to get pandas, polars or Arrow."""
+        _note_draws(self._table)
         return self._collected(self._table, options)
 
     def take(self, count: int, **options: Any) -> list[Any]:
         """The first rows. It reads as few files as it can, and after `sort` sorts only the best."""
         if not (count := _count("count", count, 0)):
             return []
+        _note_draws(self._table)
         root = _best(self._node, count)
         if root is None and self._node.is_typed:
             root = _node(Limit(count), self._node)
-        root = root or _node(self._table.step, _node(Limit(count), self._node))
+        root = root or _tabulated(_node(Limit(count), self._node), known_schema(self._table))
         for some in _on_first_files(root, LazyCluster(options.get("peer") or self._peer)):
             try:
                 rows = list(islice(self._collected(some, options), count))
             except BadQuery:
-                if not any(node.is_learning for node in walk(some)[:-1]):
+                if not any(_follows_learning(node) for node in walk(some)):
                     raise
             else:  # else a column may be only in later files
                 if len(rows) == count:
@@ -340,6 +351,7 @@ class Dataset:
 
     def persist(self, **options: Any) -> Dataset:
         """Compute the rows now, and return a dataset that reads them, until their job is purged."""
+        _note_draws(self._table)
         run = Run(self._peer, options)
         result = run.result(self._table)._replace(name=f"the result of {run.jobs[-1].name}")
         return _reading(result.source(run.stored_bytes()), options.get("peer") or self._peer)
@@ -414,9 +426,18 @@ class Groups:
         undivided = self._rows._then(whole)
         if (division := divided(list(results.values()))) is None:
             _check_unsorted(self._rows._node, "agg", "give it its own, as in first(x order by t)")
+        # A mean's sum and count would each draw their own rows.
+        if division is None or any(one.is_random for one in results.values()):
             return undivided
-        whole = replace(whole, division=division)
-        return self._rows._then(PartialAggregate(whole), whole)
+        whole, rows = replace(whole, division=division), self._rows
+        is_mapped = getattr(rows._node.step, "method", "filter") != "filter"
+        if (
+            division.is_plain
+            and isinstance(rows._table.step, Settle)
+            and (is_mapped or not whole.reads(0))
+        ):
+            rows = Dataset(_node(Tabulate(), rows._node), rows._peer)  # it begins a stage earlier
+        return rows._then(PartialAggregate(whole), whole)
 
     def map_groups(
         self,
@@ -441,13 +462,45 @@ class _Text(str):
 
 def _node(step: Step, *inputs: Node, **fields: Any) -> Node:
     node = Node(step, inputs, depth=1 + max((one.depth for one in inputs), default=0), **fields)
-    if node.depth > STEPS_MAX and not isinstance(step, Tabulate | Limit | Write):
+    if node.depth > STEPS_MAX and not isinstance(step, Tabulate | Limit | Settle):
         raise BadQuery(
             f"a dataset can have {STEPS_MAX} steps after one another: make several columns in one "
             "call, or persist() it on the way"
         )
-    node.binding = bound(node, planning_engine())
+    node.binding = bound_early(node, planning_engine())
     return node
+
+
+def _tabulated(rows: Node, schema: pa.Schema | None) -> Node:
+    """Give rows a schema: this one, or one that is learnt."""
+    if schema is None and rows.gives_rows and any(map(_has_json, walk(rows))):
+        return _node(Settle(), _node(Tabulate(is_irregular=True), rows))
+    return _node(Tabulate(schema), rows)
+
+
+def _has_json(node: Node) -> bool:
+    if (schema := known_schema(node)) is not None:
+        return any(map(has_json, schema.types))
+    return isinstance(node.step, Read) and node.source.reader is json_reader
+
+
+def _follows_learning(node: Node) -> bool:
+    """Whether a step may fail only because a column is in no file that was read."""
+    is_sql = isinstance(node.step, SqlStep)
+    return is_sql and (has_unseen(node) or any(one.is_learning for one in walk(node)))
+
+
+def _note_draws(root: Node) -> None:
+    """Warn of a random step that an earlier action has run, too."""
+    for node in walk(root):
+        for one in node.step.expressions if isinstance(node.step, SqlStep) else ():
+            if one.is_random and node in _DRAWN:
+                warn(
+                    f"{one.shown} is random, and this action draws anew, so its rows differ from "
+                    "those of the earlier one: call persist() after that step, and use its result"
+                )
+                break
+        _DRAWN.add(node)
 
 
 def _check_unsorted(node: Node, method: str, remedy: str) -> None:
@@ -462,8 +515,9 @@ def _best(node: Node, count: int) -> Node | None:
     """A node whose sort keeps only the first rows; None unless each later step keeps every row."""
     step = node.step
     if isinstance(step, Sort):
-        step = replace(step, count=count)
-        return _node(step, _node(replace(step, is_final=False), *node.inputs))
+        return reduce(
+            lambda n, one: _node(one, n), drawn_once(replace(step, count=count)), *node.inputs
+        )
     if isinstance(step, Project) and not any(one.unnests for one in step.results.values()):
         return (given := _best(node.inputs[0], count)) and _node(step, given)
     return None

@@ -12,8 +12,10 @@ from typing import Any, NamedTuple
 
 import duckdb
 import pyarrow as pa
+from duckdb.sqltypes import DuckDBPyType
 
-from peerdisco.dataset.schemas import conformed, empty
+from peerdisco.dataset.schemas import conformed, empty, fitting
+from peerdisco.dataset.sql_types import fed, fed_schema, fed_type, restored
 from peerdisco.errors import BadQuery
 
 BATCH_ROWS, BATCH_BYTES = 1 << 16, 8 << 20
@@ -51,7 +53,7 @@ class Query(NamedTuple):
     @property
     def as_input(self) -> str:
         """A subquery with durations in days and a rest; through Arrow, days have become hours."""
-        names = [quoted(one.name) for one in self.schema if pa.types.is_duration(one.type)]
+        names = [quoted(f.name) for f in self.schema if pa.types.is_duration(fed_type(f.type))]
         terms = ", ".join(f"in_days({name}) AS {name}" for name in names)
         return f"(SELECT * REPLACE ({terms}) FROM ({self.text}))" if names else f"({self.text})"  # noqa: S608
 
@@ -100,13 +102,15 @@ class Engine:
         with self._cursor() as cursor:
             return list(cursor.execute(text, parameters).fetchall())
 
-    def columns(self, text: str, schemas: Mapping[str, pa.Schema]) -> list[tuple[pa.Field, str]]:
+    def columns(
+        self, text: str, schemas: Mapping[str, pa.Schema]
+    ) -> list[tuple[pa.Field, DuckDBPyType]]:
         """The columns of a statement over tables of these schemas, with their types in SQL."""
         with self._cursor() as cursor:
             for name, schema in schemas.items():
-                cursor.register(name, empty(schema).to_reader())
+                cursor.register(name, empty(fed_schema(schema)).to_reader())
             relation = cursor.sql(text)
-            kinds = list(map(str, relation.types))
+            kinds = relation.types
             return list(zip(relation.limit(0).to_arrow_table().schema, kinds, strict=True))
 
     def run(self, query: Query) -> Iterator[pa.Table]:
@@ -123,7 +127,7 @@ class Engine:
                 for name, reader in readers.items():
                     cursor.register(name, reader)
                 for batch in cursor.sql(query.text).to_arrow_reader(rows):
-                    yield conformed(pa.Table.from_batches([batch]), query.schema)
+                    yield _restored(batch, query.schema)
         except Exception:
             if not failures:
                 raise
@@ -146,21 +150,26 @@ class Engine:
 def _reader(
     schema: pa.Schema, tables: Iterable[pa.Table], failures: list[BaseException]
 ) -> pa.RecordBatchReader:
-    # DuckDB would cut nanoseconds off in silence; this cast refuses to.
-    fed = pa.schema(
-        field.with_type(pa.duration("us")) if field.type == pa.duration("ns") else field
-        for field in schema
-    )
+    fed_as = fed_schema(schema)
 
     def batches() -> Iterator[pa.RecordBatch]:
         try:
             for table in filter(len, tables):
-                yield from conformed(table, fed).to_batches()
+                for batch in conformed(table, schema).to_batches():
+                    yield pa.RecordBatch.from_arrays(list(map(fed, batch.columns)), schema=fed_as)
         except (Exception, KeyboardInterrupt, SystemExit) as error:
             failures.append(error)
             raise OSError("a step before this one has failed") from None
 
-    return pa.RecordBatchReader.from_batches(fed, batches())
+    return pa.RecordBatchReader.from_batches(fed_as, batches())
+
+
+def _restored(batch: pa.RecordBatch, schema: pa.Schema) -> pa.Table:
+    arrays = []
+    for field, array in zip(schema, batch.columns, strict=True):
+        with fitting(field):
+            arrays.append(restored(array, field.type))
+    return pa.Table.from_arrays(arrays, schema=schema)
 
 
 def planning_engine() -> Engine:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 
 import duckdb
 import pyarrow as pa
@@ -22,6 +22,9 @@ from peerdisco.errors import BadQuery
 
 Tree = dict[str, Any]
 
+ORDER, JOIN = "order by", "join on"
+"""Stand in `Use.within` for an order, and for the keys of a join."""
+
 _ONE_PART = "would see only the rows of one task: use group_by and join, or map_groups"
 _REFUSED = {
     "WINDOW": f"a window function {_ONE_PART}",
@@ -31,7 +34,12 @@ _REFUSED = {
     "COLLATE": "tasks compare texts by their bytes: use lower() or strip_accents()",
 }
 _CLOCKS = re.compile(r"(get_)?current_(local)?(date|time|timestamp)|localtime(stamp)?")
-_CLOCK_FUNCTIONS = ("now", "today", "transaction_timestamp", "ago")
+_CLOCK_FUNCTIONS = (
+    *("now", "today", "transaction_timestamp", "ago"),
+    *("pg_postmaster_start_time", "pg_conf_load_time"),
+)
+_RANDOM = ("random", "uuid", "uuidv4", "uuidv7", "gen_random_uuid")
+_BY_ORDER = ("arg_min", "arg_max", "min_by", "max_by")
 _DIVISIBLE = ("count_star", "count", "sum", "min", "max", "avg", "mean")
 _COMPARISONS = {
     "COMPARE_EQUAL": ("=", "="),
@@ -59,6 +67,19 @@ def sql(text: str, /, **values: Any) -> Sql:
     return Sql(text, values)
 
 
+class Use(NamedTuple):
+    """One place where an expression names a column.
+
+    Attributes:
+        keys: What it takes from the column, as in `home.city`; None for any item.
+        within: The functions and operators around it, the innermost first, in lower case.
+    """
+
+    column: str
+    keys: tuple[str | None, ...] = ()
+    within: tuple[str, ...] = ()
+
+
 @dataclass(frozen=True)
 class Expression:
     """A checked expression.
@@ -70,6 +91,7 @@ class Expression:
         is_column: Whether it is only the name of a column.
         unnests: Whether it may make several rows of one.
         order: For a term of an order, its direction and the place of nulls.
+        is_random: Whether it gives another value each time.
     """
 
     text: str
@@ -78,6 +100,8 @@ class Expression:
     is_column: bool = False
     unnests: bool = False
     order: str = ""
+    uses: tuple[Use, ...] = ()
+    is_random: bool = False
 
 
 @dataclass(frozen=True)
@@ -100,7 +124,7 @@ def column(name: str) -> Expression:
     """The expression for a column. Raises BadQuery and TypeError."""
     if not isinstance(name, str):
         raise TypeError(f"expected the name of a column; got {name!r:.100}")
-    return Expression(quoted(name), name, (name,), is_column=True)
+    return Expression(quoted(name), name, (name,), is_column=True, uses=(Use(name),))
 
 
 def expression(given: str | Sql, *, aggregates: bool = False) -> Expression:
@@ -133,12 +157,13 @@ def _as_sql(given: object) -> Sql:
 
 def _checked(tree: Tree, given: Sql, *, aggregates: bool = False, order: str = "") -> Expression:
     columns: dict[str, None] = {}
-    unnests = False
+    unnests = is_random = False
     for node in _nodes(tree):
         function = node.get("function_name", "").lower()
         path = node.get("column_names") or node.get("qualified_name", {}).get("path", [])[:-1]
         columns |= dict.fromkeys(path[:1])  # `name.lower()` refers to a column, too
         unnests |= function in _functions("unnest")
+        is_random |= function in _RANDOM
         problem = _REFUSED.get(node["class"])
         word = function or "".join(path).lower()
         is_until_today = function == "age" and len(node["arguments"]) + len(path[:1]) == 1
@@ -154,7 +179,46 @@ def _checked(tree: Tree, given: Sql, *, aggregates: bool = False, order: str = "
             raise BadQuery(f"cannot use {given.text!r}: {problem}")
     text = _printed(_replaced(tree, lambda node: _value(node, given)))
     shown = " ".join(given.text.split())
-    return Expression(text, shown, tuple(columns), _is_column(tree), unnests, order)
+    uses = tuple(_uses(tree, (ORDER,) if order else ()))
+    return Expression(
+        text, shown, tuple(columns), _is_column(tree), unnests, order, uses, is_random
+    )
+
+
+def _uses(part: Any, within: tuple[str, ...]) -> Iterator[Use]:
+    if isinstance(part, list):
+        for child in part:
+            yield from _uses(child, within)
+    elif isinstance(part, dict) and "class" in part:
+        yield from _uses_in_node(part, within)
+    elif isinstance(part, dict):
+        yield from _uses(list(part.values()), (ORDER, *within) if "orders" in part else within)
+
+
+def _uses_in_node(node: Tree, within: tuple[str, ...]) -> Iterator[Use]:
+    word = str(node.get("function_name", node["type"])).lower()
+    keys: list[str | None] = []
+    inner = node
+    while inner["type"] in ("STRUCT_EXTRACT", "ARRAY_EXTRACT"):
+        inner, key = inner["children"]
+        literal = key.get("literal", {})
+        keys.insert(0, literal["text"] if literal.get("kind") == "STRING" else None)
+        yield from _uses(key, ("index", *within))
+    if path := inner.get("column_names"):
+        yield Use(path[0], (*path[1:], *keys), within)
+    elif keys:
+        yield from _uses(inner, (word, *within))
+    elif node.get("syntax_type") == "SINGLE_ARROW":
+        yield from _uses([node["lhs"], node["expr"]], ("->", *within))
+    elif word == "lambda":
+        parameters = {use.column.lower() for use in _uses(node["lhs"], ())}
+        yield from (u for u in _uses(node["expr"], within) if u.column.lower() not in parameters)
+    else:
+        if path := node.get("qualified_name", {}).get("path", [])[:-1]:  # as in `name.lower()`
+            yield Use(path[0], tuple(path[1:]), (word, *within))
+        if word in _BY_ORDER:
+            yield from _uses(node["arguments"][1:], (ORDER, *within))
+        yield from _uses(list(node.values()), (word, *within))
 
 
 def _value(node: Tree, given: Sql) -> Tree | None:
@@ -231,7 +295,7 @@ def _is_constant(node: Tree) -> bool:
 def _exactly_as(constant: str, field: pa.Field) -> Any:
     """A constant as a value of a column; None if the column would be converted to compare it."""
     engine, view = planning_engine(), {"t": pa.schema([field.with_name("x")])}
-    (_, kind), (_, own) = engine.columns(f"SELECT x, {constant} FROM t", view)
+    kind, own = (str(one) for _, one in engine.columns(f"SELECT x, {constant} FROM t", view))
     is_rounded = own in ("FLOAT", "DOUBLE") and kind not in (own, "DOUBLE")
     is_parsed = kind == "VARCHAR" != own
     if is_rounded or is_parsed or field.type.num_fields or kind.endswith(("_NS", "INTERVAL")):

@@ -13,8 +13,10 @@ import pyarrow as pa
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.storage.folders import TEXT, with_partition_types
 from peerdisco.dataflow.columns.parquet import read_parquet
+from peerdisco.dataflow.columns.parquet_file import in_microseconds
 from peerdisco.dataset import decoding
 from peerdisco.dataset.declared import Columns, check_declared, declared_schema
+from peerdisco.dataset.far_times import Nanoseconds
 from peerdisco.dataset.files import File, of_each, warn_of_folders
 from peerdisco.dataset.python_steps import Read
 from peerdisco.dataset.schemas import unified
@@ -43,14 +45,16 @@ def parquet_source(
     warn_of_folders(source.name, files, known)
     if isinstance(found, Exception):
         schema = own if declared else None
-        return replace(
-            source, read=Read(decoding.tables, False, schema), reader=reader, schema=schema
-        )
+        read = Read(decoding.tables, False, schema, declared=tuple(declared))
+        return replace(source, read=read, reader=reader, schema=schema)
     check_declared(source.name, declared, known)
     fitted = (
         pa.schema(own.field(f.name) if f.name in declared else f for f in one) for one in found
     )
     schema = unified([*fitted, own] if declared else fitted)
     stored = pa.schema(one for one in schema if one.name not in declared)
-    read = Read(decoding.tables, False, schema)
+    read = Read(decoding.tables, False, schema, declared=tuple(declared))
+    if fine := tuple(one.name for one in stored if in_microseconds(one.type) != one.type):
+        guess = Nanoseconds(schema, fine)
+        read = replace(read, decode=guess.tables, guess=guess)
     return replace(source, read=read, reader=reader, schema=schema, stored=stored, selects=True)

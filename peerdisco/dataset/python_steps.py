@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from itertools import chain, groupby, islice, pairwise
 from operator import itemgetter
-from typing import Any
+from typing import Any, Protocol
 
 import pyarrow as pa
 from pyarrow import compute
 
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataflow.snapshot_records import copied
-from peerdisco.dataset.csv_types import Guess
+from peerdisco.dataset.batches import FORMATS, Batch
 from peerdisco.dataset.engine import BATCH_ROWS
-from peerdisco.dataset.rows import FORMATS, concatenated, in_tables, returned_tables, table_of
-from peerdisco.dataset.schemas import Wanted, conformed, empty, names_of, narrowed
-from peerdisco.dataset.steps import KEY, Keys, Partitioning, Step, lowered
+from peerdisco.dataset.rows import chunk_of, concatenated, fitted, in_tables, table_of
+from peerdisco.dataset.schemas import Wanted, conformed, empty, lowered, names_of, narrowed
+from peerdisco.dataset.steps import KEY, Keys, Partitioning, Step
 from peerdisco.errors import BadQuery
 from peerdisco.functions.bad_records import are_allowed
 from peerdisco.functions.task import Task
@@ -30,14 +29,34 @@ Decode = Callable[[Iterator[Any]], Iterable[Any]]
 """Makes rows or tables of a task's entries."""
 
 
+class Guess(Protocol):
+    """Types of a source that its tasks may find too narrow; see `functions/findings.py`."""
+
+    @property
+    def unseen(self) -> Collection[str]:
+        """The columns of which nothing is known but their names."""
+
+    def revised(self, found: Sequence[bytes], /) -> pa.Schema:
+        """The schema that follows from what all tasks have found. Raises BadQuery."""
+
+
 @dataclass(frozen=True)
 class Read(Step):
-    """The task's side of a source. It names no file, so that the cache survives new ones."""
+    """The task's side of a source. It names no file, so that the cache survives new ones.
+
+    Attributes:
+        declared: The columns that the reader gives in other types than `schema=` has named.
+    """
 
     decode: Decode
     gives_rows: bool
     schema: pa.Schema | None = None
     guess: Guess | None = None
+    declared: tuple[str, ...] = ()
+
+    @property
+    def unseen(self) -> Collection[str]:
+        return self.guess.unseen if self.guess else ()
 
 
 @dataclass(frozen=True)
@@ -83,15 +102,16 @@ class RowFunction(Function):
         """Filter tables themselves: rows that went through Python would not show all types."""
         function, count = built(self.function), 1
 
-        def is_kept(row: Any) -> bool:
-            try:
-                return bool(function(row))
-            except Exception as error:
-                reject(error, row)
-                return False
+        def judged(rows: Iterator[Any]) -> Iterator[bool]:
+            for row in rows:  # in a generator, since `map` would take StopIteration for the end
+                try:
+                    yield bool(function(row))
+                except Exception as error:
+                    reject(error, row)
+                    yield False
 
         for table in tables:
-            verdicts, start = map(is_kept, rows_of(table)), 0
+            verdicts, start = judged(rows_of(table)), 0
             while mask := list(islice(verdicts, count)):  # few at first, for `take`
                 yield table.slice(start, len(mask)).filter(mask)
                 start, count = start + len(mask), min(2 * count, BATCH_ROWS)
@@ -142,17 +162,17 @@ class BatchFunction(Function):
             yield from self._call(batch, reject)
 
     def _call(self, batch: pa.Table, reject: Reject) -> Iterator[pa.Table]:
-        function, given = built(self.function), FORMATS[self.format](batch)
+        function, call = built(self.function), Batch(batch, self.format)
         counts = Task.unasked.counts if Task.unasked else {}
         counted = dict(counts)
         try:
-            made = returned_tables(function(given))
+            made = call.returned(function(call.given))
             yield from list(made) if are_allowed() else made
             return
         except BadQuery:
             raise
         except Exception as error:
-            if isinstance(error, AttributeError) and error.obj is given:
+            if isinstance(error, AttributeError) and error.obj is call.given:
                 error.add_note(f"It gets format={self.format!r}, of {', '.join(FORMATS)}.")
             if self.rows is None or len(batch) == 1 or not are_allowed():
                 reject(error, batch)
@@ -197,18 +217,23 @@ class Tabulate(Step):
 
     Attributes:
         is_strict: Whether a column that the schema lacks is an error, rather than left out.
+        is_irregular: Whether the rows come from JSON, in which a field may have several types.
     """
 
     schema: pa.Schema | None = None
     is_strict: bool = False
+    is_irregular: bool = False
 
     def __str__(self) -> str:
         return "learn the types of the columns" if self.schema is None else ""
 
-    def of_rows(self, rows: Iterable[Any], wanted: Wanted, reject: Reject) -> Iterator[pa.Table]:
+    def of_rows(
+        self, rows: Iterable[Any], wanted: Wanted, reject: Reject, likely: Iterable[pa.Field]
+    ) -> Iterator[pa.Table]:
+        """`likely` are the columns of which functions have made the rows."""
         if self.schema is None:
-            return in_tables(rows, partial(table_of, wanted=wanted))
-        return in_tables(rows, partial(self._fitted, wanted=wanted, reject=reject))
+            return in_tables(rows, lambda some: table_of(chunk_of(some, wanted), likely))
+        return in_tables(rows, lambda some: self._fitted(some, wanted, reject))
 
     def of_tables(
         self, tables: Iterable[Any], wanted: Wanted, reject: Reject
@@ -217,27 +242,38 @@ class Tabulate(Step):
             return (conformed(table, narrowed(table.schema, wanted)) for table in tables)
         return (self._fitted(table, wanted, reject) for table in filter(len, tables))
 
-    def _fitted(self, some: Any, wanted: Wanted, reject: Reject) -> pa.Table:
-        """Convert a list of rows or a table; halving it finds the rows that do not fit."""
+    def _fitted(self, given: Any, wanted: Wanted, reject: Reject) -> pa.Table:
         assert self.schema is not None
-        schema = narrowed(self.schema, wanted)
-        try:
-            read = None if self.is_strict else lowered(schema.names)
-            table = table_of(some, read, self.schema) if isinstance(some, list) else some
-            _check_within(narrowed(table.schema, read), self.schema)
-            return conformed(table, schema)
-        except BadQuery as error:
-            if len(some) == 1:
-                reject(error, some[0] if isinstance(some, list) else some)
-                return empty(schema)
-        halves = some[: len(some) // 2], some[len(some) // 2 :]
-        return pa.concat_tables([self._fitted(half, wanted, reject) for half in halves])
+        # A bad record is bad whichever columns a query reads.
+        own = narrowed(self.schema, wanted)
+        checked = self.schema if are_allowed() else own
+        read = None if self.is_strict else lowered(checked.names)
+
+        def convert(some: Any) -> pa.Table:
+            if isinstance(some, list):
+                return fitted(chunk_of(some, read), self.schema, checked)
+            return fitted(conformed(some, narrowed(some.schema, read)), self.schema, checked)
+
+        return without_misfits(given, convert, own, lambda error, row, _: reject(error, row))
 
 
-def _check_within(found: pa.Schema, schema: pa.Schema) -> None:
-    for name in names_of(found):
-        if name not in schema.names:
-            raise BadQuery(f"schema= has no column {name!r}: it has {', '.join(schema.names)}")
+def without_misfits(
+    some: Any,
+    convert: Callable[[Any], pa.Table],
+    schema: pa.Schema,
+    reject: Callable[[Exception, Any, int], None],
+    first: int = 0,
+) -> pa.Table:
+    """Convert a list of rows or a table; halving it finds those to `reject`, with their places."""
+    try:
+        return conformed(convert(some), schema)
+    except BadQuery as error:
+        if len(some) <= 1:
+            reject(error, some[0] if isinstance(some, list) else some, first)
+            return empty(schema)
+    half = len(some) // 2
+    halves = (some[:half], first), (some[half:], first + half)
+    return pa.concat_tables([without_misfits(p, convert, schema, reject, n) for p, n in halves])
 
 
 @dataclass(frozen=True)
@@ -249,11 +285,11 @@ class Union(Step):
 
 
 @dataclass(frozen=True)
-class Write(Step):
-    """The rows as they are: parts can be written only once their columns are learnt."""
+class Settle(Step):
+    """The rows as they are, in a stage that knows the types which the one before has learnt."""
 
     def __str__(self) -> str:
-        return "write"
+        return "apply the learnt types"
 
 
 @dataclass(frozen=True)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -18,11 +19,9 @@ from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.dataset import decoding
 from peerdisco.dataset.csv_source import csv_source
-from peerdisco.dataset.declared import (
-    Columns,
-    types_of,
-)
+from peerdisco.dataset.declared import Columns, declared_schema, types_of
 from peerdisco.dataset.files import File, files_of, warn_of_folders
+from peerdisco.dataset.json_tables import json_tables
 from peerdisco.dataset.parquet_source import parquet_source
 from peerdisco.dataset.python_steps import Read
 from peerdisco.dataset.schemas import VALUE
@@ -71,7 +70,11 @@ def source_of(
         return parquet_source(cluster, replace(source, encoding=None), files, declared)
     if form == "jsonl":
         warn_of_folders(source.name, files, declared)
-        return replace(source, reader=json_reader)
+        if columns is None:
+            return replace(source, reader=json_reader)
+        schema = declared_schema(declared)
+        read, reader = Read(decoding.tables, False, schema), partial(json_tables, schema=schema)
+        return replace(source, read=read, reader=reader, schema=schema, selects=True)
     if declared:
         raise BadInput(f"the format {form} has fixed columns, so it takes no schema=")
     if form == "text":

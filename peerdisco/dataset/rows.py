@@ -1,4 +1,4 @@
-"""Rows as Python objects and as tables, and the forms in which functions get and give batches."""
+"""Rows as Python objects and as tables. Next: `batches.py`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import dataclasses
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from importlib import import_module
 from itertools import chain, repeat
 from typing import Any
 
@@ -15,14 +14,24 @@ import numpy as np
 import pyarrow as pa
 
 from peerdisco.dataflow.collect import columns
-from peerdisco.dataflow.columns import is_table
+from peerdisco.dataflow.columns import ManyRecords
 from peerdisco.dataflow.columns.arrays import array_of, values_of
-from peerdisco.dataflow.columns.frames import to_frame
-from peerdisco.dataflow.columns.tables import as_table, copied
+from peerdisco.dataflow.columns.conversion import Misfit, array_as
+from peerdisco.dataflow.columns.nesting import is_extension, types_within
+from peerdisco.dataflow.columns.tables import as_table
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataflow.snapshot_records import take_chunk
 from peerdisco.dataset.engine import batch_rows
-from peerdisco.dataset.schemas import FILLER, VALUE, Wanted, conformed, is_wanted, names_of, unified
+from peerdisco.dataset.schemas import (
+    FILLER,
+    VALUE,
+    Wanted,
+    conformed,
+    fitting,
+    is_wanted,
+    names_of,
+    unified,
+)
 from peerdisco.errors import BadQuery
 from peerdisco.native import types_of
 
@@ -30,6 +39,22 @@ OBJECTS_MAX = 1 << 14
 """The most rows that are Python objects at a time, so that they stay in the processor's cache."""
 PICKLES = pa.schema([("peerdisco: pickles", pa.large_binary())])
 """Objects on their way from one function to another."""
+CELLS_MAX, CELLS_RATIO = 1 << 24, 100
+"""A chunk is refused with more cells, if these are so many times its values: its keys are data."""
+
+
+class Chunk(ManyRecords):
+    """Some rows, as the Python values of each column.
+
+    Attributes:
+        bare: The first row that was no dictionary, and has become the column `value`.
+    """
+
+    def __init__(self, columns: dict[str, Any], count: int, bare: object = None) -> None:
+        self.columns, self.count, self.bare = columns, count, bare
+
+    def __len__(self) -> int:
+        return self.count
 
 
 def rows_of(table: pa.Table) -> Iterator[Any]:
@@ -37,9 +62,20 @@ def rows_of(table: pa.Table) -> Iterator[Any]:
     names = names_of(table.schema)
     for start in range(0, len(table), OBJECTS_MAX):
         part = table.slice(start, OBJECTS_MAX)
-        values = [values_of(part[name]) for name in names]
+        values = [values_in(part, name) for name in names]
         rows = zip(*values, strict=True) if names else repeat((), len(part))
         yield from values[0] if names == [VALUE] else map(dict, map(zip, repeat(names), rows))
+
+
+def values_in(table: pa.Table, name: str) -> list[Any]:
+    """The values of a column in Python. Raises BadQuery."""
+    try:
+        return values_of(table[name])
+    except (ValueError, OverflowError) as error:
+        raise BadQuery(
+            f"the column {name!r} has a value that Python cannot hold ({error}): convert it in "
+            "SQL, or take tables of Arrow"
+        ) from None
 
 
 def in_tables(rows: Iterable[Any], convert: Callable[[list[Any]], pa.Table]) -> Iterator[pa.Table]:
@@ -51,28 +87,78 @@ def in_tables(rows: Iterable[Any], convert: Callable[[list[Any]], pa.Table]) -> 
         count = min(8 * count, batch_rows(table), OBJECTS_MAX)  # later rows may be larger
 
 
-def table_of(
-    rows: Sequence[Any], wanted: Wanted = None, declared: Iterable[pa.Field] = ()
-) -> pa.Table:
-    """Make a table of the wanted columns of rows. Raises BadQuery."""
-    kinds = types_of(rows)
-    if kinds == {str} and is_wanted(VALUE, wanted):
-        return pa.Table.from_arrays([pa.array(rows, pa.string())], [VALUE])
+def chunk_of(rows: Sequence[Any], wanted: Wanted = None) -> Chunk:
+    """Take the wanted columns of rows. Raises BadQuery."""
+    kinds, bare = types_of(rows), None
+    if kinds == {str}:
+        return Chunk({VALUE: rows} if is_wanted(VALUE, wanted) else {}, len(rows), rows[0])
     if kinds != {dict}:
-        rows = list(map(_as_mapping, rows))
-    names = dict.fromkeys(chain.from_iterable(rows))
-    types = {one.name: one.type for one in declared if _is_never_guessed(one.type)}
+        given, rows = rows, list(map(_as_mapping, rows))
+        pairs = zip(given, rows, strict=True)
+        bare = next((one for one, row in pairs if one is not None and row.get(VALUE) is one), None)
+    keys = map(column_name, dict.fromkeys(chain.from_iterable(rows)))
+    names = [name for name in keys if is_wanted(name, wanted)]
+    if (cells := len(names) * len(rows)) > CELLS_MAX and cells > CELLS_RATIO * sum(map(len, rows)):
+        raise BadQuery(
+            f"{len(rows)} rows have {len(names)} different keys, such as {names[-1]!r}, and each "
+            "would be a column: put them into one with map(lambda row: {'data': row})"
+        )
+    return Chunk({name: [row.get(name) for row in rows] for name in names}, len(rows), bare)
+
+
+def table_of(chunk: Chunk, likely: Iterable[pa.Field] = ()) -> pa.Table:
+    """Make a table with the types that the values show. Raises BadQuery.
+
+    Types that values never show are taken from `likely`, for columns that fit them as they are.
+    """
+    kinds = {field.name: field.type for field in likely if is_never_guessed(field.type)}
     arrays = {
-        name: _array(name, [row.get(name) for row in rows], types.get(name))
-        for name in map(_name, names)
-        if is_wanted(name, wanted)
+        name: _likely_array(name, values, kinds.get(name)) for name, values in chunk.columns.items()
     }
-    return pa.table(arrays or {FILLER: pa.nulls(len(rows))})
+    return pa.table(arrays or {FILLER: pa.nulls(len(chunk))})
 
 
-def _is_never_guessed(kind: pa.DataType) -> bool:
-    inner = (kind.field(number).type for number in range(kind.num_fields))
-    return kind == pa.uint64() or pa.types.is_map(kind) or any(map(_is_never_guessed, inner))
+def is_never_guessed(kind: pa.DataType) -> bool:
+    """Whether an array of a type's values would get another type, or none."""
+    return any(
+        one == pa.uint64()
+        or pa.types.is_map(one)
+        or is_extension(one)
+        or (one is not kind and getattr(one, "unit", "") == "ns")
+        for one in types_within(kind)
+    )
+
+
+def _likely_array(name: str, values: Any, kind: pa.DataType | None) -> Any:
+    if kind is not None:
+        with suppress(Misfit):
+            array = array_as(values, kind)
+            if repr(values_of(array)) == repr(values):
+                return array
+    return guessed_array(name, values)
+
+
+def fitted(
+    some: Any, declared: pa.Schema | None, read: pa.Schema, *, has_json: bool = False
+) -> pa.Table:
+    """The columns `read` of a chunk or a table. Raises BadQuery, also for one not `declared`."""
+    is_chunk = isinstance(some, Chunk)
+    if declared is not None:
+        names = list(some.columns) if is_chunk else names_of(some.schema)
+        names += [VALUE] * (is_chunk and some.bare is not None)
+        for name in (name for name in names if name not in declared.names):
+            bare = f"{shown(some.bare)} is no dictionary, and " * (name == VALUE and is_chunk)
+            raise BadQuery(
+                f"{bare}schema= has no column {name!r}: it has {', '.join(declared.names)}"
+            )
+    if not is_chunk:
+        return conformed(some, read)
+    arrays = []
+    for field in read:
+        with fitting(field):
+            values = some.columns.get(field.name) or [None] * len(some)
+            arrays.append(array_as(values, field.type, has_json=has_json))
+    return pa.Table.from_arrays(arrays, schema=read)
 
 
 def _as_mapping(row: Any) -> Mapping[str, Any]:
@@ -83,22 +169,19 @@ def _as_mapping(row: Any) -> Mapping[str, Any]:
     return row._asdict() if hasattr(row, "_fields") else {VALUE: row}
 
 
-def _name(key: object) -> str:
+def column_name(key: object) -> str:
+    """The key of a row as the name of its column. Raises BadQuery."""
     if not isinstance(key, str):
         raise BadQuery(f"the keys of a row name its columns, so they are strings; got {shown(key)}")
     return key
 
 
-def _array(name: str, values: Any, kind: pa.DataType | None = None) -> Any:
-    if kind is not None:
-        with suppress(pa.ArrowException, OverflowError, TypeError, KeyError):
-            array = pa.array(values, kind)  # it would cut 1.5 to 1
-            if any(array.to_pylist(maps_as_pydicts=how) == values for how in (None, "strict")):
-                return array
+def guessed_array(name: str, values: Any) -> Any:
+    """An array of the type that a column's values show. Raises BadQuery."""
     if isinstance(values, pa.Array | pa.ChunkedArray):
         return values
     if isinstance(values, np.ndarray) and values.ndim > 1:
-        inner = _array(name, values.reshape(-1, *values.shape[2:]))
+        inner = guessed_array(name, values.reshape(-1, *values.shape[2:]))
         return pa.FixedSizeListArray.from_arrays(inner, values.shape[1])
     if isinstance(values, np.ndarray) and not values.dtype.hasobject:
         return pa.array(values)
@@ -110,22 +193,24 @@ def _array(name: str, values: Any, kind: pa.DataType | None = None) -> Any:
             "row, return it in a list"
         )
     try:
-        return array_of(values := list(values))
+        values = list(values)
+        return pa.array(values, pa.string()) if types_of(values) == {str} else array_of(values)
     except ValueError as error:
         kinds = " and ".join(sorted({type(one).__name__ for one in values if one is not None}))
         raise BadQuery(
             f"the column {name!r} has {kinds}, which fit no one type: {error}. Convert its values "
-            "with map; a dictionary gives a row several columns"
+            "with map, or name its type in schema=; a dictionary gives a row several columns"
         ) from None
 
 
 def pickled(rows: Iterable[Any]) -> Iterator[pa.Table]:
     """Pack any objects into tables of the schema `PICKLES`."""
+    return in_tables(rows, lambda some: packed(some, len(some)))
 
-    def convert(some: list[Any]) -> pa.Table:
-        return pa.table([[cloudpickle.dumps(some), *repeat(None, len(some) - 1)]], schema=PICKLES)
 
-    return in_tables(rows, convert)
+def packed(objects: list[Any], rows: int) -> pa.Table:
+    """A table of the schema `PICKLES`, which counts as so many rows."""
+    return pa.table([[cloudpickle.dumps(objects), *repeat(None, rows - 1)]], schema=PICKLES)
 
 
 def unpickled(tables: Iterable[pa.Table]) -> Iterator[Any]:
@@ -141,45 +226,3 @@ def concatenated(tables: Sequence[pa.Table]) -> pa.Table:
         return tables[0]
     schema = unified(table.schema for table in tables)
     return pa.concat_tables(conformed(table, schema) for table in tables)
-
-
-def _numpy(column: Any) -> Any:
-    if pa.types.is_fixed_size_list(column.type) and not column.null_count:
-        inner = _numpy(pa.chunked_array([column.combine_chunks().flatten()]))
-        return inner.reshape(len(column), column.type.list_size, *inner.shape[1:])
-    if pa.types.is_integer(column.type) and column.null_count:  # floats would round them
-        return np.array(column.to_pylist(), object)
-    return np.array(column.to_numpy())
-
-
-FORMATS: dict[str, Callable[[pa.Table], Any]] = {
-    "arrow": lambda table: table,
-    "pandas": to_frame,
-    "polars": lambda table: import_module("polars").from_arrow(table),
-    "numpy": lambda table: {name: _numpy(table[name]) for name in table.column_names},
-    "rows": lambda table: list(rows_of(table)),
-}
-"""How a function gets a batch."""
-
-
-def returned_tables(result: Any) -> Iterator[pa.Table]:
-    """Copy what a function has made of a batch: a table, columns, rows, or a generator of such."""
-    if isinstance(result, Iterator) and not is_table(result):
-        yield from chain.from_iterable(map(returned_tables, result))
-    elif isinstance(result, list):
-        yield table_of(result)
-    elif isinstance(result, Mapping | np.ndarray):
-        named = result if isinstance(result, Mapping) else {VALUE: result}
-        yield copied(pa.table({_name(name): _array(name, one) for name, one in named.items()}))
-    elif hasattr(result, "to_frame"):
-        raise BadQuery(
-            "a Series may be a row or a column: return [series.to_dict()] for one row, with the "
-            "keys of its group among its values, or {'name': series} for a column"
-        )
-    elif not is_table(result):
-        raise BadQuery(
-            "a function of batches returns a table, a dictionary of columns or a list of rows; "
-            f"got {shown(result)}"
-        )
-    elif getattr(result, "shape", None) != (0, 0):
-        yield copied(as_table(result))

@@ -7,10 +7,10 @@ part of the graph is run by itself, and replaced by its stored result.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache
+from functools import partial
 from importlib import import_module
 from itertools import zip_longest
 from typing import Any, NamedTuple
@@ -21,6 +21,7 @@ from peerdisco.client.errors import BadJob, PeerdiscoError
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.inline import LazyCluster
 from peerdisco.client.jobs.progress import show_warnings
+from peerdisco.client.jobs.side_results import findings_of, values_of_job
 from peerdisco.client.resolve import Peer
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting.stages import Stage
@@ -28,17 +29,26 @@ from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset import decoding
 from peerdisco.dataset.engine import planning_engine
 from peerdisco.dataset.expressions import bounds
-from peerdisco.dataset.learning import learnt, prefix_of
-from peerdisco.dataset.nodes import Node, bound, known_schema, walk
-from peerdisco.dataset.python_steps import Broadcast, Exchange, Read, Tabulate
+from peerdisco.dataset.json_tables import json_chunks
+from peerdisco.dataset.learning import Bindings
+from peerdisco.dataset.nodes import Node, input_name, known_schema, walk
+from peerdisco.dataset.python_steps import Broadcast, Exchange, Read, Settle, Tabulate
 from peerdisco.dataset.results import stored_tables
-from peerdisco.dataset.schemas import empty, narrowed
+from peerdisco.dataset.schemas import empty, lowered, narrowed
 from peerdisco.dataset.sources import Source
 from peerdisco.dataset.spool import serialized
 from peerdisco.dataset.stages import StagePlan, copy_of, prune, stages_of
 from peerdisco.dataset.steps import KEY, Filter, Join, Sort
-from peerdisco.dataset.tasks import NO_ROWS, DatasetStage, Session, by_sort_key, without_sort_key
-from peerdisco.functions.readers import arrow_reader
+from peerdisco.dataset.tasks import (
+    NO_ROWS,
+    DatasetStage,
+    Session,
+    as_output,
+    as_result,
+    by_sort_key,
+    without_sort_key,
+)
+from peerdisco.functions.readers import arrow_reader, json_reader
 from peerdisco.program.per_process import per_process
 
 SMALL_BYTES = 16 << 20
@@ -96,7 +106,8 @@ class Run:
 
     def result(self, query: Node, **output: str) -> Result:
         """Run a query, whose last job gets the options for an `output`."""
-        root = copy_of(query)
+        # Each task has only the types that it has learnt itself, and a result is one table.
+        root = copy_of(Node(Settle(), (query,)) if query.is_learning else query)
         prune(root)
         try:
             for node in walk(root):
@@ -151,7 +162,8 @@ class Run:
         wanted = None if node.wanted is None else [*node.wanted, KEY]
         node.inputs = (Node(sort.keyed(), node.inputs, wanted=wanted),)
         keyed = self._store(root, node.inputs[0])
-        functions = {"map_reader": arrow_reader, "map": by_sort_key, "reduce": without_sort_key}
+        reduce = partial(without_sort_key, finish=_finish(output) or as_result)
+        functions = {"map_reader": arrow_reader, "map": by_sort_key, "reduce": reduce}
         arguments = {"input": keyed.urls, "sort": "total", "split_size": None, **functions}
         result = self._job({**arguments, "max_bad_records": None}, [f"  {sort}"], output)
         schema = keyed.schema and narrowed(
@@ -183,7 +195,7 @@ class Run:
     def _pipeline(self, query: Node, output: Mapping[str, str] | None) -> Result:
         root = copy_of(query)
         prune(root)
-        _push_filters(root)
+        _tell_readers(root)
         stages = stages_of(root)
         names = [_stage_name(number, stage) for number, stage in enumerate(stages)]
         texts = ["\n".join(stage.lines()) for stage in stages]
@@ -192,14 +204,14 @@ class Run:
             + f"\n{text}".replace("\n", "\n    ")
             for name, stage, text in zip(names, stages, texts, strict=True)
         ]
-        reads = {f"input{node.number}": node for node in walk(root) if isinstance(node.step, Read)}
+        reads = {input_name(node): node for node in walk(root) if isinstance(node.step, Read)}
         arguments, readers = self._inputs(reads)
         arguments["pipeline"] = [
             (
                 "group_label" if stage.is_shuffled else "split",
                 Stage(
                     name,
-                    process=_process(stage, following, reads, root, is_written=bool(output)),
+                    process=_process(stage, following, reads, root, _finish(output)),
                     input_chain=readers if stage is stages[0] else (),
                     combine=True,
                     description=text,
@@ -217,11 +229,11 @@ class Run:
         """The options of a job that reads these sources, and the reader of each input."""
         inputs, readers = {}, {}
         for name, node in reads.items():
+            wanted = node.wanted
+            if wanted is not None and self._options.get("max_bad_records"):
+                wanted = lowered([*wanted, *node.source.read.declared])
             if node.source.inputs:
-                inputs[name], readers[name] = (
-                    node.source.inputs,
-                    node.source.reader_for(node.wanted),
-                )
+                inputs[name], readers[name] = node.source.inputs, node.source.reader_for(wanted)
             if node.source.may_lack_tasks(self.cluster):
                 inputs[name + NO_ROWS], readers[name + NO_ROWS] = ["raw://nothing"], None
         encodings = {node.source.encoding for node in reads.values()} - {None}
@@ -253,17 +265,8 @@ class Run:
 
     def _schema(self, root: Node) -> pa.Schema | None:
         """The schema of the last job's result, with the types that its tasks have learnt."""
-        job = self.jobs[-1]
-
-        @cache
-        def schema_of(node: Node) -> pa.Schema | None:
-            if node.binding is None and isinstance(node.step, Tabulate):
-                keys = (key for key in job.oob_list() if key.startswith(prefix_of(node)))
-                return learnt(map(job.oob_get, keys))
-            binding = node.binding or bound(node, planning_engine(), schema_of)
-            return binding and binding.schema
-
-        return schema_of(root)
+        notes, found = partial(values_of_job, self.jobs[-1]), partial(findings_of, self.jobs[-1])
+        return Bindings(planning_engine(), [root], notes, found).schema(root)
 
 
 class Explanation(Run):
@@ -290,7 +293,11 @@ class Explanation(Run):
 
 def _only_reads(node: Node) -> bool:
     """Whether repeating a step costs less than storing its rows, and cannot give others."""
-    return isinstance(node.step, Read | Tabulate)
+    return isinstance(node.step, Read | Tabulate | Settle)
+
+
+def _finish(output: Mapping[str, str] | None) -> Callable[[pa.Table], pa.Table] | None:
+    return None if output is None else as_output if output else as_result
 
 
 def _part(job: str) -> list[str]:
@@ -315,8 +322,8 @@ def _lacking(packages: Iterable[object]) -> Iterator[str]:
             yield f"{name}=={import_module(name).__version__}" if name == "duckdb" else name
 
 
-def _push_filters(root: Node) -> None:
-    """Tell each source of Parquet what the filters directly after it demand."""
+def _tell_readers(root: Node) -> None:
+    """Let Parquet skip what the filters after it exclude, and JSON what no function gets."""
     readers: dict[Node, list[Node]] = {node: [] for node in walk(root)}
     for node in readers:
         for one in node.inputs:
@@ -328,12 +335,17 @@ def _push_filters(root: Node) -> None:
                 found += bounds(step.condition, node.source.stored)
                 following = readers[following[0]]
             node.source = replace(node.source, bounds=found)
+        is_unread = len(following) == 1 and getattr(following[0].step, "is_irregular", False)
+        if is_unread and isinstance(node.step, Read) and node.source.reader is json_reader:
+            node.step = replace(node.step, gives_rows=False)
+            node.source = replace(node.source, reader=partial(json_chunks, wanted=node.wanted))
 
 
 def _stage_name(number: int, stage: StagePlan) -> str:
     if not number:
         return "read"
-    step = next(node.step for node in stage.nodes if not isinstance(node.step, Exchange))
+    steps = (node.step for node in stage.nodes if not isinstance(node.step, Exchange | Settle))
+    step = next(filter(str, steps), "write")
     words = ["join"] if isinstance(step, Join) else str(step).split()
     return f"{words[0]}{number}"
 
@@ -343,8 +355,7 @@ def _process(
     following: StagePlan | None,
     reads: Mapping[str, Node],
     root: Node,
-    *,
-    is_written: bool,
+    finish: Callable[[pa.Table], pa.Table] | None,
 ) -> DatasetStage:
     arriving = [*stage.nodes, *stage.carried]
     exchanges = {node.step.name: node for node in arriving if isinstance(node.step, Exchange)}
@@ -357,6 +368,6 @@ def _process(
         exchanges or reads,
         stage.sent if following else [root],
         shuffled,
-        is_written and not following,
+        None if following else finish,
         per_process(Session),
     )

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from peerdisco.dataset.engine import planning_engine
-from peerdisco.dataset.nodes import Node, bound, walk
+from peerdisco.dataset.nodes import Node, bound_early, walk
 from peerdisco.dataset.python_steps import Broadcast, Exchange, Function, Read
-from peerdisco.dataset.schemas import is_wanted
-from peerdisco.dataset.steps import EVERY, Join, PartialAggregate, Partitioning, lowered
+from peerdisco.dataset.schemas import is_wanted, lowered
+from peerdisco.dataset.steps import EVERY, Join, PartialAggregate, Partitioning
 
 
 @dataclass(eq=False)
@@ -80,7 +80,7 @@ def stages_of(root: Node) -> list[StagePlan]:
     """Put exchanges into a graph, bind it, and return its stages. Raises BadQuery."""
     stages = _Cutter(root).stages
     for node in walk(root):
-        node.binding = bound(node, planning_engine())
+        node.binding = bound_early(node, planning_engine())
     return stages
 
 

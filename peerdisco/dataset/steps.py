@@ -7,14 +7,26 @@ A step is a value that knows nothing of its inputs. Next: `nodes.py`, which join
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain
 
 import pyarrow as pa
+from duckdb.sqltypes import DuckDBPyType
 
+from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.engine import Engine, quoted
-from peerdisco.dataset.expressions import Division, Expression, column
-from peerdisco.dataset.schemas import UNKNOWN, Wanted, family, field_of, names_of, unified
+from peerdisco.dataset.expressions import JOIN, Division, Expression, Use, column
+from peerdisco.dataset.schemas import (
+    FILLER,
+    UNKNOWN,
+    Wanted,
+    common_of,
+    family,
+    field_of,
+    lowered,
+    names_of,
+)
+from peerdisco.dataset.sql_types import fed_type
 from peerdisco.errors import BadQuery
 
 FIRST, SECOND = INPUTS = "\0first", "\0second"
@@ -22,17 +34,14 @@ FIRST, SECOND = INPUTS = "\0first", "\0second"
 LEFT, RIGHT = ALIASES = '"left side"', '"right side"'
 KEY = "peerdisco: key"
 """A column of bytes that sort and compare as a row's keys do."""
+DRAWN = "peerdisco: drawn"
+"""The column of a random term of an order."""
 EVERY = ("peerdisco: every column",)
 """The keys of a step that compares whole rows."""
 
 Keys = tuple[str, ...]
 Partitioning = tuple[frozenset[str], ...] | None
 """For each key of the last shuffle, the columns that still hold it; None if rows are anywhere."""
-
-
-def lowered(names: Iterable[str]) -> frozenset[str]:
-    """Names as SQL compares them."""
-    return frozenset(map(str.lower, names))
 
 
 def over(statement: str, inputs: Sequence[str], *, swapped: bool = False) -> str:
@@ -42,7 +51,9 @@ def over(statement: str, inputs: Sequence[str], *, swapped: bool = False) -> str
     return statement
 
 
-def columns_of(engine: Engine, statement: str, *schemas: pa.Schema) -> list[tuple[pa.Field, str]]:
+def columns_of(
+    engine: Engine, statement: str, *schemas: pa.Schema
+) -> list[tuple[pa.Field, DuckDBPyType]]:
     """The columns of a statement over inputs of these schemas. Raises BadQuery."""
     views = {f"t{side}": schema for side, schema in enumerate(schemas)}
     return engine.columns(over(statement, list(views)), views)
@@ -75,6 +86,19 @@ class SqlStep(Step):
         """The statement over `INPUTS` of these schemas. Raises BadQuery."""
         raise NotImplementedError
 
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        """What it evaluates."""
+        return ()
+
+    def reads(self, side: int) -> Iterable[str]:
+        keys = self.shuffle_keys(side) or ()
+        return [*keys, *(name for one in self.expressions for name in one.columns)]
+
+    def uses(self, _side: int) -> list[Use]:
+        """How its expressions use the columns of an input."""
+        return [use for one in self.expressions for use in one.uses]
+
     def origin(self, name: str) -> Expression:
         """What a column of the result is made of."""
         return column(name)
@@ -85,10 +109,6 @@ class SqlStep(Step):
 
     def partitioning(self, *inputs: Partitioning) -> Partitioning:
         return inputs[0] and tuple(frozenset(filter(self.keeps, key)) for key in inputs[0])
-
-
-def _columns(expressions: Iterable[Expression]) -> list[str]:
-    return [name for one in expressions for name in one.columns]
 
 
 def _listed(names: Iterable[str]) -> str:
@@ -116,8 +136,9 @@ class Filter(SqlStep):
     def __str__(self) -> str:
         return f"filter {self.condition.shown}"
 
-    def reads(self, _side: int) -> Iterable[str]:
-        return self.condition.columns
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        return [self.condition]
 
     def statement(self, _engine: Engine, *_: pa.Schema) -> str:
         return f"SELECT * FROM {FIRST} WHERE {self.condition.text}"
@@ -125,18 +146,24 @@ class Filter(SqlStep):
 
 @dataclass(frozen=True)
 class Project(SqlStep):
-    """New columns, in place of the input's or beside them."""
+    """New columns, in place of the input's, or beside all but those that it `drops`."""
 
     results: Mapping[str, Expression]
     keeps_others: bool
+    drops: Keys = ()
 
     def __str__(self) -> str:
+        if self.drops:
+            return ""
+        if DRAWN in self.results:
+            return f"draw {self.results[DRAWN].shown}"
         if KEY in self.results:
             return f"prepare the sort by {self.results[KEY].shown}"
         return f"{'with_columns' if self.keeps_others else 'select'} {_assignments(self.results)}"
 
-    def reads(self, _side: int) -> Iterable[str]:
-        return _columns(self.results.values())
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        return list(self.results.values())
 
     def needs(self, side: int, wanted: Wanted) -> Wanted:
         passed = wanted and lowered(wanted) - lowered(self.results) if self.keeps_others else ()
@@ -150,11 +177,13 @@ class Project(SqlStep):
         return self.keeps_others if own is None else own.text.lower() == quoted(name)
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
-        passed = schemas[0].names if self.keeps_others else ()
+        passed = [n for n in schemas[0].names if self.keeps_others and n not in self.drops]
         others = [quoted(name) for name in passed if name.lower() not in lowered(self.results)]
         made = [f"{one.text} AS {quoted(name)}" for name, one in self.results.items()]
         # A replaced column keeps its place, yet each result may use those before it.
         places = {name.lower(): name for name in (*passed, *self.results)}
+        if not places:
+            return f"SELECT NULL AS {quoted(FILLER)} FROM {FIRST}"
         inner = f"SELECT {', '.join([*others, *made])} FROM {FIRST}"
         return f"SELECT {_listed(places.values())} FROM ({inner})"
 
@@ -174,8 +203,9 @@ class Aggregate(SqlStep):
     def by(self) -> str:
         return f" by {', '.join(self.keys)}" if self.keys else ""
 
-    def reads(self, _side: int) -> Iterable[str]:
-        return [*self.keys, *_columns(self.results.values())]
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        return list(self.results.values())
 
     def needs(self, side: int, _wanted: Wanted) -> Wanted:
         return None if self.division else lowered(self.reads(side))
@@ -203,7 +233,7 @@ class Aggregate(SqlStep):
         """The division's calls with their types; none if a mean is of times, which have no sum."""
         assert self.division is not None
         statement = f"SELECT {', '.join(map(''.join, self.division.calls))} FROM {FIRST}"
-        kinds = (kind for _, kind in columns_of(engine, statement, schema))
+        kinds = (str(kind) for _, kind in columns_of(engine, statement, schema))
         calls = [(*call, kind) for call, kind in zip(self.division.calls, kinds, strict=True)]
         return [] if any(name == "avg" and kind != "DOUBLE" for name, _, kind in calls) else calls
 
@@ -234,6 +264,10 @@ class PartialAggregate(SqlStep):
 
     def __str__(self) -> str:
         return f"{self.whole}, within each task"
+
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        return self.whole.expressions
 
     def reads(self, side: int) -> Iterable[str]:
         return self.whole.reads(side)
@@ -266,8 +300,12 @@ class Distinct(SqlStep):
         kept = f", first by {_shown(self.order)}" if self.order else ""
         return f"distinct {keys}{kept}{'' if self.is_final else ', within each task'}"
 
-    def reads(self, _side: int) -> Iterable[str]:
-        return () if self.keys == EVERY else [*self.keys, *_columns(self.order)]
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        return self.order
+
+    def reads(self, side: int) -> Iterable[str]:
+        return () if self.keys == EVERY else [*self.keys, *super().reads(side)]
 
     def needs(self, side: int, wanted: Wanted) -> Wanted:
         return None if self.keys == EVERY else super().needs(side, wanted)
@@ -280,6 +318,8 @@ class Distinct(SqlStep):
             lowered(self.keys) == lowered(schemas[0].names) and not self.order
         ):
             return f"SELECT DISTINCT * FROM {FIRST}"
+        for key in self.keys:
+            field_of(schemas[0], key)
         order = f"ORDER BY {_order(self.order)}" if self.order else ""
         place = f"row_number() OVER (PARTITION BY {_listed(self.keys)} {order})"
         return f"SELECT * FROM {FIRST} QUALIFY {place} = 1"
@@ -297,8 +337,9 @@ class Sort(SqlStep):
         what = "sort" if self.count is None else f"first {self.count}"
         return f"{what} by {_shown(self.order)}{'' if self.is_final else ', within each task'}"
 
-    def reads(self, _side: int) -> Iterable[str]:
-        return _columns(self.order)
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        return self.order
 
     def shuffle_keys(self, _side: int) -> Keys | None:
         return () if self.is_final else None
@@ -311,8 +352,28 @@ class Sort(SqlStep):
         """The step that adds `KEY`. Row numbers let many equal rows go to several tasks."""
         terms = ", ".join(f"sortable({one.text}), '{one.order}'" for one in self.order)
         text = f"create_sort_key({terms}, row_number() OVER (), 'ASC NULLS LAST')"
-        key = Expression(text, _shown(self.order), tuple(self.reads(0)))
+        key = Expression(text, _shown(self.order), tuple(self.reads(0)), uses=tuple(self.uses(0)))
         return Project({KEY: key}, keeps_others=True)
+
+
+def drawn_once(step: Distinct | Sort) -> list[Step]:
+    """The steps that choose rows within each task, and then among all, in one and the same order.
+
+    A random term is drawn before both, or the rows of a small task would win too often.
+    """
+    random = [place for place, term in enumerate(step.order) if term.is_random]
+    names = {place: DRAWN + "'" * number for number, place in enumerate(random)}
+    order = [
+        replace(column(names[place]), shown=term.shown, order=term.order)
+        if place in names
+        else term
+        for place, term in enumerate(step.order)
+    ]
+    both: list[Step] = [replace(step, order=order, is_final=final) for final in (False, True)]
+    if not names:
+        return both
+    drawn = {name: step.order[place] for place, name in names.items()}
+    return [Project(drawn, keeps_others=True), *both, Project({}, True, tuple(drawn))]
 
 
 @dataclass(frozen=True)
@@ -361,6 +422,9 @@ class Join(SqlStep):
     def reads(self, side: int) -> Iterable[str]:
         return self.keys[side]
 
+    def uses(self, side: int) -> list[Use]:
+        return [Use(key, within=(JOIN,)) for key in self.keys[side]]
+
     def needs(self, side: int, wanted: Wanted) -> Wanted:
         return super().needs(side, () if side and self.only_filters else wanted)
 
@@ -383,7 +447,7 @@ class Join(SqlStep):
     def _common_keys(self) -> frozenset[str]:
         return lowered(a for a, b in zip(*self.keys, strict=True) if a.lower() == b.lower())
 
-    def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
+    def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
         left, right = schemas
         padded = {"left": [right], "full": schemas}.get(self.how, ())
         if any(UNKNOWN in schema.names for schema in padded):
@@ -391,8 +455,10 @@ class Join(SqlStep):
                 "one side has no rows, so its columns are unknown: pass schema= where it is read "
                 "or made"
             )
-        pairs = zip(*self.keys, strict=True)
-        condition = " AND ".join(_equality(field_of(left, a), field_of(right, b)) for a, b in pairs)
+        condition = " AND ".join(
+            _equality(engine, field_of(left, one), field_of(right, other))
+            for one, other in zip(*self.keys, strict=True)
+        )
         added = [] if self.only_filters else names_of(right)
         added = [name for name in added if name.lower() not in self._common_keys]
         if clashes := [name for name in added if name.lower() in lowered(left.names)]:
@@ -411,7 +477,7 @@ class Join(SqlStep):
         return f"SELECT {', '.join(columns)} FROM {FIRST} {self.how} JOIN {SECOND} ON {condition}"
 
 
-def _equality(left: pa.Field, right: pa.Field) -> str:
+def _equality(engine: Engine, left: pa.Field, right: pa.Field) -> str:
     """Compare two keys so that only those are equal which a shuffle brings together."""
     kinds = left.type, right.type
     if not _can_match(*kinds):
@@ -420,17 +486,25 @@ def _equality(left: pa.Field, right: pa.Field) -> str:
             "convert one with with_columns"
         )
     sides = [f"{LEFT}.{quoted(left.name)}", f"{RIGHT}.{quoted(right.name)}"]
-    if left.type != right.type and any(map(pa.types.is_floating, kinds)):
+    has_floats = any(pa.types.is_floating(one) for kind in kinds for one in types_within(kind))
+    if left.type != right.type and has_floats:  # DuckDB would compare integers as the narrower
+        common = "DOUBLE"
+        if left.type.num_fields:
+            both = pa.schema({KEY: common_of(left.name, kinds)})
+            common = str(columns_of(engine, f"FROM {FIRST}", both)[0][1])
         sides = [
-            f"{side}{'::VARCHAR' * pa.types.is_decimal(kind)}::DOUBLE"
+            f"{side}{'::VARCHAR' * pa.types.is_decimal(kind)}::{common}"
             for side, kind in zip(sides, kinds, strict=True)
         ]
     return " = ".join(sides)
 
 
 def _can_match(left: pa.DataType, right: pa.DataType) -> bool:
+    is_disguised = fed_type(left) != left or fed_type(right) != right
+    if is_disguised and left != right and pa.null() not in (left, right):
+        return False
     try:
-        unified(pa.schema({KEY: kind}) for kind in (left, right))
+        common_of(KEY, [left, right])
     except BadQuery:
         return family(left) == family(right)
     return True

@@ -7,10 +7,11 @@ functions pass objects one by one, and only what is read twice or arrives mixed 
 from __future__ import annotations
 
 import os
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from decimal import Decimal
 from functools import lru_cache, partial
 from itertools import chain, count, groupby, islice
 from typing import Any
@@ -19,12 +20,13 @@ import pyarrow as pa
 
 from peerdisco.dataflow.columns.columns import Columns, uncopied
 from peerdisco.dataflow.columns.frames import NULLABLE
+from peerdisco.dataflow.columns.nesting import is_extension
 from peerdisco.dataflow.columns.tables import as_table
 from peerdisco.dataflow.heavy_keys import HeavyKeys
 from peerdisco.dataflow.keys import default_partition
 from peerdisco.dataset.engine import Engine, Query, Stream
-from peerdisco.dataset.learning import learnt, noting, prefix_of
-from peerdisco.dataset.nodes import Binding, Node, bound
+from peerdisco.dataset.learning import Bindings, noting, noting_shapes, settled
+from peerdisco.dataset.nodes import Binding, Node, bound, has_unseen
 from peerdisco.dataset.python_steps import (
     BatchFunction,
     Broadcast,
@@ -33,29 +35,33 @@ from peerdisco.dataset.python_steps import (
     Read,
     RowFunction,
     Tabulate,
+    without_misfits,
 )
-from peerdisco.dataset.rows import pickled, rows_of, unpickled
+from peerdisco.dataset.rows import PICKLES, pickled, rows_of, unpickled
 from peerdisco.dataset.schemas import (
     UNKNOWN,
     conformed,
     empty,
     field_of,
+    lowered,
     narrowed,
     unified,
     visible,
 )
 from peerdisco.dataset.spool import Spools, deserialized
-from peerdisco.dataset.steps import EVERY, KEY, Join, SqlStep, lowered, over
+from peerdisco.dataset.sql_types import fed
+from peerdisco.dataset.steps import EVERY, KEY, Join, SqlStep, over
 from peerdisco.errors import BadQuery
-from peerdisco.functions.bad_records import set_aside
-from peerdisco.functions.task import Task, get, keys_with, this_input_name
+from peerdisco.functions.bad_records import are_allowed, set_aside
+from peerdisco.functions.findings import findings, report_finding
+from peerdisco.functions.task import Task, this_input_name, values_with
 from peerdisco.worker.failed_record import VALUE_CHARACTERS_MAX, record_text
 
 SQL_BYTES_DEFAULT = 1 << 30
 SQL_SHARE, HELD_SHARE = 1 / 3, 1 / 2
 """DuckDB's share of a task's `memory`, and that of the spools in what a task may buffer."""
-NOTES_MAX = 1024
-"""How many notes of types a process remembers."""
+WAITING = "waiting"
+"""The key of the finding that a step could not run without the type of an unseen column."""
 NO_ROWS = " (no rows)"
 """Ends the name of an input that only gives a source without content a task."""
 
@@ -72,7 +78,6 @@ class Session:
     engine: Engine
 
     def __init__(self) -> None:
-        self.note = lru_cache(NOTES_MAX)(get)
         self.broadcasts: dict[Node, pa.Table] = {}
 
     def __call__(self, memory_bytes: int) -> Session:
@@ -94,7 +99,7 @@ class DatasetStage:
         inputs: The sources and exchanges that it reads or carries, by their names.
         outputs: The exchanges that begin here, or the result.
         shuffled: If a shuffle follows, the exchanges that end there; else None.
-        is_written: Whether the result is the job's `output`.
+        finish: What the result's tables go through, if it is that of the query.
     """
 
     graph: Sequence[Node]
@@ -102,7 +107,7 @@ class DatasetStage:
     inputs: Mapping[str, Node]
     outputs: Sequence[Node]
     shuffled: Sequence[Node] | None
-    is_written: bool
+    finish: Callable[[pa.Table], pa.Table] | None
     session: Callable[[int], Session]
 
     @property
@@ -124,8 +129,9 @@ class _Task:
     def __init__(self, stage: DatasetStage, interface: Any, records: Any, spools: Spools) -> None:
         self._stage, self._interface, self._records = stage, interface, records
         self._spools = spools
+        self._is_first = isinstance(stage.nodes[0].step, Read)
         self._session = stage.session(interface.memory_bytes)
-        self._bindings: dict[Node, Binding] = {}
+        self._bindings = Bindings(self._session.engine, stage.graph, values_with, findings)
         self._views = count()
         self._row = 0
         """The row of the source's last table that functions are at."""
@@ -145,13 +151,20 @@ class _Task:
             for output in self._stage.outputs:
                 if _written(output) in self._live:
                     self._send(output)
+        except BadQuery:
+            if not (
+                self._is_first and has_unseen(*self._stage.nodes) and findings(WAITING) is None
+            ):
+                raise
+            deque(self._records, 0)  # the reader reports the values that it meets
+            report_finding(WAITING, b"")
         except MemoryError as error:
             error.add_note(" ".join([*self._heavy_keys(), "Give the query more memory=."]))
             raise
 
     def _receive(self) -> None:
         inputs = self._stage.inputs
-        if isinstance(self._stage.nodes[0].step, Read):
+        if self._is_first:
             self._live.add(inputs[this_input_name().removesuffix(NO_ROWS)])
             return
         for one in self._records.arriving():
@@ -173,11 +186,10 @@ class _Task:
     def _write(self, output: Node, table: pa.Table) -> None:
         step, interface, shuffled = output.step, self._interface, self._stage.shuffled
         if not isinstance(step, Exchange):
-            if self._stage.is_written:
-                table = _as_result(table)
+            table = self._stage.finish(table) if self._stage.finish else table
             interface.output(0).add(uncopied(as_table(table), (), ""))
             return
-        if output.is_typed:
+        if output.is_typed and table.schema != PICKLES:
             table = conformed(table, narrowed(table.schema, output.wanted))
         keys: list[str] = []
         if shuffled is None or (output in shuffled and step.keys == ()):
@@ -194,15 +206,9 @@ class _Task:
         return self._binding(node).schema
 
     def _binding(self, node: Node) -> Binding:
-        if (binding := node.binding or self._bindings.get(node)) is not None:
-            return binding
-        if isinstance(node.step, Tabulate):
-            notes = map(self._session.note, keys_with(prefix_of(node)))
-            binding = Binding(learnt(filter(None, notes)))
-        else:
-            binding = bound(node, self._session.engine, self._schema)
+        binding = self._bindings.of(node)
         assert binding is not None
-        return self._bindings.setdefault(node, binding)
+        return binding
 
     def _packed(self, node: Node) -> Iterable[pa.Table]:
         return pickled(self._read(node)) if node.gives_rows else self._read(node)
@@ -217,7 +223,8 @@ class _Task:
             return ()
         if isinstance(node.step, Exchange):
             if node.is_typed:
-                return map(partial(conformed, schema=self._schema(node)), self._spools.read(node))
+                settle = partial(settled, schema=self._schema(node))
+                return chain.from_iterable(map(settle, self._spools.read(node)))
         elif self._readers[node] == 1:
             return self._computed(node)
         elif node not in self._held:
@@ -231,9 +238,7 @@ class _Task:
         if isinstance(step, Read):
             entries = iter(() if this_input_name().endswith(NO_ROWS) else self._records)
             read = step.decode(entries)
-            return (
-                map(partial(conformed, schema=self._schema(node)), read) if node.is_typed else read
-            )
+            return map(partial(self._as_read, node, step), read) if node.is_typed else read
         given = node.inputs[0]
         match step:
             case SqlStep():
@@ -245,15 +250,46 @@ class _Task:
                 return step.apply(self._rows(given), reject)
             case BatchFunction():
                 return step.apply(self._read(given), reject)
+            case Tabulate(is_irregular=True):
+                return noting_shapes(node, self._read(given))
             case Tabulate():
-                convert = step.of_rows if given.gives_rows else step.of_tables
-                tables = convert(self._read(given), node.wanted, reject)
+                if given.gives_rows:
+                    tables = step.of_rows(
+                        self._read(given), node.wanted, reject, self._before(given)
+                    )
+                else:
+                    tables = step.of_tables(self._read(given), node.wanted, reject)
                 return noting(node, tables) if node.is_learning else tables
             case Limit():
                 read = self._read(given)
                 return islice(read, step.count) if node.gives_rows else step.of_tables(read)
         tables = chain.from_iterable(map(self._read, node.inputs))
         return map(partial(conformed, schema=self._schema(node)), tables)
+
+    def _as_read(self, node: Node, step: Read, table: pa.Table) -> pa.Table:
+        schema = self._schema(node)
+        if not (step.declared and step.schema):
+            return conformed(table, schema)
+
+        def reject(error: Exception, row: pa.Table, number: int) -> None:
+            self._row = number
+            self._reject(node, error, row)
+
+        def convert(some: pa.Table) -> pa.Table:
+            return conformed(some, checked)
+
+        # A bad record is bad whichever columns a query reads.
+        names = [n for n in step.declared if are_allowed() and n not in schema.names]
+        checked = pa.schema([*schema, *map(step.schema.field, names)])
+        others = pa.schema(one for one in schema if one.name not in step.declared)
+        conformed(table, others)  # no row is to blame if the files disagree
+        return without_misfits(table, convert, schema, reject)
+
+    def _before(self, node: Node) -> Iterable[pa.Field]:
+        """The columns that the functions which end in a node have got."""
+        while node.gives_rows and node.inputs:
+            node = node.inputs[0]
+        return self._schema(node) if node.is_typed and not node.gives_rows else ()
 
     def _rows(self, node: Node) -> Iterable[Any]:
         if node.gives_rows:
@@ -285,7 +321,9 @@ class _Task:
     def _subquery(self, node: Node, schema: pa.Schema) -> Query:
         is_fused = isinstance(node.step, SqlStep) and self._readers[node] == 1
         if is_fused and node in self._live and UNKNOWN not in schema.names:
-            return self._query(node)
+            binding = self._binding(node)
+            if binding.is_fusible and binding.schema.types == schema.types:
+                return self._query(node)
         name, stream = f"t{next(self._views)}", Stream(schema, self._read(node))
         size = len(node.step.data) if isinstance(node.step, Broadcast) else stream.size
         stream = stream._replace(size=self._spools.sizes.get(node, size))
@@ -305,11 +343,6 @@ class _Task:
             given = {node.inputs[0]: known.append(pa.field(UNKNOWN, pa.null()))}
             binding = bound(node, self._session.engine, given.get)
             assert binding is not None
-            if any(
-                f.name.startswith("peerdisco: ") and "struct<" in str(f.type)
-                for f in binding.schema
-            ):
-                raise BadQuery(f"{node.step}: to compare dictionaries, order their keys in schema=")
             streams = {"t": Stream(binding.inputs[0], tables)}
             yield from self._run(Query(binding.schema, over(binding.statement, ["t"]), streams))
 
@@ -344,7 +377,12 @@ def _written(output: Node) -> Node:
     return output.inputs[0] if isinstance(output.step, Exchange) else output
 
 
-def _as_result(table: pa.Table) -> pa.Table:
+def as_result(table: pa.Table) -> pa.Table:
+    """The table that all readers of a query's result get."""
+    return conformed(table, visible(table.schema))
+
+
+def as_output(table: pa.Table) -> pa.Table:
     """Integers are marked as nullable in all parts: if only some had nulls, all were rewritten."""
     assert Task.unasked is not None
     Task.unasked.exact_formats.add("csv")
@@ -364,8 +402,9 @@ def _keyed(table: pa.Table, exchange: Exchange) -> tuple[pa.Table, list[str]]:
         name = field_of(table.schema, key).name
         if exchange.drops_nulls and table[name].null_count:
             table = table.filter(table[name].is_valid())
-        if pa.types.is_nested(table[name].type):
-            hashes = pa.array(map(_hash, table[name].to_pylist()), pa.int64())
+        if pa.types.is_nested(kind := table[name].type) or is_extension(kind):
+            values = chain.from_iterable(fed(one).to_pylist() for one in table[name].chunks)
+            hashes = pa.array(map(_hash, values), pa.int64())
             table = table.append_column(name := f"{KEY} {len(keys)}", hashes)
         keys.append(name)
     return table, keys
@@ -376,6 +415,8 @@ def _hash(value: Any) -> int | None:
     if isinstance(value, dict):
         return sum(filter(None, map(_hash, value.values())))
     value = tuple(map(_hash, value)) if isinstance(value, list | tuple) else value
+    if isinstance(value, int | Decimal):  # as SQL compares it with a float
+        value = float(value)
     return None if value is None else default_partition(value, 1 << 31)
 
 
@@ -384,7 +425,9 @@ def by_sort_key(batch: pa.RecordBatch, _params: object) -> Iterator[Columns]:
     yield uncopied(as_table(batch), [KEY], "")
 
 
-def without_sort_key(records: Any, _params: object) -> Iterator[Columns]:
+def without_sort_key(
+    records: Any, _params: object, finish: Callable[[pa.Table], pa.Table] = as_result
+) -> Iterator[Columns]:
     """The reduce of the job that sorts."""
     for one in records.tables():
-        yield uncopied(_as_result(one.table.drop_columns(KEY)), (), "")
+        yield uncopied(finish(one.table.drop_columns(KEY)), (), "")

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from importlib import import_module
 from itertools import chain, islice
 from typing import Any, BinaryIO
 
@@ -105,10 +104,10 @@ def _tables(sources: Sources, batch_rows: int) -> Iterator[Any]:
 
 
 def _parquet_tables(file: BinaryIO, batch_rows: int) -> Iterator[Any]:
+    from peerdisco.dataflow.columns.parquet_file import ParquetFile
     from peerdisco.dataflow.columns.tables import as_table
 
-    parquet = import_module("pyarrow.parquet")
-    source = parquet.ParquetFile(file, buffer_size=READ_BYTES, pre_buffer=False)
+    source = ParquetFile(file, buffer_size=READ_BYTES, pre_buffer=False)
     if not source.metadata.num_rows:
         yield as_table(source.schema_arrow.empty_table())
     yield from map(as_table, source.iter_batches(batch_rows, use_threads=False))

@@ -42,17 +42,15 @@ def json_reader(
 ) -> Iterator[Any]:
     """A `map_reader` for JSON lines: each entry is the value in a line. Raises BadRow."""
     name, lines_before = origin_of(url or "a file")
-    if isinstance(fd, io.BufferedReader | io.BytesIO):  # an input stream may pass lines
-        fd = text_of(fd, name)
     number, watcher = 0, skipping_watcher()
     with at_lines(url, lambda: number):
-        for number, line in enumerate(utf8_lines(fd), lines_before + 1):
+        for number, line in enumerate(json_lines(fd, name), lines_before + 1):
             if line.isspace():
                 continue
             try:
                 value = json.loads(line)
             except (ValueError, RecursionError) as error:
-                problem, remedy = _json_problem(error)
+                problem, remedy = json_problem(error)
             else:
                 yield value
                 continue
@@ -61,7 +59,14 @@ def json_reader(
             watcher.set_aside(BadRow(problem), line, file=name, line=number)
 
 
-def _json_problem(error: Exception) -> tuple[str, str]:
+def json_lines(fd: BinaryIO, name: str) -> Iterator[bytes]:
+    """The lines that `json_reader` parses."""
+    is_file = isinstance(fd, io.BufferedReader | io.BytesIO)  # an input stream may pass lines
+    return utf8_lines(text_of(fd, name) if is_file else fd)
+
+
+def json_problem(error: Exception) -> tuple[str, str]:
+    """What is wrong with a line that did not parse, and the remedy."""
     if isinstance(error, UnicodeDecodeError):
         return "not valid UTF-8", (
             "If the text has another encoding, give it to the job, as in encoding='latin-1'"

@@ -15,8 +15,7 @@ from importlib.util import find_spec
 from typing import Any
 
 from peerdisco.dataflow.columns.arrays import PANDAS_TYPES, check_values
-from peerdisco.dataflow.columns.json_types import JsonType, ObjectType
-from peerdisco.dataflow.columns.nesting import types_within
+from peerdisco.dataflow.columns.json_types import has_json
 
 pa: Any = import_module("pyarrow")
 
@@ -165,7 +164,6 @@ def _converted(pd: Any, column: Any) -> Any:
     kind = column.type
     # In a list a time would lose its zone, and in a struct nanoseconds would become a number.
     times = [(path, one) for path, one in leaves(kind) if path and pa.types.is_timestamp(one)]
-    has_json = any(isinstance(one, JsonType | ObjectType) for one in types_within(kind))
-    if has_json or any(one.unit == "ns" if path[-1] else one.tz for path, one in times):
+    if has_json(kind) or any(one.unit == "ns" if path[-1] else one.tz for path, one in times):
         return pd.Series(column.to_pylist(), dtype=object)
     return None

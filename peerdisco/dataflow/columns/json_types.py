@@ -10,6 +10,8 @@ from collections.abc import Iterable
 from importlib import import_module
 from typing import Any
 
+from peerdisco.dataflow.columns.nesting import types_within
+
 pa: Any = import_module("pyarrow")
 
 _ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
@@ -83,6 +85,11 @@ NO_KEYS = object_of(pa.null())
 
 pa.register_extension_type(JSON)
 pa.register_extension_type(NO_KEYS)
+
+
+def has_json(kind: Any) -> bool:
+    """Whether a type is, or holds, one of these two."""
+    return any(isinstance(one, _Named) for one in types_within(kind))
 
 
 def json_texts(values: Iterable[Any]) -> Any:

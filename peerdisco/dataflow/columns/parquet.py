@@ -12,6 +12,7 @@ from itertools import accumulate
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.columns.frames import typed_batches
+from peerdisco.dataflow.columns.parquet_file import ParquetFile
 from peerdisco.dataflow.columns.range_index import range_index, with_index
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.messages import COLUMN_LEFT_OUT
@@ -42,7 +43,7 @@ def read_parquet(
     """
     try:
         is_local = isinstance(getattr(fd, "raw", fd), io.FileIO)  # there, small reads cost less
-        file = parquet.ParquetFile(fd, pre_buffer=not is_local)
+        file = ParquetFile(fd, pre_buffer=not is_local)
     except pa.ArrowInvalid as error:
         raise BadRow(f"{name} is not a whole Parquet file: {error}") from None
     index = range_index(file.schema_arrow, lambda: file.metadata.num_rows)

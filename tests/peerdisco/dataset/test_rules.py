@@ -140,11 +140,11 @@ def test_dictionaries_are_not_compared_while_the_order_of_their_keys_is_unknown(
         rows(found.group_by().agg(x="max(x)"))
 
 
-def test_types_that_cannot_widen_are_named(jsonl):
+def test_types_that_cannot_widen_are_named():
     with pytest.raises(BadQuery, match="'x' is int64 in some rows and string in others"):
-        rows(jsonl([{"x": 1}], [{"x": "1"}]))
+        rows(from_items([{"x": 1}, {"x": "1"}]))
     with pytest.raises(BadQuery, match="'x' is double, and a value of the type int64 does not"):
-        rows(jsonl([{"x": 2**53 + 1}], [{"x": 0.5}]))
+        rows(from_items([{"x": 2**53 + 1}, {"x": 0.5}]))
 
 
 @pytest.mark.parametrize(

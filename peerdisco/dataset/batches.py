@@ -1,0 +1,190 @@
+"""The forms in which functions get and give batches.
+
+pandas and numpy have no place for some things that a table holds: a null beside NaN, a zone, a map.
+So values that a function gives back as it got them are taken from the table again.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from importlib import import_module
+from itertools import chain
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+from pyarrow import compute, types
+
+from peerdisco.dataflow.columns import is_table
+from peerdisco.dataflow.columns.frames import to_frame
+from peerdisco.dataflow.columns.json_types import has_json
+from peerdisco.dataflow.columns.nesting import inner_arrays, inner_types, types_within
+from peerdisco.dataflow.columns.tables import as_table, copied
+from peerdisco.dataflow.errors import shown
+from peerdisco.dataset.rows import (
+    Chunk,
+    chunk_of,
+    column_name,
+    guessed_array,
+    is_never_guessed,
+    rows_of,
+    table_of,
+)
+from peerdisco.dataset.schemas import VALUE
+from peerdisco.errors import BadQuery
+
+_NULL_BITS = 0x7FFD_1500_0000_0000
+_NULL = np.array([_NULL_BITS], "u8").view("f8")
+"""The NaN that stands for null in numpy. Its payload survives in floats of 32 bits, too."""
+
+
+def _numpy(column: Any) -> Any:
+    if types.is_fixed_size_list(column.type) and not column.null_count:
+        inner = _numpy(pa.chunked_array([column.combine_chunks().flatten()]))
+        return inner.reshape(len(column), column.type.list_size, *inner.shape[1:])
+    if (types.is_integer(column.type) and column.null_count) or has_json(column.type):
+        return np.fromiter(column.to_pylist(), object, len(column))  # floats would round integers
+    array = np.array(column.to_numpy())
+    if types.is_floating(column.type) and column.null_count:
+        array[column.is_null().to_numpy()] = _NULL.astype(array.dtype)
+    return array
+
+
+def _polars(table: pa.Table) -> Any:
+    for field in table.schema:
+        if any(map(types.is_decimal256, types_within(field.type))):  # it would panic
+            raise BadQuery(
+                f"polars has no type for the column {field.name!r}, which is {field.type}: leave "
+                "it out with select, or pass another format="
+            )
+    return import_module("polars").from_arrow(table)
+
+
+FORMATS: dict[str, Callable[[pa.Table], Any]] = {
+    "arrow": lambda table: table,
+    "pandas": to_frame,
+    "polars": _polars,
+    "numpy": lambda table: {name: _numpy(table[name]) for name in table.column_names},
+    "rows": lambda table: list(rows_of(table)),
+}
+"""How a function gets a batch."""
+
+
+class Batch:
+    """A table, as one call of a function gets it.
+
+    Attributes:
+        given: The table in the function's format.
+    """
+
+    def __init__(self, table: pa.Table, form: str) -> None:
+        self._table, self._form = table, form
+        self.given = FORMATS[form](table)
+        self._arrays = list(self.given.values()) if form == "numpy" else []
+        fragile = (name for name in table.column_names if _is_fragile(table[name], form))
+        self._fragile = {name: _values(self.given, name) for name in fragile}
+
+    def returned(self, result: Any) -> Iterator[pa.Table]:
+        """Copy what the function has made: a table, columns, rows, or a generator of such."""
+        if isinstance(result, Iterator) and not is_table(result):
+            yield from chain.from_iterable(map(self.returned, result))
+        elif isinstance(result, list):
+            chunk = chunk_of(result)
+            yield table_of(Chunk(chunk.columns | self._unchanged(chunk.columns), len(chunk)))
+        elif isinstance(result, Mapping | np.ndarray):
+            named = dict(result) if isinstance(result, Mapping) else {VALUE: result}
+            named |= self._unchanged(named)
+            yield copied(pa.table({column_name(n): self._array(n, v) for n, v in named.items()}))
+        elif hasattr(result, "to_frame"):
+            raise BadQuery(
+                "a Series may be a row or a column: return [series.to_dict()] for one row, with "
+                "the keys of its group among its values, or {'name': series} for a column"
+            )
+        elif not is_table(result):
+            raise BadQuery(
+                "a function of batches returns a table, a dictionary of columns or a list of rows; "
+                f"got {shown(result)}"
+            )
+        elif getattr(result, "shape", None) != (0, 0):
+            yield copied(self._of_frame(result))
+
+    def _of_frame(self, frame: Any) -> pa.Table:
+        is_frame = type(frame).__name__ == "DataFrame"
+        names = [name for name in self._fragile if is_frame and name in frame.columns]
+        unchanged = self._unchanged({name: frame[name] for name in names})
+        if unchanged and hasattr(frame, "assign"):  # pandas might not convert them at all
+            frame = frame.copy(deep=False)
+            frame[list(unchanged)] = None
+        table = as_table(frame)
+        for name, column in unchanged.items():
+            table = table.set_column(table.column_names.index(name), name, column)
+        return table
+
+    def _array(self, name: str, values: Any) -> Any:
+        is_own = name in self._table.column_names or any(values is one for one in self._arrays)
+        if is_own and getattr(values, "dtype", None) in ("f4", "f8") and self._arrays:
+            is_null = np.abs(values.astype("f8")).view("u8") == _NULL_BITS
+            values = np.ma.masked_array(values, is_null) if is_null.any() else values
+        return guessed_array(name, values)
+
+    def _unchanged(self, returned: Mapping[str, Any]) -> dict[str, Any]:
+        """The table's own values for each fragile column that has only values which it had."""
+        found = {}
+        for name in filter(returned.__contains__, self._fragile):
+            fresh = FORMATS[self._form](self._table.select([name]))  # the given may have changed
+            rows = _rows_within(returned[name], self._fragile[name], _values(fresh, name))
+            if rows is not None:
+                found[name] = self._table[name].take(pa.array(rows, pa.int64()))
+        return found
+
+
+def _values(batch: Any, name: str) -> list[Any]:
+    return list(chunk_of(batch).columns[name] if isinstance(batch, list) else batch[name])
+
+
+def _rows_within(values: Any, given: list[Any], fresh: list[Any]) -> Sequence[int] | None:
+    """The row of each of some values among those `given`, and made again; None if one has none."""
+    try:
+        own, keys = list(map(_key, values)), list(map(_key, fresh))
+    except (TypeError, AttributeError, pickle.PicklingError):
+        return None
+    by_key = {key: row for row, key in enumerate(keys)}
+    if not by_key.keys() >= set(own):
+        return None
+    # Different values may look alike, as lists with NaN and with null do.
+    by_object = {(id(given[row]), key): row for row, key in enumerate(keys)}
+    rows = range(len(own)) if own == keys else map(by_key.__getitem__, own)
+    found = zip(values, own, rows, strict=True)
+    return [by_object.get((id(value), key), row) for value, key, row in found]
+
+
+def _key(value: Any) -> bytes:
+    return pickle.dumps(value.to_list() if hasattr(value, "to_list") else value)
+
+
+def _is_fragile(column: Any, form: str) -> bool:
+    """Whether a column would not come back from a format as it went."""
+    kind = column.type
+    if form == "arrow" or (form == "polars" and not kind.num_fields):
+        return False
+    if form == "pandas" and types.is_floating(kind):
+        return bool(compute.any(compute.is_nan(column)).as_py())
+    if form == "pandas" and types.is_integer(kind):
+        return False
+    if is_never_guessed(kind) or (form == "numpy" and getattr(kind, "tz", None)):
+        return True
+    is_vague = form in ("pandas", "numpy") and bool(kind.num_fields)
+    return is_vague and any(map(_has_vague_items, column.chunks))
+
+
+def _has_vague_items(array: Any) -> bool:
+    """Whether arrays of numpy, which hold the items of lists, blur some of these."""
+    return any(
+        _has_vague_items(items)
+        if inner_types(items.type)
+        else types.is_temporal(items.type)
+        or (types.is_primitive(items.type) and items.null_count > 0)
+        or (types.is_floating(items.type) and compute.any(compute.is_nan(items)).as_py())
+        for items in inner_arrays(array)
+    )
