@@ -240,7 +240,8 @@ class Dataset:
             _check_unsorted(self._node, "distinct", "pass the order as keep=")
         order = [] if keep is None else order_terms(keep)
         step = Distinct(_unique("distinct", *keys) if keys else EVERY, order, is_final=True)
-        _node(step, self._table)
+        if not any(term.is_random for term in order):
+            _node(step, self._table)  # so that an error names the step as the user knows it
         return self._then(*drawn_once(step))
 
     def join(

@@ -157,13 +157,12 @@ def _as_sql(given: object) -> Sql:
 
 def _checked(tree: Tree, given: Sql, *, aggregates: bool = False, order: str = "") -> Expression:
     columns: dict[str, None] = {}
-    unnests = is_random = False
+    unnests, is_random = False, _is_random(tree)
     for node in _nodes(tree):
         function = node.get("function_name", "").lower()
         path = node.get("column_names") or node.get("qualified_name", {}).get("path", [])[:-1]
         columns |= dict.fromkeys(path[:1])  # `name.lower()` refers to a column, too
         unnests |= function in _functions("unnest")
-        is_random |= function in _RANDOM
         problem = _REFUSED.get(node["class"])
         word = function or "".join(path).lower()
         is_until_today = function == "age" and len(node["arguments"]) + len(path[:1]) == 1
@@ -177,12 +176,33 @@ def _checked(tree: Tree, given: Sql, *, aggregates: bool = False, order: str = "
             problem = "an aggregate belongs in group_by(...).agg(...), which needs no keys"
         if problem:
             raise BadQuery(f"cannot use {given.text!r}: {problem}")
-    text = _printed(_replaced(tree, lambda node: _value(node, given)))
+    whole = _replaced(tree, lambda node: _value(node, given))
+    text = _printed(_replaced(whole, _drawing_once) if is_random else whole)
     shown = " ".join(given.text.split())
     uses = tuple(_uses(tree, (ORDER,) if order else ()))
     return Expression(
         text, shown, tuple(columns), _is_column(tree), unnests, order, uses, is_random
     )
+
+
+def _is_random(tree: Tree) -> bool:
+    return any(node.get("function_name", "").lower() in _RANDOM for node in _nodes(tree))
+
+
+def _drawing_once(node: Tree) -> Tree | None:
+    """Give a random operand a name, where DuckDB would copy it: `case x when …`, and macros."""
+    function = node.get("function_name", "").lower()
+    operands = [one["when_expr"].get("left") for one in node.get("case_checks", ())]
+    operands = operands[:1] if operands[1:] and operands[0] == operands[1] else []
+    if function in _functions("macro") - _functions("aggregate") - _functions("unnest"):
+        operands = [one["expression"] for one in node["arguments"]]
+    operand = next((one for one in operands if _is_random(one) and one["class"] != "LAMBDA"), None)
+    if operand is None:
+        return None
+    name = quoted(f"peerdisco: drawn {operand['query_location']}")
+    body = _replaced(node, lambda one: _parsed(name) if one == operand else None)
+    own, rest = (_printed(_replaced(one, _drawing_once)) for one in (operand, body))
+    return _parsed(f"list_transform([{own}], lambda {name}: {rest})[1]")
 
 
 def _uses(part: Any, within: tuple[str, ...]) -> Iterator[Use]:
@@ -363,12 +383,14 @@ def _replaced(part: Any, replacement: Callable[[Tree], Tree | None]) -> Any:
 
 @cache
 def _functions(kind: str) -> frozenset[str]:
-    """The names of the functions that `aggregate` or `unnest`, with the macros that call them."""
+    """The names of the functions that `aggregate` or `unnest`, with their macros; or each `macro`."""
     rows = planning_engine().rows(
         "SELECT DISTINCT function_name, macro_definition FROM duckdb_functions() "
         "WHERE function_type IN ('aggregate', 'macro')"
     )
     calls = [(name, re.findall(r'(\w+)"?\(', body)) for name, body in rows if body]
+    if kind == "macro":
+        return frozenset(name for name, _ in calls)
     found = {"unnest", "unlist"} if kind == "unnest" else {name for name, body in rows if not body}
     while more := {name for name, called in calls if found.intersection(called)} - found:
         found |= more

@@ -104,7 +104,7 @@ def _blocks(fd: BinaryIO, url: str, convert: Callable[[list[bytes]], T]) -> Iter
                     problem, remedy = (str(error), "") if is_misfit else json_problem(error)
                     if watcher is None:
                         message = f"{name}, line {before + 1}: {problem}. {remedy}"
-                        raise BadRow(message.strip(". ")) from None
+                        raise (BadQuery if is_misfit else BadRow)(message.strip(". ")) from error
                     watcher.set_aside(BadRow(problem), block[0], file=name, line=before + 1)
                 else:
                     yield made

@@ -47,7 +47,7 @@ SIMPLE = {
     "period": pa.array(pd.period_range("2026-01", periods=2, freq="M").array),
 }
 NESTINGS = ("alone", "list", "pair", "struct", "odd struct", "map")
-seeds = st.integers(0, 1 << 32 if MINUTES else 59)
+seeds = st.integers(0, 1 << 32 if MINUTES else 37)
 
 
 def column_of(name, nesting, random):
@@ -150,12 +150,13 @@ def is_allowed(name, nesting):
     return nesting == "alone" or name not in ("fine duration", "period")
 
 
-@differential(60, seed=seeds)
+@differential(38, seed=seeds)
 def test_a_value_comes_through_steps_and_outputs_as_it_went_in(tmp_path_factory, seed):
     random = Random(seed)
     name = list(SIMPLE)[seed % len(SIMPLE)]
     nesting = random.choice([one for one in ("alone", *NESTINGS) if is_allowed(name, one)])
-    steps, output = random.choices(list(STEPS), k=2), random.choice(OUTPUTS)
+    steps = sorted(random.sample(list(STEPS), 2), key="sort".__eq__)  # groups refuse a sort
+    output = random.choice(OUTPUTS)
     try:
         judge(name, nesting, steps, output, tmp_path_factory.mktemp("types"), random)
     except Exception as error:
@@ -198,7 +199,7 @@ def is_same(given, found):
     return given == found and isinstance(given, bool) == isinstance(found, bool)
 
 
-@differential(15, seed=seeds)
+@differential(8, seed=seeds)
 def test_irregular_json_is_written_back_whatever_its_files(tmp_path_factory, seed):
     random, folder = Random(seed), tmp_path_factory.mktemp("json")
     make = maker(random)

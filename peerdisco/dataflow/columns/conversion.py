@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from importlib import import_module
@@ -139,7 +140,7 @@ def _is_its_storage(kind: Any) -> bool:
 
 def _check_names(given: Mapping[Any, Any], kind: Any) -> None:
     """A key in another letter case would be left out in silence."""
-    names = {field.name for field in kind}
+    names = dict.fromkeys(field.name for field in kind)
     absent = {name.lower(): name for name in names if name not in given}
     for key in given if absent else ():
         if key not in names and (name := absent.get(str(key).lower())) is not None:
@@ -153,7 +154,7 @@ def _array(values: Sequence[Any], kind: Any, has_json: bool) -> Any:
     if kind == JSON:
         return pa.ExtensionArray.from_storage(kind, json_texts(values))
     if len(classes) > 1:
-        return _by_class(values, classes, kind, has_json)
+        return _by_class(values, kind, has_json)
     (own,) = classes
     if is_extension(kind) and types.is_nested(kind.storage_type) and issubclass(own, (dict, list)):
         return pa.ExtensionArray.from_storage(kind, _array(values, kind.storage_type, has_json))
@@ -189,9 +190,9 @@ def _simple(values: Sequence[Any], own: type) -> Any:
     return pa.array([one if one is None else str(one) for one in values], pa.string())
 
 
-def _by_class(values: Sequence[Any], classes: set[type], kind: Any, has_json: bool) -> Any:
+def _by_class(values: Sequence[Any], kind: Any, has_json: bool) -> Any:
     """Convert the values of each class by themselves, since Arrow would make them alike first."""
-    places: dict[type, list[int]] = {own: [] for own in (*classes, type(None))}
+    places: dict[type, list[int]] = defaultdict(list)
     for place, value in enumerate(values):
         places[type(value)].append(place)
     parts = [_array([values[n] for n in some], kind, has_json) for some in places.values()]
@@ -209,7 +210,7 @@ def _nested(values: Sequence[Any], own: type, kind: Any, has_json: bool) -> Any:
     is_null = pa.array([one is None for one in values])
     rows: list[Any] = [() if one is None else one for one in values]
     if types.is_struct(kind) and issubclass(own, Mapping):
-        for keys in set(map(tuple, rows)):
+        for keys in dict.fromkeys(map(tuple, rows)):
             _check_names(dict.fromkeys(keys), kind)
         fields = [[one.get(field.name) if one else None for one in rows] for field in kind]
     elif types.is_map(kind) and issubclass(own, (Mapping, *_LISTS)):
