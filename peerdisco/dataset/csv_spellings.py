@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -101,8 +102,12 @@ def probes(values: pa.Array) -> Iterator[str]:
 
 def commonest(spellings: Iterable[Spelling], values: pa.Array) -> list[Spelling]:
     """The spellings that read the most of some values, if any of them reads a good share."""
-    some = list(probes(values))
-    likely = [one for one in spellings if 4 * sum(map(one.fits, some)) >= max(1, len(some))]
+    some = Counter(probes(values))
+    likely = [
+        one
+        for one in spellings
+        if 4 * sum(count for text, count in some.items() if one.fits(text)) >= max(1, some.total())
+    ]
     misfits = [len(one.read(values)[1]) for one in likely]
     return [one for one, count in zip(likely, misfits, strict=True) if count == min(misfits)]
 

@@ -31,6 +31,7 @@ from peerdisco.dataset.csv_spellings import (
     Spelling,
     commonest,
     distinct,
+    probes,
 )
 from peerdisco.dataset.schemas import unified
 from peerdisco.errors import BadQuery
@@ -73,6 +74,7 @@ class Guess:
             if not lists:
                 return column
             fitting = [one for one in column.wider if all(one.name in names for names in lists)]
+            # Only NA and the like fit every spelling, and such a column is text.
             has_values = len(fitting) < len(column.wider) or not column.is_unseen
             spelling = self.chosen(column.name, fitting if has_values else ())
             if spelling == TEXT and not column.is_unseen:  # both marks occur, and one is a misfit
@@ -150,8 +152,7 @@ def guessed(
         if kind is not None:
             column = Column(name, _suiting(guess, name, kind, texts), kind)
         elif len(texts):
-            spelling = guess.chosen(name, fitting[name], _example(texts))
-            column = Column(name, spelling)
+            column = Column(name, guess.chosen(name, fitting[name], _example(texts)))
         else:
             column = Column(name, _without_values(sample[name]) if has_rows else NO_ROWS)
         if doubt := next(filter(None, _doubts(guess, column, sample[name])), ""):
@@ -170,7 +171,7 @@ def _fitting(values: pa.Array, delimiter: str) -> list[Spelling]:
 
 
 def _example(values: pa.Array) -> str:
-    return next((text for text in values.to_pylist() if not INTEGER.fits(text)), "")
+    return next((text for text in probes(values) if not INTEGER.fits(text)), "")
 
 
 def _without_values(sampled: Sampled) -> Spelling:
