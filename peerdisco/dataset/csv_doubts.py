@@ -30,7 +30,7 @@ from peerdisco.dataset.csv_spellings import (
 YEARS = range(1500, 2300)
 FAR_YEARS = (1, 2999, 9999)
 """A column with other years alone may have codes. The far ones stand for never and for ever."""
-WATCHED_MIN = 100
+WATCHED_MIN = 10
 """Fewer values in a block of text say nothing against its sample."""
 
 _TYPED = tuple(one for one in GUESSED if one not in (ADDRESS, NO_COMMA))

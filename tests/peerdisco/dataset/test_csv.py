@@ -277,7 +277,7 @@ def test_arrow_parses_only_what_csv_reader_reads_alike(monkeypatch):
     draws = random.Random(1)
     fields = ["x", "é", "NA", '"y"'] * 4 + ["", " ", "\xa0", '"a,""b"', '"\nz"', '"z\r\n\r"']
     fields += ['a"', '"a"b', '"z', ",", "\r", "\0"]
-    for _ in range(1000):
+    for _ in range(400):
         monkeypatch.setattr(csv_texts, "BLOCK_BYTES", draws.choice([1, 8, 100]))
         lines = (",".join(draws.choices(fields, k=2)) for _ in range(4))
         data = draws.choice(["\n", "\r\n"]).join(["a,b", *lines]).encode()

@@ -1,0 +1,56 @@
+"""A table in the spelling of a real exporter comes back right, or a message names the column."""
+
+import re
+import warnings
+
+import pytest
+from hypothesis import strategies as st
+
+pytest.importorskip("duckdb")
+
+from peerdisco import BadQuery, read
+from peerdisco.dataflow.errors import BadRow
+from peerdisco.dataset import csv_source
+from tests.differential.examples import differential
+from tests.differential.exporters import EXPORTERS, KINDS, ODD, column_of
+
+SAMPLE_ROWS = 8
+
+
+@differential(60, name=st.sampled_from(list(EXPORTERS)), draws=st.randoms(use_true_random=True))
+def test_each_value_arrives_as_it_was_written(tmp_path, monkeypatch, name, draws):
+    monkeypatch.setattr(csv_source, "SAMPLE_ROWS", SAMPLE_ROWS)
+    exporter, count = EXPORTERS[name], draws.choice([3, SAMPLE_ROWS, 40])
+    columns = {kind: column_of(draws, exporter, kind, count) for kind in draws.sample([*KINDS], 3)}
+    (path := tmp_path / "t.csv").write_bytes(exporter.file({"id": range(count), **columns}))
+    with warnings.catch_warnings(record=True) as warned:
+        warnings.simplefilter("always")
+        try:
+            found = read(path, quoting=True).collect(runner="inline").to_arrow().to_pydict()
+        except (BadQuery, BadRow) as error:
+            (kind,) = re.findall(r"the column '(\w+)'", str(error))[:1]
+            is_ambiguous = "two ways" in str(error) and kind not in ("word", "flag")
+            assert is_ambiguous or has_odd_text(kind, columns[kind]), path.read_bytes()
+            return
+    assert list(range(count)) == found["id"]
+    for kind, values in columns.items():
+        if not any(f"the column {kind!r}" in str(one.message) for one in warned):
+            assert found[kind] in readings(exporter, values), path.read_bytes()
+
+
+def has_odd_text(kind, values):
+    """Only then may a column be refused, unless it has two readings: other columns must widen."""
+    usual = {type(one) for one in values if one is not None}
+    return kind in ODD and (str in usual and len(usual) > 1)
+
+
+def readings(exporter, values):
+    """The values; in a column that must be text, as they were spelled."""
+    kinds = {type(one) for one in values if one is not None}
+    if kinds and str not in kinds:
+        return [values]
+    # Beyond a sample that has text, tasks need more values than these tiny ones get.
+    has_early_text = str in map(type, values[:SAMPLE_ROWS])
+    judged = [one for one in values[: SAMPLE_ROWS if has_early_text else None] if one is not None]
+    is_mostly_typed = 2 * sum(not isinstance(one, str) for one in judged) > len(judged)
+    return [] if is_mostly_typed else [[exporter.spelled(one) or None for one in values]]

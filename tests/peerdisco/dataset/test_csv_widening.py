@@ -1,0 +1,94 @@
+"""Rows beyond the sample widen the types of CSV, whichever task reads them."""
+
+from datetime import date
+
+import pytest
+
+pytest.importorskip("duckdb")
+
+from peerdisco import BadQuery, read
+from peerdisco.dataset import csv_source
+
+EARLY = 20
+
+
+@pytest.fixture
+def table(tmp_path, monkeypatch):
+    monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
+
+    def of(early, *files, delimiter=",", **options):
+        for number, late in enumerate(files):
+            rows = "".join(f"a{delimiter}{one}\n" for one in [early] * EARLY + late)
+            (tmp_path / f"{number}.csv").write_text(f"k{delimiter}v\n{rows}")
+        return read(f"{tmp_path}/*.csv", **options)
+
+    return of
+
+
+def values(found, **options):
+    return [row["v"] for row in found.collect(runner="inline", **options)]
+
+
+@pytest.mark.parametrize(
+    ("early", "late", "first", "last"),
+    [
+        ("1", ["2.5"], 1.0, 2.5),
+        ("1", ['"1,234.5"'], 1.0, 1234.5),
+        ("", ["9"], None, 9),
+        ("", ["9", "NA", "0.5"], None, 0.5),
+        ("", ["call back"], None, "call back"),
+        ("", ["007"], None, "007"),
+        ("", ["NA"], None, None),
+        ("NA", ["100"], None, 100),
+        ("NA", ["TRUE"], None, True),
+        ("NA", ["01/02/2026", "13/02/2026"], None, date(2026, 2, 13)),
+        ("NA", ["NO"], "NA", "NO"),
+        ("NA", [], "NA", "NA"),
+    ],
+)
+@pytest.mark.filterwarnings("ignore:.*like other columns, rows or files")
+def test_a_column_gets_the_type_of_all_its_rows(table, early, late, first, last):
+    found = values(table(early, late))
+    assert repr((first, last)) == repr((found[0], found[-1]))
+
+
+def test_the_findings_of_all_files_count(table):
+    found = table("", ["1"], ["2.5"], []).group_by().agg(total="sum(v)")
+    assert [{"total": 3.5}] == list(found.collect(runner="inline"))
+
+
+def test_other_misfits_stay_bad_records(table):
+    found = table("1", ["many", "2.5", "007"]).collect(runner="inline", max_bad_records=2)
+    assert [1.0] * EARLY + [2.5] == [row["v"] for row in found]
+    assert [EARLY + 2, EARLY + 4] == [one.line for one in found.jobs[-1].bad_records()]
+
+
+@pytest.mark.parametrize(
+    ("early", "late", "schema"),
+    [("1", "1.250", None), ("", "01/02/2026", None), ("1", "1,500", {"v": float})],
+)
+def test_a_late_value_with_two_readings_is_asked_about(table, early, late, schema):
+    with pytest.raises(BadQuery, match="'v' can be read in two ways"):
+        values(table(early, [late], delimiter=";", schema=schema))
+
+
+def test_a_late_decimal_comma_is_read(table):
+    assert 1.5 == values(table("1", ["1,5"], delimiter=";"))[-1]
+    assert 1.5 == values(table("1", ["1,5"], delimiter=";", schema={"v": float}))[-1]
+
+
+def test_late_numbers_in_a_column_of_text_are_named(table):
+    with pytest.warns(UserWarning, match="'v' is read as text, because of"):
+        assert "-" == values(table("", [*range(300), "-"]))[-1]
+    with pytest.warns(UserWarning, match="'v' is read as text, because of"):
+        values(table("-", [*range(3000)]))
+
+
+def test_a_clean_file_is_read_once(table):
+    def rows_read(found):
+        seen = []
+        found.map(lambda row: seen.append(1) or row).count(runner="inline")
+        return len(seen)
+
+    assert EARLY + 1 == rows_read(table("1", ["2"]))
+    assert EARLY + 1 == rows_read(table("", ["NA"]))
