@@ -6,9 +6,11 @@ Each function returns a warning, or an empty text.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable
 
 import pyarrow as pa
+from pyarrow import compute
 
 from peerdisco.dataset.csv_columns import GUESSED, NO_COMMA, Column
 from peerdisco.dataset.csv_spellings import (
@@ -32,6 +34,8 @@ FAR_YEARS = (1, 2999, 9999)
 """A column with other years alone may have codes. The far ones stand for never and for ever."""
 WATCHED_MIN = 10
 """Fewer values in a block of text say nothing against its sample."""
+LOOKS_MAX = 4
+"""In how many blocks a task looks closely at a column of text without finding a doubt."""
 
 _TYPED = tuple(one for one in GUESSED if one not in (ADDRESS, NO_COMMA))
 _LOOKS = {
@@ -52,7 +56,7 @@ _GROUPS = re.compile(r"\+?\d{3}([,. ]\d{3}){2,}|\d{3} \d{3}|\+\d+( \d{3})+|\d[eE
 """Numbers that might as well be lists, telephones or seats."""
 _TWO_NUMBERS = re.compile(r"\d+(,(\d+))?")
 _LAST_ZERO = re.compile(r"\d+\.[1-9]0")
-_HAS_DIGIT_FIRST = re.compile(r"\W*\d")
+_MAINLY_DIGITS = re.compile(r"[^A-Za-z\d]*\d[^A-Za-z]*([A-Za-z]+[^A-Za-z]+)?[A-Za-z]*")
 _ELSEWHERE = "values in other rows"
 
 
@@ -62,6 +66,7 @@ class Watch:
     def __init__(self, file: str, delimiter: str, warn: Callable[[str], None]) -> None:
         self._file, self._delimiter, self._warn = file, delimiter, warn
         self._said: dict[str, str] = {}
+        self._vain_looks = Counter[str]()
         self._settled: set[str] = set()
 
     def add(self, column: Column, texts: pa.Array) -> None:
@@ -73,8 +78,10 @@ class Watch:
         if doubt and self._said.get(column.name) != doubt:
             self._said[column.name] = doubt
             self._warn(doubt)
+        self._vain_looks[column.name] += not doubt
+        is_named = doubt and _ELSEWHERE not in doubt
         # Any block of text may have the odd value; the first of others shows their spelling.
-        if not is_text or (doubt and _ELSEWHERE not in doubt):
+        if not is_text or is_named or self._vain_looks[column.name] == LOOKS_MAX:
             self._settled.add(column.name)
 
 
@@ -84,7 +91,7 @@ def _may_show_doubt(column: Column, texts: pa.Array) -> bool:
         return bool(INTEGER.read(texts)[1])
     values = texts.drop_null()
     is_enough = column.is_widened or len(values) >= WATCHED_MIN
-    return is_enough and any(map(_HAS_DIGIT_FIRST.match, probes(values)))
+    return is_enough and any(map(_MAINLY_DIGITS.fullmatch, probes(values)))
 
 
 def doubt_of_values(column: Column, texts: pa.Array, delimiter: str) -> str:
@@ -96,9 +103,7 @@ def doubt_of_values(column: Column, texts: pa.Array, delimiter: str) -> str:
     if column.spelling == INTEGER or not len(values := distinct(texts)):
         return ""
     if pa.types.is_temporal(column.kind):
-        years = {
-            day.year for day in column.read(values)[0].cast(pa.date32(), False).to_pylist() if day
-        }
+        years = compute.year(column.read(values)[0].cast(pa.date32(), False)).unique().to_pylist()
         odd = "" if any(one in YEARS or one in FAR_YEARS for one in years) else values[0].as_py()
     else:
         odd = _odd_number(column, values, delimiter)

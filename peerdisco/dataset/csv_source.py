@@ -1,4 +1,8 @@
-"""The source of CSV files: their dialect, columns and types, from a sample on the client."""
+"""The source of CSV files: their dialect, columns and types, from a sample on the client.
+
+`csv_texts.py` finds rows, `csv_spellings.py` and `csv_columns.py` read values, `csv_types.py` and
+`csv_doubts.py` guess and warn. In tasks, `csv_tables.py` puts them together.
+"""
 
 from __future__ import annotations
 

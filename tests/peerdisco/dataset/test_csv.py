@@ -177,6 +177,11 @@ def test_nanoseconds_are_kept(tmp_path):
     assert [1_123_456_700] == times.cast("int64").to_pylist()
 
 
+def test_the_first_moment_of_dotnet_is_read_with_its_offset(tmp_path):
+    (tmp_path / "t.csv").write_text("t\n0001-01-01T00:00:00+01:00\n2026-01-01T00:00:00+01:00\n")
+    assert 1 == read(tmp_path / "t.csv").filter("t < '2000-01-01'").count(runner="inline")
+
+
 def test_every_column_gets_a_name(rows):
     names = ["id", "Other", "other_1", "column3", "column4", "x", "column6"]
     assert names == list(rows("id,Other,other,,,x,,\na,b,c,d,e,f,g,\n")[0])
