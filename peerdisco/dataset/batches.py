@@ -7,7 +7,7 @@ So values that a function gives back as it got them are taken from the table aga
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from importlib import import_module
 from itertools import chain
 from typing import Any
@@ -18,14 +18,16 @@ from pyarrow import compute, types
 
 from peerdisco.dataflow.columns import is_table
 from peerdisco.dataflow.columns.frames import to_frame
-from peerdisco.dataflow.columns.json_types import has_json
+from peerdisco.dataflow.columns.json_types import JSON, has_json
 from peerdisco.dataflow.columns.nesting import inner_arrays, inner_types, types_within
 from peerdisco.dataflow.columns.tables import as_table, copied
 from peerdisco.dataflow.errors import shown
+from peerdisco.dataset.json_shapes import shape_of
 from peerdisco.dataset.rows import (
     Chunk,
     chunk_of,
     column_name,
+    exact_array,
     guessed_array,
     is_never_guessed,
     rows_of,
@@ -34,9 +36,12 @@ from peerdisco.dataset.rows import (
 from peerdisco.dataset.schemas import VALUE
 from peerdisco.errors import BadQuery
 
-_NULL_BITS = 0x7FFD_1500_0000_0000
-_NULL = np.array([_NULL_BITS], "u8").view("f8")
-"""The NaN that stands for null in numpy. Its payload survives in floats of 32 bits, too."""
+_MARK_BITS = 0x7FFD_1500_0000_0000
+_MARK = np.array([_MARK_BITS], "u8").view("f8")
+"""A NaN whose payload tells it from others, also in 32 bits.
+
+In numpy, where NaN stays NaN, it stands for null; in pandas, where NaN becomes null, for NaN.
+"""
 
 
 def _numpy(column: Any) -> Any:
@@ -47,8 +52,17 @@ def _numpy(column: Any) -> Any:
         return np.fromiter(column.to_pylist(), object, len(column))  # floats would round integers
     array = np.array(column.to_numpy())
     if types.is_floating(column.type) and column.null_count:
-        array[column.is_null().to_numpy()] = _NULL.astype(array.dtype)
+        array[column.is_null().to_numpy()] = _MARK.astype(array.dtype)
     return array
+
+
+def _pandas(table: pa.Table) -> Any:
+    for place, (field, column) in enumerate(zip(table.schema, table.columns, strict=True)):
+        if _has_nan(column):
+            mark = pa.scalar(_MARK[0]).cast(field.type)
+            marked = compute.if_else(compute.is_nan(column), mark, column)
+            table = table.set_column(place, field, marked)
+    return to_frame(table)
 
 
 def _polars(table: pa.Table) -> Any:
@@ -63,7 +77,7 @@ def _polars(table: pa.Table) -> Any:
 
 FORMATS: dict[str, Callable[[pa.Table], Any]] = {
     "arrow": lambda table: table,
-    "pandas": to_frame,
+    "pandas": _pandas,
     "polars": _polars,
     "numpy": lambda table: {name: _numpy(table[name]) for name in table.column_names},
     "rows": lambda table: list(rows_of(table)),
@@ -81,7 +95,7 @@ class Batch:
     def __init__(self, table: pa.Table, form: str) -> None:
         self._table, self._form = table, form
         self.given = FORMATS[form](table)
-        self._arrays = list(self.given.values()) if form == "numpy" else []
+        self._arrays = dict(self.given) if form == "numpy" else {}
         fragile = (name for name in table.column_names if _is_fragile(table[name], form))
         self._fragile = {name: _values(self.given, name) for name in fragile}
 
@@ -122,21 +136,36 @@ class Batch:
         return table
 
     def _array(self, name: str, values: Any) -> Any:
-        is_own = name in self._table.column_names or any(values is one for one in self._arrays)
-        if is_own and getattr(values, "dtype", None) in ("f4", "f8") and self._arrays:
-            is_null = np.abs(values.astype("f8")).view("u8") == _NULL_BITS
+        names = [one for one, array in self._arrays.items() if values is array or one == name]
+        if not (names and isinstance(values, np.ndarray)):
+            return guessed_array(name, values)
+        if values.dtype in ("f4", "f8"):
+            is_null = np.abs(values.astype("f8")).view("u8") == _MARK_BITS
             values = np.ma.masked_array(values, is_null) if is_null.any() else values
-        return guessed_array(name, values)
+        array, zone = guessed_array(name, values), getattr(self._table[names[0]].type, "tz", None)
+        is_in_utc = zone and values.dtype.kind == "M" and types.is_timestamp(array.type)
+        return array.cast(pa.timestamp(array.type.unit, zone)) if is_in_utc else array
 
     def _unchanged(self, returned: Mapping[str, Any]) -> dict[str, Any]:
-        """The table's own values for each fragile column that has only values which it had."""
+        """An array for each fragile column that has only values which it had, or is still JSON."""
         found = {}
         for name in filter(returned.__contains__, self._fragile):
             fresh = FORMATS[self._form](self._table.select([name]))  # the given may have changed
             rows = _rows_within(returned[name], self._fragile[name], _values(fresh, name))
             if rows is not None:
                 found[name] = self._table[name].take(pa.array(rows, pa.int64()))
+            elif (array := _as_json(name, returned[name], self._table[name].type)) is not None:
+                found[name] = array
         return found
+
+
+def _as_json(name: str, values: Any, kind: pa.DataType) -> Any:
+    """Changed values in the type of their column, if that is one for JSON and they need it."""
+    if not has_json(kind) or not isinstance(values, Iterable):
+        return None
+    values = list(values)
+    is_regular = kind == JSON and not has_json(shape_of(name, values).type(name))
+    return None if is_regular else exact_array(values, kind)
 
 
 def _values(batch: Any, name: str) -> list[Any]:
@@ -169,13 +198,17 @@ def _is_fragile(column: Any, form: str) -> bool:
     if form == "arrow" or (form == "polars" and not kind.num_fields):
         return False
     if form == "pandas" and types.is_floating(kind):
-        return bool(compute.any(compute.is_nan(column)).as_py())
-    if form == "pandas" and types.is_integer(kind):
+        return _has_nan(column)
+    if types.is_integer(kind) and (form == "pandas" or (form == "numpy" and not column.null_count)):
         return False
-    if is_never_guessed(kind) or (form == "numpy" and getattr(kind, "tz", None)):
+    if is_never_guessed(kind):
         return True
     is_vague = form in ("pandas", "numpy") and bool(kind.num_fields)
     return is_vague and any(map(_has_vague_items, column.chunks))
+
+
+def _has_nan(column: Any) -> bool:
+    return bool(types.is_floating(column.type) and compute.any(compute.is_nan(column)).as_py())
 
 
 def _has_vague_items(array: Any) -> bool:
@@ -185,6 +218,6 @@ def _has_vague_items(array: Any) -> bool:
         if inner_types(items.type)
         else types.is_temporal(items.type)
         or (types.is_primitive(items.type) and items.null_count > 0)
-        or (types.is_floating(items.type) and compute.any(compute.is_nan(items)).as_py())
+        or _has_nan(items)
         for items in inner_arrays(array)
     )

@@ -383,7 +383,7 @@ def _replaced(part: Any, replacement: Callable[[Tree], Tree | None]) -> Any:
 
 @cache
 def _functions(kind: str) -> frozenset[str]:
-    """The names of the functions that `aggregate` or `unnest`, with their macros; or each `macro`."""
+    """The names of what may `aggregate` or `unnest`, macros included; or of each `macro`."""
     rows = planning_engine().rows(
         "SELECT DISTINCT function_name, macro_definition FROM duckdb_functions() "
         "WHERE function_type IN ('aggregate', 'macro')"

@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from decimal import Decimal
-from itertools import islice
+from itertools import filterfalse, islice
 from operator import attrgetter
 from typing import Any, BinaryIO, TypeVar
 
@@ -30,7 +30,7 @@ from peerdisco.functions.readers import json_lines, json_problem
 
 T = TypeVar("T")
 
-BLOCK_BYTES, BLOCK_LINES = 4 << 20, 1 << 14
+BLOCK_BYTES, BLOCK_LINES = 1 << 20, 1 << 14
 KEYS_MAX = 256
 """Lines with more keys among them are parsed whole."""
 FLOAT_DIGITS = 15
@@ -125,7 +125,7 @@ class _Parser:
         """Raises ValueError, RecursionError and BadQuery."""
         if self._by_keys is not None:
             with suppress(ValueError, TypeError, RecursionError, msgspec.DecodeError):
-                return self._of_known_keys(self._by_keys.decode, lines)
+                return self._of_known_keys(self._by_keys, lines)
         values = [self._value(line) for line in lines if not line.isspace()]
         if len(self._keys) <= KEYS_MAX:
             self._learn({key: None for one in values if type(one) is dict for key in one})
@@ -137,9 +137,10 @@ class _Parser:
         except (ValueError, msgspec.DecodeError):  # Python also takes NaN and lone surrogates
             return json.loads(line, parse_float=self._parse_float)
 
-    def _of_known_keys(self, decode: Callable[[bytes], Any], lines: list[bytes]) -> Chunk:
-        b"".join(lines).decode()  # what is skipped is not checked
-        rows = list(map(decode, lines))
+    def _of_known_keys(self, decoder: msgspec.json.Decoder[Any], lines: list[bytes]) -> Chunk:
+        for line in filterfalse(bytes.isascii, lines):
+            line.decode()  # what is skipped is not checked
+        rows = list(map(decoder.decode, lines))
         wanted = (pair for pair in self._keys.items() if is_wanted(pair[0], self._wanted))
         return Chunk({key: list(map(attrgetter(name), rows)) for key, name in wanted}, len(rows))
 

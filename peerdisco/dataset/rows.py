@@ -112,9 +112,10 @@ def table_of(chunk: Chunk, likely: Iterable[pa.Field] = ()) -> pa.Table:
     Types that values never show are taken from `likely`, for columns that fit them as they are.
     """
     kinds = {field.name: field.type for field in likely if is_never_guessed(field.type)}
-    arrays = {
-        name: _likely_array(name, values, kinds.get(name)) for name, values in chunk.columns.items()
-    }
+    arrays = {}
+    for name, values in chunk.columns.items():
+        array = exact_array(values, kinds[name]) if name in kinds else None
+        arrays[name] = guessed_array(name, values) if array is None else array
     return pa.table(arrays or {FILLER: pa.nulls(len(chunk))})
 
 
@@ -129,13 +130,13 @@ def is_never_guessed(kind: pa.DataType) -> bool:
     )
 
 
-def _likely_array(name: str, values: Any, kind: pa.DataType | None) -> Any:
-    if kind is not None:
-        with suppress(Misfit):
-            array = array_as(values, kind)
-            if repr(values_of(array)) == repr(values):
-                return array
-    return guessed_array(name, values)
+def exact_array(values: list[Any], kind: pa.DataType) -> Any:
+    """An array that gives these very values back; None if one of this type would not."""
+    with suppress(Misfit):
+        array = array_as(values, kind)
+        if repr(values_of(array)) == repr(values):
+            return array
+    return None
 
 
 def fitted(

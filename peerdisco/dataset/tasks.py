@@ -7,7 +7,7 @@ functions pass objects one by one, and only what is read twice or arrives mixed 
 from __future__ import annotations
 
 import os
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
@@ -137,6 +137,7 @@ class _Task:
         """The row of the source's last table that functions are at."""
         self._live: set[Node] = set()
         self._held: set[Node] = set()
+        self._fields: dict[Node, dict[str, pa.Field]] = defaultdict(dict)
         readers = (node for node in stage.nodes if not isinstance(node.step, Exchange))
         self._readers = Counter(one for node in readers for one in node.inputs)
         self._readers.update(map(_written, stage.outputs))
@@ -286,17 +287,25 @@ class _Task:
         return without_misfits(table, convert, schema, reject)
 
     def _before(self, node: Node) -> Iterable[pa.Field]:
-        """The columns that the functions which end in a node have got."""
+        """The columns that the functions which end in a node get, as far as they have come."""
         while node.gives_rows and node.inputs:
             node = node.inputs[0]
-        return self._schema(node) if node.is_typed and not node.gives_rows else ()
+        if node.is_typed and not node.gives_rows:
+            return list(self._schema(node))
+        return self._fields[node].values()
 
     def _rows(self, node: Node) -> Iterable[Any]:
         if node.gives_rows:
             return self._read(node)
         if isinstance(node.step, RowFunction) and self._readers[node] == 1:  # a filter
             return node.step.apply(self._rows(node.inputs[0]), partial(self._reject, node))
-        return chain.from_iterable(map(self._converter(node), self._read(node)))
+        tables = self._read(node) if node.is_typed else self._noting_fields(node)
+        return chain.from_iterable(map(self._converter(node), tables))
+
+    def _noting_fields(self, node: Node) -> Iterator[pa.Table]:
+        for table in self._read(node):
+            self._fields[node].update((field.name, field) for field in table.schema)
+            yield table
 
     def _converter(self, node: Node) -> Callable[[pa.Table], Iterator[Any]]:
         return self._numbered if isinstance(node.step, Read) else rows_of
