@@ -1,0 +1,206 @@
+"""The rules of `docs/reference/types.md` for datasets, and those for random steps and batches."""
+
+import json
+import warnings
+from collections import Counter
+from datetime import datetime
+from decimal import Decimal
+from functools import partial
+
+import pytest
+
+pytest.importorskip("duckdb")
+
+import pyarrow as pa
+from pyarrow import parquet
+
+from peerdisco import BadQuery, Job, from_items, read
+from peerdisco.dataflow.errors import BadRow
+from peerdisco.functions import parquet_reader
+
+HERE = {"runner": "inline"}
+FAR = datetime.fromisoformat("9999-12-31")
+NEAR = datetime.fromisoformat("2025-01-01")
+
+
+def rows(dataset, **options):
+    return list(dataset.collect(**HERE, **options))
+
+
+def table(**columns):
+    return from_items(pa.table(columns), tasks=1)
+
+
+@pytest.fixture
+def jsonl(tmp_path):
+    def write(*files, **options):
+        for number, values in enumerate(files):
+            lines = (f"{one if isinstance(one, str) else json.dumps(one)}\n" for one in values)
+            (tmp_path / f"{number}.jsonl").write_text("".join(lines))
+        return read(f"{tmp_path}/?.jsonl", **options)
+
+    return write
+
+
+def test_a_field_of_several_types_is_taken_apart_but_never_compared(jsonl):
+    found = jsonl([{"x": 10}, {"x": False}], [{"x": "n/a"}, {"x": {"a": 9}}])
+    assert "[10, False, 'n/a', {'a': 9}]" == repr(rows(found.select(value="x")))
+    parts = found.select(n="try_cast(x.a as int)", t="x->>'$'").collect(**HERE)
+    assert [(None, "10"), (None, "false"), (None, "n/a"), (9, '{"a":9}')] == list(parts.rows())
+    for wrong in (found.filter("x > 9"), found.sort("x"), found.group_by().agg(m="max(x.a)")):
+        with pytest.raises(BadQuery, match=r"'x(\.a)?' holds JSON that has no one type"):
+            rows(wrong)
+
+
+def test_keys_that_are_data_stay_with_their_rows_and_sql_finds_them(jsonl):
+    given = [{"items": {f"p{n}": n}} for n in range(120)]
+    found = jsonl(given[:60], given[60:])
+    assert given == rows(found.filter("true"))
+    assert [7] == rows(found.group_by().agg(value="sum(items.p7)"))
+    assert 60 == len(rows(jsonl(given[:60], []))[0]["items"])
+
+
+def test_skipped_values_and_late_keys_of_json_are_judged_like_the_first(jsonl, tmp_path):
+    usual = [{"n": 1, "other": "x"}] * 50
+    assert 51 == len(rows(jsonl([*usual, '{"n": 1, "other": NaN}']).select("n")))
+    assert [2] == rows(jsonl([*usual, {"late": 2}]).filter("late > 0").select(value="late"))
+    with pytest.raises(BadQuery, match="'n' and 'N' differ only in their letter case"):
+        rows(jsonl([*usual, {"N": 1}]).select("n"))
+    found = jsonl(usual)
+    with (tmp_path / "0.jsonl").open("ab") as file:
+        file.write(b'\n{"n": 1, "other": "\xff"}\n')
+    with pytest.raises(BadRow, match="line 52: not valid UTF-8"):
+        rows(found.select("n"))
+
+
+def test_declared_decimals_keep_all_digits_of_json(jsonl):
+    found = jsonl(['{"value": 12345678901234567890.12}', "5"], schema={"value": "decimal(30, 2)"})
+    assert [Decimal("12345678901234567890.12"), 5] == rows(found)
+
+
+def test_every_reader_of_a_result_gets_the_learnt_table(jsonl):
+    found = jsonl([{"user": 1, "paid": 30, "x": 1}], [{"user": 2.5, "refund": 5}])
+    for result in (found.collect(**HERE), found.map_batches(lambda b: b).collect(**HERE)):
+        assert ["user", "paid", "x", "refund"] == result.schema.names
+        assert result.to_arrow() == result.jobs[-1].result().to_arrow()
+
+
+@pytest.mark.parametrize("source", ["jsonl", "parquet", "items", "function"])
+def test_a_bad_record_is_bad_whichever_columns_are_read(source, jsonl, tmp_path):
+    given, schema = (
+        [{"id": n, "x": x} for n, x in enumerate(["1", "no", "3"])],
+        {"x": int, "id": int},
+    )
+    parquet.write_table(pa.Table.from_pylist(given), tmp_path / "t.parquet")
+    found = {
+        "jsonl": jsonl(given, schema=schema),
+        "parquet": read(tmp_path / "t.parquet", schema=schema),
+        "items": from_items(given, schema=schema),
+        "function": from_items(given).map(dict, schema=schema),
+    }[source]
+    assert [0, 2] == rows(found.select(value="id"), max_bad_records=1)
+    assert (2, 3) == (found.count(**HERE, max_bad_records=1), found.count(**HERE))
+    with pytest.raises(BadQuery, match=r"the column 'x' is int64.*'no'.*schema="):
+        rows(found)
+
+
+def test_misfits_of_json_are_listed_by_their_lines(jsonl):
+    found = jsonl([{"x": 1}, {"x": False}, "", "{", [1], {"x": 2}], schema={"x": int})
+    result = found.collect(**HERE, max_bad_records=3)
+    assert [{"x": 1}, {"x": 2}] == list(result)
+    assert [2, 4, 5] == [one.line for one in result.jobs[-1].bad_records()]
+
+
+@pytest.mark.parametrize("wrap", [lambda one: one, lambda one: [{"to": one}]])
+def test_times_of_spark_keep_their_years_or_else_their_nanoseconds(tmp_path, wrap):
+    write = partial(parquet.write_table, use_deprecated_int96_timestamps=True, store_schema=False)
+    write(pa.table({"value": [wrap(NEAR)]}), tmp_path / "1.parquet")
+    assert "timestamp[ns]" in str(read(tmp_path).collect(**HERE).schema)
+    write(pa.table({"value": [wrap(FAR), None]}), tmp_path / "2.parquet")
+    assert [wrap(NEAR), wrap(FAR), None] == rows(read(tmp_path).filter("true"))
+    job = Job("far").run(
+        input=[tmp_path / "2.parquet"],
+        map_reader=parquet_reader,
+        map=lambda batch, _: [(0, batch["value"][0].as_py())],
+        **HERE,
+    )
+    assert [(0, wrap(FAR))] == list(job.result())
+
+
+def test_only_sql_that_looks_into_a_hidden_value_is_refused():
+    months = pytest.importorskip("pandas").period_range("2026-01", periods=2, freq="M")
+    wide = pa.array([-1, 1], pa.decimal256(76, 38))
+    given = table(m=months.array, w=wide, s=[{"t": 1, "T": 2, "ok": 3}] * 2)
+    (found,) = rows(given.group_by("s").agg(m="max(m)", n="count(w) + sum(s.ok)"))
+    assert {"s": {"t": 1, "T": 2, "ok": 3}, "m": months[1], "n": 8} == found
+    for text, problem in [("m::varchar", "period"), ("w > 0", "decimal256"), ("s['T']", "case")]:
+        with pytest.raises(BadQuery, match=problem):
+            given.select(x=text)
+    with pytest.raises(BadQuery, match="decimal256"):
+        given.sort("w")
+
+
+def test_what_sql_makes_and_would_lose_is_refused():
+    sized = table(size=["S", "L"]).with_columns(size="size::enum('S', 'L')").distinct()
+    assert [{"size": "S"}] == rows(sized.filter("size = 'S'"))
+    with pytest.raises(BadQuery, match="'size' was an ENUM"):
+        sized.group_by().agg(most="max(size)")
+    with pytest.raises(BadQuery, match="would be garbled"):
+        sized.select(x="['10:00:00+02'::timetz]")
+    with pytest.raises(BadQuery, match="unnest makes several columns of a struct"):
+        sized.select(x="unnest({'a': 1})")
+
+
+def test_a_missing_column_is_never_a_function():
+    given = table(names=[["ada"]])
+    for wrong in (lambda: given.select(x="current_user"), lambda: given.distinct("user")):
+        with pytest.raises(BadQuery, match=r"there is no column '\w*user'"):
+            wrong()
+    made = given.select(user="names[1]", x="user", y="list_transform(names, lambda user: user)")
+    assert [{"user": "ada", "x": "ada", "y": ["ada"]}] == rows(made)
+
+
+def test_lists_of_floats_join_alike_with_and_without_a_broadcast():
+    left = table(value=[[2**24 + n] for n in range(9)])
+    right = table(value=pa.array([[2.0**24 + 4]], pa.list_(pa.float32())))
+    for broadcast in (True, False):
+        assert [[2**24 + 4]] == rows(left.join(right, "value", broadcast=broadcast), partitions=4)
+
+
+def test_a_random_order_favours_no_task():
+    both = table(value=["large"] * 20_000).union(table(value=["small"] * 200))
+    assert Counter(both.sort("random()").take(200, **HERE))["small"] < 30
+    assert 2 == len(rows(both.distinct("value", keep="random()")))
+
+
+def test_a_random_expression_is_drawn_once_for_a_row():
+    tens = table(x=[10] * 500)
+    assert [10] == rows(tens.group_by().agg(value="avg(x) filter (random() < 0.5)"))
+    sides = tens.select(value="case floor(random() * 2) when 0 then 'a' when 1 then 'b' end")
+    assert {"a", "b"} == set(rows(sides))
+    assert {None, 1} == set(rows(tens.select(value="nullif(floor(random() * 2), 0)")))
+
+
+def test_a_second_draw_warns_unless_the_first_was_persisted():
+    drawn = table(n=[1]).with_columns(r="random()")
+    with warnings.catch_warnings(action="error"):
+        kept = drawn.persist(**HERE)
+        assert rows(kept) == rows(kept)
+    with pytest.warns(UserWarning, match=r"random\(\) is random.*persist"):
+        drawn.filter("r < 0.8").count(**HERE)
+
+
+@pytest.mark.parametrize("form", ["numpy", "pandas"])
+def test_nulls_and_nan_stay_apart_in_a_filtered_batch(form):
+    pytest.importorskip(form)
+
+    def last_two(batch):
+        return {"x": batch["x"][[2, 1]]} if form == "numpy" else batch.iloc[[2, 1]]
+
+    made = table(x=[1.0, None, float("nan")]).map_batches(last_two, format=form)
+    assert "[{'x': nan}, {'x': None}]" == repr(rows(made))
+
+
+def test_a_filter_that_raises_stop_iteration_fails():
+    with pytest.raises(RuntimeError, match="StopIteration"):
+        rows(table(x=[1, 2, 3]).filter(lambda row: next(iter([True] * (row["x"] != 2)))))
