@@ -127,7 +127,7 @@ def can_hold(output, name, nesting):
     if output not in ("jsonl", "csv"):
         return True
     is_lost = name in ("bytes", "period") or (output == "jsonl" and name.startswith("float"))
-    return not is_lost and (output == "jsonl" or nesting == "alone")
+    return not is_lost
 
 
 def judge(name, nesting, steps, output, folder, random):

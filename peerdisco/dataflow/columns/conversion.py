@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import ast
 import json
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -162,7 +163,9 @@ def _array(values: Sequence[Any], kind: Any, has_json: bool) -> Any:
         if own is np.ndarray and all(one is None or one.ndim == 1 for one in values):
             return _converted(array_of(values), kind)
         if own is str:
-            return _array([_from_json(one) for one in values], kind, has_json=True)
+            return _array(
+                [one if one is None else _parsed(one) for one in values], kind, has_json=True
+            )
         return _nested(values, own, kind, has_json)
     if issubclass(own, (dict, list)) and is_text(kind):
         return json_texts(values).cast(kind)
@@ -199,11 +202,23 @@ def _by_class(values: Sequence[Any], kind: Any, has_json: bool) -> Any:
     return pa.concat_arrays(parts).take(np.argsort(list(chain(*places.values()))))
 
 
-def _from_json(text: str | None) -> Any:
-    value = None if text is None else json.loads(text)
+def _parsed(text: str) -> Any:
+    """A list or a dictionary, as JSON or as Python prints it."""
+    try:
+        value = json.loads(text)
+    except ValueError:
+        try:
+            value = ast.literal_eval(_Floats().visit(ast.parse(text.strip(), mode="eval")))
+        except (SyntaxError, ValueError, RecursionError, MemoryError):
+            value = text
     if isinstance(value, str):
         raise TypeError("it is neither a list nor a dictionary")
     return value
+
+
+class _Floats(ast.NodeTransformer):
+    def visit_Name(self, node: ast.Name) -> ast.AST:
+        return ast.Constant(float(node.id))  # nan and inf
 
 
 def _nested(values: Sequence[Any], own: type, kind: Any, has_json: bool) -> Any:

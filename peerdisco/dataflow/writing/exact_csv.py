@@ -82,6 +82,7 @@ def values_in(column: Any) -> list[Any]:
     import pyarrow as pa
 
     from peerdisco.dataflow.columns.arrays import values_of
+    from peerdisco.dataflow.columns.nesting import types_within
 
     kind = column.type
     if (pa.types.is_timestamp(kind) or pa.types.is_time(kind)) and kind.unit == "ns":
@@ -90,7 +91,8 @@ def values_in(column: Any) -> list[Any]:
             return values_of(column.cast(coarse))
         return [one and _Spelled(one) for one in column.cast(pa.string()).to_pylist()]
     values = values_of(column)
-    if pa.types.is_nested(kind):
+    is_spelled = (pa.types.is_temporal, pa.types.is_decimal)  # Python would print constructors
+    if kind.num_fields and any(check(one) for one in types_within(kind) for check in is_spelled):
         encoder = json.JSONEncoder(ensure_ascii=False, default=as_text)
         return [one if one is None else _Spelled(encoder.encode(one)) for one in values]
     return values
