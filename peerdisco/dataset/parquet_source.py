@@ -19,7 +19,7 @@ from peerdisco.dataset.declared import Columns, check_declared, declared_schema
 from peerdisco.dataset.far_times import Nanoseconds
 from peerdisco.dataset.files import File, of_each, warn_of_folders
 from peerdisco.dataset.python_steps import Read
-from peerdisco.dataset.schemas import unified
+from peerdisco.dataset.schemas import lowered, unified
 from peerdisco.dataset.sources import Source
 from peerdisco.functions.readers import parquet_reader
 from peerdisco.spec.table_folders import partition_values
@@ -48,13 +48,27 @@ def parquet_source(
         read = Read(decoding.tables, False, schema, declared=tuple(declared))
         return replace(source, read=read, reader=reader, schema=schema)
     check_declared(source.name, declared, known)
-    fitted = (
-        pa.schema(own.field(f.name) if f.name in declared else f for f in one) for one in found
-    )
-    schema = unified([*fitted, own] if declared else fitted)
+    # Names that differ in case between files are one column, which is called as in its first.
+    spelled = {name.lower(): name for name in (*reversed(known), *declared)}
+
+    def fitted(one: pa.Schema) -> pa.Schema:
+        is_clear = len(lowered(one.names)) == len(one)
+        fields = (f.with_name(spelled[f.name.lower()]) if is_clear else f for f in one)
+        return pa.schema(own.field(f.name) if f.name in declared else f for f in fields)
+
+    schema = unified([*map(fitted, found), *([own] if declared else [])])
     stored = pa.schema(one for one in schema if one.name not in declared)
     read = Read(decoding.tables, False, schema, declared=tuple(declared))
     if fine := tuple(one.name for one in stored if in_microseconds(one.type) != one.type):
         guess = Nanoseconds(schema, fine)
         read = replace(read, decode=guess.tables, guess=guess)
-    return replace(source, read=read, reader=reader, schema=schema, stored=stored, selects=True)
+    others = [name for name in known if name not in schema.names]
+    return replace(
+        source,
+        read=read,
+        reader=reader,
+        schema=schema,
+        stored=stored,
+        selects=True,
+        spellings=others,
+    )

@@ -136,12 +136,13 @@ def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:
     if table.schema.equals(schema, check_metadata=True):
         return table
     given = dict(zip(table.column_names, table.columns, strict=True))
+    given = {name.lower(): column for name, column in given.items()} | given
     columns = []
     for field in schema:
+        column = given.get(field.name, given.get(field.name.lower()))
         with fitting(field):
-            has_it = field.name in given
             columns.append(
-                converted(given[field.name] if has_it else pa.nulls(len(table)), field.type)
+                converted(pa.nulls(len(table)) if column is None else column, field.type)
             )
     return pa.Table.from_arrays(columns, schema=schema)
 

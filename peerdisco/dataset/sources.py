@@ -32,6 +32,7 @@ class Source:
         schema: The columns, if they are known; `read` has them only if it gives such tables.
         stored: The columns of Parquet files whose statistics have the types of `schema`.
         selects: Whether the reader takes `columns`.
+        spellings: The names that some files have for its columns, in another letter case.
         is_files: Whether `inputs` are the user's, and may be patterns, folders or tags.
     """
 
@@ -43,6 +44,7 @@ class Source:
     stored: pa.Schema | None = None
     encoding: str | None = None
     selects: bool = False
+    spellings: Sequence[str] = ()
     is_files: bool = True
     size: float = math.inf
     bounds: Sequence[tuple[str, str, Any]] = ()
@@ -50,7 +52,8 @@ class Source:
     def reader_for(self, wanted: Wanted) -> Callable[..., Any] | None:
         if not self.selects or self.reader is None:
             return self.reader
-        reader = partial(self.reader, columns=None if wanted is None else self._columns(wanted))
+        names = [*self._columns(wanted), *(n for n in self.spellings if is_wanted(n, wanted))]
+        reader = partial(self.reader, columns=None if wanted is None else names)
         return partial(reader, skip_unless=self.bounds) if self.bounds else reader
 
     def _columns(self, wanted: Wanted) -> list[str]:

@@ -127,6 +127,13 @@ def test_times_of_spark_keep_their_years_or_else_their_nanoseconds(tmp_path, wra
     assert [(0, wrap(FAR))] == list(job.result())
 
 
+def test_names_that_differ_in_case_between_parquet_files_are_one_column(tmp_path):
+    for number, name in enumerate(["Amount", "amount", "AMOUNT"]):
+        parquet.write_table(pa.table({name: [number]}), tmp_path / f"{number}.parquet")
+    assert [{"Amount": 1}, {"Amount": 2}] == rows(read(tmp_path).filter("amount > 0"))
+    assert [0, 1, 2] == rows(read(tmp_path, schema={"amount": float}).select(value="amount"))
+
+
 def test_only_sql_that_looks_into_a_hidden_value_is_refused():
     months = pytest.importorskip("pandas").period_range("2026-01", periods=2, freq="M")
     wide = pa.array([-1, 1], pa.decimal256(76, 38))

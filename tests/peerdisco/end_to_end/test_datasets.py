@@ -48,6 +48,23 @@ def test_the_cache_computes_only_new_files_unless_they_widen_a_type(cluster, tmp
     assert (["1.0", "2.0", "0.5"], [2, 0]) == grown("3.jsonl", 0.5)
 
 
+def test_late_rows_of_csv_widen_all_steps_within_the_job(cluster, tmp_path):
+    def counted(row):
+        increment_counter("rows")
+        return True
+
+    (tmp_path / "1.csv").write_text("id,toll,ozone\n" + "1,3,NA\n" * 11_000)
+    (tmp_path / "2.csv").write_text("id,toll,ozone\n" + "2,1,\n" * 11_000 + "2,0.5,9\n2,0,10\n")
+    found = read(f"{tmp_path}/*.csv", peer=cluster).filter(counted)
+    job = found.group_by("id").agg(t="sum(toll // 2)", o="sum(ozone)").write("tag://datasets:wide")
+    written = read("tag://datasets:wide", peer=cluster).sort("id").collect()
+    assert [(1, 16500.0, None), (2, 5500.25, 19)] == list(written.rows())
+    assert {"rows": 22_002} == job.counters()
+    sums = found.with_columns(o="ozone + 1").filter("o > 0")
+    joined = from_items([{"id": 2}], peer=cluster).join(sums, "id", broadcast=True).sort("o")
+    assert [(2, 0.5, 9, 10), (2, 0.0, 10, 11)] == list(joined.collect().rows())
+
+
 def test_a_query_resumes_with_a_mended_function_but_not_with_other_keys(cluster):
     given = from_items(({"a": n % 2, "b": n % 3} for n in range(6)), tasks=2, peer=cluster)
 
@@ -123,7 +140,8 @@ def test_only_the_tables_of_one_join_need_keys_of_one_kind(cluster):
 
 def test_tasks_that_inherit_one_engine_draw_different_numbers(cluster):
     drawn = from_items(range(6), peer=cluster).select(value="random()")
-    assert 12 == len({*drawn.collect(), *drawn.collect()})
+    with pytest.warns(UserWarning, match="draws anew"):
+        assert 12 == len({*drawn.collect(), *drawn.collect()})
 
 
 @pytest.mark.slow
