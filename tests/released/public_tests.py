@@ -19,6 +19,8 @@ SCAFFOLD = {
 """They only start nodes and connect to them, and are taken from where they are today."""
 
 _MODULE = r"peerdisco(?:_[a-z]+)?(?:\.[a-z_]+)*"
+_UNIT_TESTS = r"tests\.peerdisco\.host\.test_\w+"
+"""Their helpers are as internal as what they test."""
 _IMPORT_IN_TEXT = re.compile(rf"from ({_MODULE}) import (\w+(?:, \w+)*)|import ({_MODULE})\b")
 _PATCHED = re.compile(r"peerdisco(_[a-z]+)?(\.\w+){2,}")
 
@@ -47,7 +49,7 @@ def public_part(source):
 
 
 def _is_ours(module):
-    return re.fullmatch(_MODULE, module or "") is not None
+    return re.fullmatch(f"{_MODULE}|{_UNIT_TESTS}", module or "") is not None
 
 
 def _home(module, name):
