@@ -194,11 +194,6 @@ def get(key: str) -> bytes | None:
     return kept[key] if key in kept else None if str(key).endswith(ANY) else Task.ask(key).get(key)
 
 
-def keys_with(prefix: str) -> list[str]:
-    """The keys with a prefix under which tasks of earlier stages have `put` side results."""
-    return sorted(key for key in Task.ask(prefix + ANY) if key.startswith(prefix))
-
-
 def values_with(prefix: str) -> tuple[bytes, ...]:
     """The sorted, distinct side results of earlier stages whose keys have a prefix.
 
