@@ -7,7 +7,7 @@ So values that a function gives back as it got them are taken from the table aga
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib import import_module
 from itertools import chain
 from typing import Any
@@ -36,12 +36,21 @@ from peerdisco.dataset.rows import (
 from peerdisco.dataset.schemas import VALUE
 from peerdisco.errors import BadQuery
 
-_MARK_BITS = 0x7FFD_1500_0000_0000
-_MARK = np.array([_MARK_BITS], "u8").view("f8")
-"""A NaN whose payload tells it from others, also in 32 bits.
+_NULL, _NAN = np.array([0x7FFD_1500_0000_0000, 0x7FFD_2A00_0000_0000], "u8").view("f8")
+"""Stand for null and for NaN. Both are NaN, with a payload that survives in 32 bits, too."""
 
-In numpy, where NaN stays NaN, it stands for null; in pandas, where NaN becomes null, for NaN.
-"""
+
+def _marked(table: pa.Table) -> pa.Table:
+    for place, (field, column) in enumerate(zip(table.schema, table.columns, strict=True)):
+        if types.is_floating(field.type) and (column.null_count or _has_nan(column)):
+            null, nan = (pa.scalar(mark).cast(field.type) for mark in (_NULL, _NAN))
+            marked = compute.if_else(compute.is_nan(column), nan, column).fill_null(null)
+            table = table.set_column(place, field, marked)
+    return table
+
+
+def _has_mark(values: Any, mark: float) -> Any:
+    return np.abs(np.asarray(values, "f8")).view("u8") == np.float64(mark).view("u8")
 
 
 def _numpy(column: Any) -> Any:
@@ -50,19 +59,7 @@ def _numpy(column: Any) -> Any:
         return inner.reshape(len(column), column.type.list_size, *inner.shape[1:])
     if (types.is_integer(column.type) and column.null_count) or has_json(column.type):
         return np.fromiter(column.to_pylist(), object, len(column))  # floats would round integers
-    array = np.array(column.to_numpy())
-    if types.is_floating(column.type) and column.null_count:
-        array[column.is_null().to_numpy()] = _MARK.astype(array.dtype)
-    return array
-
-
-def _pandas(table: pa.Table) -> Any:
-    for place, (field, column) in enumerate(zip(table.schema, table.columns, strict=True)):
-        if _has_nan(column):
-            mark = pa.scalar(_MARK[0]).cast(field.type)
-            marked = compute.if_else(compute.is_nan(column), mark, column)
-            table = table.set_column(place, field, marked)
-    return to_frame(table)
+    return np.array(column.to_numpy())
 
 
 def _polars(table: pa.Table) -> Any:
@@ -77,9 +74,11 @@ def _polars(table: pa.Table) -> Any:
 
 FORMATS: dict[str, Callable[[pa.Table], Any]] = {
     "arrow": lambda table: table,
-    "pandas": _pandas,
+    "pandas": lambda table: to_frame(_marked(table)),
     "polars": _polars,
-    "numpy": lambda table: {name: _numpy(table[name]) for name in table.column_names},
+    "numpy": lambda table: dict(
+        zip(table.column_names, map(_numpy, _marked(table).columns), strict=True)
+    ),
     "rows": lambda table: list(rows_of(table)),
 }
 """How a function gets a batch."""
@@ -105,11 +104,14 @@ class Batch:
             yield from chain.from_iterable(map(self.returned, result))
         elif isinstance(result, list):
             chunk = chunk_of(result)
-            yield table_of(Chunk(chunk.columns | self._unchanged(chunk.columns), len(chunk)))
+            table = table_of(Chunk(chunk.columns | self._unchanged(chunk.columns), len(chunk)))
+            yield self._unmarked(table)
         elif isinstance(result, Mapping | np.ndarray):
             named = dict(result) if isinstance(result, Mapping) else {VALUE: result}
+            renamed = {n: own for n in named for own, a in self._arrays.items() if named[n] is a}
             named |= self._unchanged(named)
-            yield copied(pa.table({column_name(n): self._array(n, v) for n, v in named.items()}))
+            table = pa.table({column_name(n): guessed_array(n, v) for n, v in named.items()})
+            yield copied(self._unmarked(table, renamed))
         elif hasattr(result, "to_frame"):
             raise BadQuery(
                 "a Series may be a row or a column: return [series.to_dict()] for one row, with "
@@ -121,12 +123,21 @@ class Batch:
                 f"got {shown(result)}"
             )
         elif getattr(result, "shape", None) != (0, 0):
-            yield copied(self._of_frame(result))
+            yield copied(self._unmarked(self._of_frame(result)))
 
     def _of_frame(self, frame: Any) -> pa.Table:
-        is_frame = type(frame).__name__ == "DataFrame"
-        names = [name for name in self._fragile if is_frame and name in frame.columns]
-        unchanged = self._unchanged({name: frame[name] for name in names})
+        if type(frame).__name__ != "DataFrame" or len(set(frame.columns)) < len(frame.columns):
+            return as_table(frame)
+        columns = {name: frame[name] for name in frame.columns if isinstance(name, str)}
+        unchanged = self._unchanged(columns)
+        for name, column in columns.items():
+            is_float = (
+                str(column.dtype) in ("float32", "float64") and name in self._table.schema.names
+            )
+            if is_float and (is_nan := _has_mark(column, _NAN)).any():  # pandas would make it null
+                unchanged[name] = pa.array(
+                    column.to_numpy(), mask=np.isnan(column.to_numpy()) & ~is_nan
+                )
         if unchanged and hasattr(frame, "assign"):  # pandas might not convert them at all
             frame = frame.copy(deep=False)
             frame[list(unchanged)] = None
@@ -135,16 +146,21 @@ class Batch:
             table = table.set_column(table.column_names.index(name), name, column)
         return table
 
-    def _array(self, name: str, values: Any) -> Any:
-        names = [one for one, array in self._arrays.items() if values is array or one == name]
-        if not (names and isinstance(values, np.ndarray)):
-            return guessed_array(name, values)
-        if values.dtype in ("f4", "f8"):
-            is_null = np.abs(values.astype("f8")).view("u8") == _MARK_BITS
-            values = np.ma.masked_array(values, is_null) if is_null.any() else values
-        array, zone = guessed_array(name, values), getattr(self._table[names[0]].type, "tz", None)
-        is_in_utc = zone and values.dtype.kind == "M" and types.is_timestamp(array.type)
-        return array.cast(pa.timestamp(array.type.unit, zone)) if is_in_utc else array
+    def _unmarked(self, table: pa.Table, renamed: Mapping[str, str] | None = None) -> pa.Table:
+        """Give the columns that the function has got their nulls and their zones again."""
+        for place, (name, column) in enumerate(zip(table.schema.names, table.columns, strict=True)):
+            own = (renamed or {}).get(name, name)
+            if own not in self._table.schema.names or self._form not in ("numpy", "pandas"):
+                continue
+            zone = self._form == "numpy" and getattr(self._table[own].type, "tz", None)
+            if zone and types.is_timestamp(column.type) and not column.type.tz:
+                table = table.set_column(
+                    place, name, column.cast(pa.timestamp(column.type.unit, zone))
+                )
+            elif self._table[own].null_count and _has_nan(column):
+                is_null = _has_mark(column.to_numpy(), _NULL)
+                table = table.set_column(place, name, compute.if_else(is_null, None, column))
+        return table
 
     def _unchanged(self, returned: Mapping[str, Any]) -> dict[str, Any]:
         """An array for each fragile column that has only values which it had, or is still JSON."""
@@ -156,12 +172,16 @@ class Batch:
                 found[name] = self._table[name].take(pa.array(rows, pa.int64()))
             elif (array := _as_json(name, returned[name], self._table[name].type)) is not None:
                 found[name] = array
+        if any(map(has_json, self._table.schema.types)):  # it may have been renamed
+            others = (name for name in returned if name not in self._table.schema.names)
+            found |= {n: a for n in others if (a := _as_json(n, returned[n], JSON)) is not None}
         return found
 
 
 def _as_json(name: str, values: Any, kind: pa.DataType) -> Any:
     """Changed values in the type of their column, if that is one for JSON and they need it."""
-    if not has_json(kind) or not isinstance(values, Iterable):
+    has_objects = isinstance(values, list) or str(getattr(values, "dtype", "")) == "object"
+    if not (has_json(kind) and has_objects):
         return None
     values = list(values)
     is_regular = kind == JSON and not has_json(shape_of(name, values).type(name))
@@ -197,8 +217,6 @@ def _is_fragile(column: Any, form: str) -> bool:
     kind = column.type
     if form == "arrow" or (form == "polars" and not kind.num_fields):
         return False
-    if form == "pandas" and types.is_floating(kind):
-        return _has_nan(column)
     if types.is_integer(kind) and (form == "pandas" or (form == "numpy" and not column.null_count)):
         return False
     if is_never_guessed(kind):
@@ -216,7 +234,7 @@ def _has_vague_items(array: Any) -> bool:
     return any(
         _has_vague_items(items)
         if inner_types(items.type)
-        else types.is_temporal(items.type)
+        else bool(getattr(items.type, "tz", None))
         or (types.is_primitive(items.type) and items.null_count > 0)
         or _has_nan(items)
         for items in inner_arrays(array)

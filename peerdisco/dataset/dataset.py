@@ -431,13 +431,8 @@ class Groups:
         if division is None or any(one.is_random for one in results.values()):
             return undivided
         whole, rows = replace(whole, division=division), self._rows
-        is_mapped = getattr(rows._node.step, "method", "filter") != "filter"
-        if (
-            division.is_plain
-            and isinstance(rows._table.step, Settle)
-            and (is_mapped or not whole.reads(0))
-        ):
-            rows = Dataset(_node(Tabulate(), rows._node), rows._peer)  # it begins a stage earlier
+        if isinstance(rows._table.step, Settle) and not whole.reads(0):
+            rows = Dataset(_node(Tabulate(), rows._node), rows._peer)  # a count needs no types
         return rows._then(PartialAggregate(whole), whole)
 
     def map_groups(
@@ -497,8 +492,8 @@ def _note_draws(root: Node) -> None:
         for one in node.step.expressions if isinstance(node.step, SqlStep) else ():
             if one.is_random and node in _DRAWN:
                 warn(
-                    f"{one.shown} is random, and this action draws anew, so its rows differ from "
-                    "those of the earlier one: call persist() after that step, and use its result"
+                    f"{one.shown} is random, and each action that computes it draws anew. To get "
+                    "the same rows again, call persist() after that step, and use its result"
                 )
                 break
         _DRAWN.add(node)

@@ -15,7 +15,7 @@ import pyarrow as pa
 from duckdb.sqltypes import DuckDBPyType
 
 from peerdisco.dataset.schemas import conformed, empty, fitting
-from peerdisco.dataset.sql_types import fed, fed_schema, fed_type, restored
+from peerdisco.dataset.sql_types import fed, fed_name, fed_schema, fed_type, own_name, restored
 from peerdisco.errors import BadQuery
 
 BATCH_ROWS, BATCH_BYTES = 1 << 16, 8 << 20
@@ -59,10 +59,8 @@ class Query(NamedTuple):
 
 
 def quoted(name: str) -> str:
-    """A name as an identifier of SQL. Raises BadQuery."""
-    if not name or "\0" in name:
-        raise BadQuery(f"SQL cannot name the column {name!r}: rename it with map or map_batches")
-    return '"' + name.replace('"', '""') + '"'
+    """A name as an identifier of SQL."""
+    return '"' + fed_name(name).replace('"', '""') + '"'
 
 
 def batch_rows(sample: pa.Table) -> int:
@@ -111,7 +109,9 @@ class Engine:
                 cursor.register(name, empty(fed_schema(schema)).to_reader())
             relation = cursor.sql(text)
             kinds = relation.types
-            return list(zip(relation.limit(0).to_arrow_table().schema, kinds, strict=True))
+            schema = relation.limit(0).to_arrow_table().schema
+            fields = (field.with_name(own_name(field.name)) for field in schema)
+            return list(zip(fields, kinds, strict=True))
 
     def run(self, query: Query) -> Iterator[pa.Table]:
         """Yield a query's rows. What its streams raise is raised as it is."""

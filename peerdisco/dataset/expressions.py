@@ -172,6 +172,9 @@ def _checked(tree: Tree, given: Sql, *, aggregates: bool = False, order: str = "
             or (_CLOCKS.fullmatch(word) and quoted(word) not in given.text.lower())
         ):
             problem = "each task would read its own clock: pass the time, as in sql('$t', t=now)"
+        is_macro = function in _functions("aggregate") and function in _functions("macro")
+        if is_macro and node["arguments"][1:] and _is_random(node):
+            problem = f"{function} would draw twice for a row: draw before, with with_columns"
         if not problem and not aggregates and function in _functions("aggregate"):
             problem = "an aggregate belongs in group_by(...).agg(...), which needs no keys"
         if problem:

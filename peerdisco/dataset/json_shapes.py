@@ -13,6 +13,7 @@ from itertools import chain
 from typing import Any
 
 import msgspec
+import numpy as np
 import pyarrow as pa
 
 from peerdisco.dataflow.columns.json_types import JSON, object_of
@@ -23,10 +24,10 @@ from peerdisco.native import types_of
 
 KEYS_MAX = 4096
 """Beyond so many, the keys of an object are data whatever else holds, and are forgotten."""
-ALIKE_KEYS, UNLIKE_KEYS = (100, 20), (256, 50)
-"""Keys are data if they are more than the first number, and so many times those of any one object.
+FIELDS_MAX, ALIKE_RATIO, UNLIKE_RATIO = 200, 5, 15
+"""More keys than FIELDS_MAX are data if they are so many times those of any one object.
 
-The second pair is for values of several types, with which SQL could no longer compute.
+The larger ratio is for values of several types, with which SQL could no longer compute.
 """
 
 _FLOAT_INTEGERS = range(-(2**53), 2**53 + 1)
@@ -100,12 +101,14 @@ class Shape(msgspec.Struct, omit_defaults=True):
         return JSON
 
     def _object_type(self, name: str) -> pa.DataType:
-        def has_more_keys(least: int, ratio: int) -> bool:
-            return self.unnamed is not None or len(self.fields) > max(least, ratio * self.width)
+        def has_more_keys(ratio: int) -> bool:
+            return self.unnamed is not None or len(self.fields) > max(
+                FIELDS_MAX, ratio * self.width
+            )
 
-        if has_more_keys(*ALIKE_KEYS):
+        if has_more_keys(ALIKE_RATIO):
             item = self._of_any_key().type(name)
-            if JSON not in types_within(item) or has_more_keys(*UNLIKE_KEYS):
+            if JSON not in types_within(item) or has_more_keys(UNLIKE_RATIO):
                 return object_of(JSON if item == pa.null() else item)
         return pa.struct((key, one.type(f"{name}.{key}")) for key, one in self.fields.items())
 
@@ -141,6 +144,8 @@ def _of_class(name: str, own: type, values: Sequence[Any]) -> Shape:
         return Shape({"array"}, items=shape_of(name, list(chain.from_iterable(values))))
     if own is dict and types_of(keys := list(chain.from_iterable(values))) <= {str}:
         return _of_objects(name, values) if _is_unicode(keys) else Shape({"surrogates"})
+    if own is np.ndarray and not any(one.dtype.hasobject for one in values):
+        values = list({(one.dtype, one.ndim): one for one in values}.values())
     kind = guessed_array(name, values).type
     return Shape(others={pa.schema({"": kind}).serialize().to_pybytes()})
 

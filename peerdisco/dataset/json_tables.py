@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from decimal import Decimal
 from itertools import filterfalse, islice
 from operator import attrgetter
 from typing import Any, BinaryIO, TypeVar
@@ -18,6 +17,7 @@ import msgspec
 import pyarrow as pa
 
 from peerdisco.dataflow.columns.frames import batches_of
+from peerdisco.dataflow.columns.json_types import exact_number
 from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
@@ -27,14 +27,13 @@ from peerdisco.dataset.rows import Chunk, chunk_of, fitted
 from peerdisco.dataset.schemas import Wanted, conformed, is_wanted, lowered, narrowed
 from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import json_lines, json_problem
+from peerdisco.native import types_of
 
 T = TypeVar("T")
 
 BLOCK_BYTES, BLOCK_LINES = 1 << 20, 1 << 14
 KEYS_MAX = 256
 """Lines with more keys among them are parsed whole."""
-FLOAT_DIGITS = 15
-"""A float keeps any number of so many digits."""
 
 
 @reads(ReaderKind.LINES)
@@ -58,24 +57,23 @@ def json_tables(
     """Yield these columns of a schema, or all. Raises BadRow."""
     own = narrowed(schema, None if columns is None else lowered(columns))
     checked = schema if skipping_watcher() else own
-    kinds = (one for kind in checked.types for one in types_within(kind))
-    has_decimals = any(map(pa.types.is_decimal, kinds))
-    parser = _Parser(lowered(checked.names), _exact_number if has_decimals else None)
+    names = lowered(checked.names)
+    usual, exact = _Parser(names), _Parser(names, exact_number)
+    texts = [field.name for field in checked if field.type == pa.string()]
+    if any(pa.types.is_decimal(one) for kind in checked.types for one in types_within(kind)):
+        usual = exact
 
     def batch(lines: list[bytes]) -> pa.RecordBatch:
         try:
-            table = fitted(parser.chunk(lines), schema, checked, has_json=True)
+            chunk = usual.chunk(lines)
+            if any(float in types_of(chunk.columns.get(name, [])) for name in texts):
+                chunk = exact.chunk(lines)
+            table = fitted(chunk, schema, checked, has_json=True)
         except BadQuery as error:
             raise BadRow(str(error)) from None
         return batches_of(conformed(table, own).combine_chunks())[0]
 
     return _blocks(fd, url, batch)
-
-
-def _exact_number(text: str) -> float | Decimal:
-    number = float(text)
-    is_kept = len(text) <= FLOAT_DIGITS or Decimal(repr(number)) == Decimal(text)
-    return number if is_kept else Decimal(text)
 
 
 def _blocks(fd: BinaryIO, url: str, convert: Callable[[list[bytes]], T]) -> Iterator[T]:

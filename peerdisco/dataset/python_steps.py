@@ -227,6 +227,11 @@ class Tabulate(Step):
     def __str__(self) -> str:
         return "learn the types of the columns" if self.schema is None else ""
 
+    def needs(self, _side: int, wanted: Wanted) -> Wanted:
+        return (
+            wanted if wanted is None or not self.schema else lowered([*wanted, *self.schema.names])
+        )
+
     def of_rows(
         self, rows: Iterable[Any], wanted: Wanted, reject: Reject, likely: Iterable[pa.Field]
     ) -> Iterator[pa.Table]:

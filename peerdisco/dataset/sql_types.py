@@ -66,7 +66,7 @@ def fed_type(kind: pa.DataType) -> pa.DataType:
     if is_extension(kind):
         return fed_type(kind.storage_type)
     if odd := set(unnameable(kind)):
-        names = (_RENAMED + f.name.encode().hex() if f.name in odd else f.name for f in kind)
+        names = (_renamed(field.name) if field.name in odd else field.name for field in kind)
         return pa.struct(zip(names, map(fed_type, inner_types(kind)), strict=True))
     return with_inner_types(kind, list(map(fed_type, inner_types(kind))))
 
@@ -81,7 +81,7 @@ def _carrier(kind: pa.DataType) -> pa.DataType:
 
 def fed_schema(schema: pa.Schema) -> pa.Schema:
     """The schema in which DuckDB gets tables."""
-    return pa.schema((field.name, fed_type(field.type)) for field in schema)
+    return pa.schema((fed_name(field.name), fed_type(field.type)) for field in schema)
 
 
 def fed(array: Any) -> Any:
@@ -126,11 +126,21 @@ def result_type(made: pa.DataType, kind: DuckDBPyType, read: Collection[Any]) ->
     kinds = [one for _, one in kind.children if isinstance(one, DuckDBPyType)]
     made = with_inner_types(made, list(map(result_type, inner, kinds, repeat(read))))
     if types.is_struct(made):
-        return pa.struct(field.with_name(_own_name(field.name)) for field in made)
+        return pa.struct(field.with_name(own_name(field.name)) for field in made)
     is_object = types.is_map(made) and made.key_type == pa.string()
     return object_of(made.item_type) if is_object and object_of(made.item_type) in read else made
 
 
-def _own_name(name: str) -> str:
+def fed_name(name: str) -> str:
+    """The name under which DuckDB gets a column."""
+    return _renamed(name) if not name or "\0" in name else name
+
+
+def _renamed(name: str) -> str:
+    return _RENAMED + name.encode().hex()
+
+
+def own_name(name: str) -> str:
+    """The name of a column or a field that DuckDB has returned."""
     is_renamed = name.startswith(_RENAMED)
     return bytes.fromhex(name.removeprefix(_RENAMED)).decode() if is_renamed else name

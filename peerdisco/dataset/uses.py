@@ -88,9 +88,9 @@ def _problems(use: Use, field: pa.Field) -> Iterator[str]:
     for one in types_within(kind):
         if one == JSON and not (words[0] in ("->>", "operator_cast") or "json" in words[0]):
             yield (
-                f"{name!r} holds JSON that has no one type: take its text with ->>'$', or a number "
-                "with try_cast; or name its type in schema=, so that max_bad_records= can set "
-                "other values aside"
+                f"{name!r} holds JSON that has no one type: take its text as in x->>'$', or a "
+                "number as in try_cast(x->>'$' as double); or name its type in schema=, so that "
+                "max_bad_records= can set other values aside"
             )
         elif is_hidden(one) and (pa.types.is_decimal256(one) or not is_only_ordered):
             yield (

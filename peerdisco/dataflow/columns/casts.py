@@ -22,6 +22,8 @@ types: Any = pa.types
 PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 DAY_S = 86_400
 YEAR_1_S, YEAR_10000_S = -62_135_596_800, 253_402_300_800
+FLOAT_BITS = {16: 11, 32: 24, 64: 53}
+"""By its width, the bits of the integers that a float holds without gaps."""
 EXPONENT_MAX = 400
 """A text such as `1e999999` is refused before it is written out."""
 
@@ -56,6 +58,10 @@ def cast(array: Any, kind: Any) -> Any:
         return cast(array.cast(pa.string() if types.is_decimal(own) else pa.int8()), kind)
     if types.is_duration(own) and is_text(kind):  # Arrow would write a count without its unit
         return pa.array([one if one is None else str(one) for one in array.to_pylist()], kind)
+    if types.is_integer(own) and types.is_floating(kind):
+        with suppress(pa.ArrowInvalid):  # Arrow refuses all large ones, even those that fit
+            return array.cast(kind)
+        return _parsed(array.cast(pa.string()), kind)
     made = array.cast(kind)
     if types.is_floating(own) and types.is_floating(kind):
         _check_range(array, made)
@@ -64,14 +70,12 @@ def cast(array: Any, kind: Any) -> Any:
     elif types.is_timestamp(kind) and types.is_temporal(own) and not getattr(own, "tz", None):
         _check_zone(kind)
     is_coarse = types.is_boolean(kind) or types.is_date(kind) or types.is_time(kind)
-    if (is_coarse or kind == pa.float16()) and _differs(array, made):
+    if is_coarse and _differs(array, made):
         raise ValueError("it would change")
     return made
 
 
 def _differs(array: Any, made: Any) -> bool:
-    if types.is_floating(array.type) and types.is_floating(made.type):
-        return False
     is_cut = types.is_timestamp(array.type) and types.is_time(made.type)
     return is_cut or not made.cast(array.type).equals(array)
 
@@ -90,7 +94,7 @@ def _check_counts(counts: Any, kind: Any) -> None:
         seconds, is_finer = values * DAY_S, False
     elif types.is_timestamp(kind) or types.is_date64(kind):
         unit = getattr(kind, "unit", "ms")
-        seconds, is_finer = values / PER_SECOND[unit], unit != "s"
+        seconds, is_finer = values / PER_SECOND[unit], unit in ("us", "ns")
     elif kind.unit == "us" and values.any():  # the unit of all types that name none
         raise ValueError(_NO_UNIT)
     else:
@@ -160,9 +164,15 @@ def _all_match(texts: Any, pattern: str) -> bool:
 def _parsed(texts: Any, kind: Any) -> Any:
     """Read texts as Arrow does; what it cannot read, one by one."""
     if types.is_floating(kind):
-        return cast(_floats(texts), kind)
+        return _floats(texts, kind)
     if not (types.is_integer(kind) or types.is_boolean(kind) or types.is_temporal(kind)):
         return texts.cast(kind)
+    if types.is_temporal(kind) and (is_count := compute.utf8_is_decimal(texts)).true_count:
+        counts, others = (
+            compute.if_else(m, texts, None) for m in (is_count, compute.invert(is_count))
+        )
+        made = cast(counts.cast(f"int{kind.bit_width}"), kind)
+        return compute.coalesce(made, _parsed(others, kind))
     if not (types.is_duration(kind) or types.is_time(kind)):
         with suppress(pa.ArrowInvalid):
             return texts.cast(kind)
@@ -172,14 +182,17 @@ def _parsed(texts: Any, kind: Any) -> Any:
     return cast(pa.array(counts, pa.int64() if types.is_boolean(kind) else kind), kind)
 
 
-def _floats(texts: Any) -> Any:
-    made = compute.utf8_trim_whitespace(texts).cast(pa.float64())
-    sizes = abs(made.to_numpy(zero_copy_only=False))
-    doubtful = texts.filter(pa.array((sizes == 0) | (sizes >= 2.0**53))).unique()
-    for text in filter(_NUMBER.fullmatch, map(str.strip, doubtful.to_pylist())):
-        number, near = Decimal(text), float(text)
-        is_rounded = number not in (Decimal(near), Decimal(repr(near)))
-        if is_rounded and (near == 0 or math.isinf(near) or text.lstrip("+-").isdigit()):
+def _floats(texts: Any, kind: Any) -> Any:
+    made = cast(compute.utf8_trim_whitespace(texts).cast(pa.float64()), kind)
+    near = made.cast(pa.float64())
+    sizes = abs(near.to_numpy(zero_copy_only=False))
+    is_doubtful = pa.array((sizes == 0) | (sizes >= 2.0 ** FLOAT_BITS[kind.bit_width]))
+    pairs = zip(*(one.filter(is_doubtful).to_pylist() for one in (texts, near)), strict=True)
+    for text, value in dict.fromkeys(pairs):
+        is_whole = text.strip().lstrip("+-").isdigit()
+        is_watched = is_whole or value == 0 or math.isinf(value)
+        number = Decimal(text) if is_watched and _NUMBER.fullmatch(text.strip()) else None
+        if number not in (None, Decimal(value), Decimal(repr(value))):
             raise ValueError("a float would not keep it")
     return made
 

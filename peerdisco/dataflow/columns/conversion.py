@@ -16,7 +16,7 @@ from typing import Any
 
 from peerdisco.dataflow.columns.arrays import array_of, values_of
 from peerdisco.dataflow.columns.casts import cast, is_text
-from peerdisco.dataflow.columns.json_types import JSON, ObjectType, json_texts
+from peerdisco.dataflow.columns.json_types import JSON, ObjectType, exact_number, json_texts
 from peerdisco.dataflow.columns.nesting import (
     inner_arrays,
     inner_types,
@@ -169,6 +169,8 @@ def _array(values: Sequence[Any], kind: Any, has_json: bool) -> Any:
         return _nested(values, own, kind, has_json)
     if issubclass(own, (dict, list)) and is_text(kind):
         return json_texts(values).cast(kind)
+    if own is Decimal and is_text(kind):  # in one array, all would get the same digits
+        return pa.array([one if one is None else str(one) for one in values], kind)
     if has_json and own is bool and not (is_text(kind) or types.is_boolean(kind)):
         raise ValueError("true and false of JSON are no numbers")
     array = _simple(values, own)
@@ -205,20 +207,23 @@ def _by_class(values: Sequence[Any], kind: Any, has_json: bool) -> Any:
 def _parsed(text: str) -> Any:
     """A list or a dictionary, as JSON or as Python prints it."""
     try:
-        value = json.loads(text)
+        value = json.loads(text, parse_float=exact_number)
     except ValueError:
         try:
-            value = ast.literal_eval(_Floats().visit(ast.parse(text.strip(), mode="eval")))
+            value = ast.literal_eval(_Literals().visit(ast.parse(text.strip(), mode="eval")))
         except (SyntaxError, ValueError, RecursionError, MemoryError):
             value = text
-    if isinstance(value, str):
+    if not isinstance(value, list | dict | None):
         raise TypeError("it is neither a list nor a dictionary")
     return value
 
 
-class _Floats(ast.NodeTransformer):
+class _Literals(ast.NodeTransformer):
     def visit_Name(self, node: ast.Name) -> ast.AST:
         return ast.Constant(float(node.id))  # nan and inf
+
+    def visit_Set(self, _node: ast.Set) -> ast.AST:
+        raise ValueError("an array of PostgreSQL, such as {2,1,2}, is no set")
 
 
 def _nested(values: Sequence[Any], own: type, kind: Any, has_json: bool) -> Any:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from decimal import Decimal
 from importlib import import_module
 from typing import Any
 
@@ -90,6 +91,12 @@ pa.register_extension_type(NO_KEYS)
 def has_json(kind: Any) -> bool:
     """Whether a type is, or holds, one of these two."""
     return any(isinstance(one, _Named) for one in types_within(kind))
+
+
+def exact_number(text: str) -> float | Decimal:
+    """A number of JSON as a float; as a Decimal if that would lose digits."""
+    number = float(text)
+    return number if Decimal(repr(number)) == Decimal(text) else Decimal(text)
 
 
 def json_texts(values: Iterable[Any]) -> Any:

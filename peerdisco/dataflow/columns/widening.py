@@ -7,7 +7,9 @@ A type only says that they may fit. `conversion.py` checks each value. The manua
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import reduce
 from importlib import import_module
+from itertools import chain
 from typing import Any
 
 from peerdisco.dataflow.columns.json_types import JSON, NO_KEYS, ObjectType, object_of
@@ -62,8 +64,9 @@ def common_type(one: Any, other: Any, *, for_sql: bool = False, path: tuple[str,
         return pa.struct(fields)
     if NO_KEYS in both and any(map(types.is_struct, both)):
         return other if one == NO_KEYS else one
-    if all(isinstance(kind, ObjectType) for kind in both):
-        return object_of(common(one.item_type, other.item_type))
+    if all(isinstance(kind, ObjectType) or types.is_struct(kind) for kind in both):
+        items = (inner_types(kind) if types.is_struct(kind) else [kind.item_type] for kind in both)
+        return object_of(reduce(common, chain.from_iterable(items)))
     if all(map(types.is_map, both)):
         return with_inner_types(one, list(map(common, inner_types(one), inner_types(other))))
     if all(map(is_list, both)):

@@ -47,16 +47,20 @@ def test_a_field_of_several_types_is_taken_apart_but_never_compared(jsonl):
     assert "[10, False, 'n/a', {'a': 9}]" == repr(rows(found.select(value="x")))
     parts = found.select(n="try_cast(x.a as int)", t="x->>'$'").collect(**HERE)
     assert [(None, "10"), (None, "false"), (None, "n/a"), (9, '{"a":9}')] == list(parts.rows())
+    assert 4 == found.map(dict).group_by("x").agg(n="count(*)").count(**HERE)
+    renamed = found.map_batches(lambda some: [{"value": row["x"]} for row in some], format="rows")
+    assert "[10, False, 'n/a', {'a': 9}]" == repr(rows(renamed))
     for wrong in (found.filter("x > 9"), found.sort("x"), found.group_by().agg(m="max(x.a)")):
         with pytest.raises(BadQuery, match=r"'x(\.a)?' holds JSON that has no one type"):
             rows(wrong)
 
 
 def test_keys_that_are_data_stay_with_their_rows_and_sql_finds_them(jsonl):
-    given = [{"items": {f"p{n}": n}} for n in range(120)]
+    given = [{"items": {f"p{n}": n}} for n in range(240)]
     found = jsonl(given[:60], given[60:])
     assert given == rows(found.filter("true"))
     assert [7] == rows(found.group_by().agg(value="sum(items.p7)"))
+    assert 241 == found.union(from_items([{"items": {"other": 1}}])).count(**HERE)
     assert 60 == len(rows(jsonl(given[:60], []))[0]["items"])
 
 
@@ -76,6 +80,13 @@ def test_skipped_values_and_late_keys_of_json_are_judged_like_the_first(jsonl, t
 def test_declared_decimals_keep_all_digits_of_json(jsonl):
     found = jsonl(['{"value": 12345678901234567890.12}', "5"], schema={"value": "decimal(30, 2)"})
     assert [Decimal("12345678901234567890.12"), 5] == rows(found)
+    found = jsonl(['{"value": 12345678901234567890.12}', "0.5"], schema={"value": str})
+    assert ["12345678901234567890.12", "0.5"] == rows(found)
+
+
+def test_a_column_without_a_name_passes_through_sql(jsonl):
+    given = [{"": 1, "v0": 7}]
+    assert given == rows(jsonl(given).filter("v0 > 0").distinct().with_columns(v0="v0").sort("v0"))
 
 
 def test_every_reader_of_a_result_gets_the_learnt_table(jsonl):
@@ -85,7 +96,7 @@ def test_every_reader_of_a_result_gets_the_learnt_table(jsonl):
         assert result.to_arrow() == result.jobs[-1].result().to_arrow()
 
 
-@pytest.mark.parametrize("source", ["jsonl", "parquet", "items", "function"])
+@pytest.mark.parametrize("source", ["jsonl", "parquet", "items", "table", "function"])
 def test_a_bad_record_is_bad_whichever_columns_are_read(source, jsonl, tmp_path):
     given, schema = (
         [{"id": n, "x": x} for n, x in enumerate(["1", "no", "3"])],
@@ -96,6 +107,7 @@ def test_a_bad_record_is_bad_whichever_columns_are_read(source, jsonl, tmp_path)
         "jsonl": jsonl(given, schema=schema),
         "parquet": read(tmp_path / "t.parquet", schema=schema),
         "items": from_items(given, schema=schema),
+        "table": from_items(pa.Table.from_pylist(given), schema=schema),
         "function": from_items(given).map(dict, schema=schema),
     }[source]
     assert [0, 2] == rows(found.select(value="id"), max_bad_records=1)
@@ -185,6 +197,8 @@ def test_a_random_expression_is_drawn_once_for_a_row():
     assert [10] == rows(tens.group_by().agg(value="avg(x) filter (random() < 0.5)"))
     sides = tens.select(value="case floor(random() * 2) when 0 then 'a' when 1 then 'b' end")
     assert {"a", "b"} == set(rows(sides))
+    with pytest.raises(BadQuery, match="would draw twice"):
+        tens.group_by().agg(mean="weighted_avg(x, random())")
     assert {None, 1} == set(rows(tens.select(value="nullif(floor(random() * 2), 0)")))
 
 
@@ -206,6 +220,20 @@ def test_nulls_and_nan_stay_apart_in_a_filtered_batch(form):
 
     made = table(x=[1.0, None, float("nan")]).map_batches(last_two, format=form)
     assert "[{'x': nan}, {'x': None}]" == repr(rows(made))
+
+
+@pytest.mark.parametrize(
+    ("form", "function"),
+    [
+        ("numpy", pa.table),
+        ("numpy", lambda batch: {"x": list(batch["x"])}),
+        ("pandas", lambda frame: {"x": frame["x"].to_numpy()}),
+    ],
+)
+def test_nulls_stay_in_whatever_form_a_column_comes_back(form, function):
+    pytest.importorskip(form)
+    made = table(x=[None, float("nan")]).map_batches(function, format=form)
+    assert "[{'x': None}, {'x': nan}]" == repr(rows(made))
 
 
 def test_a_filter_that_raises_stop_iteration_fails():
