@@ -33,11 +33,19 @@ from peerdisco.dataset.csv_spellings import (
     distinct,
     probes,
 )
+from peerdisco.dataset.earlier_csv import PARSERS
 from peerdisco.dataset.schemas import unified
 from peerdisco.errors import BadQuery
 
 _WITH_POINT = {FLOATS[""]: FLOATS[POINT], DIGITS[""]: DIGITS[POINT]}
 """Where a point is usual, a first one is no reason to read all files again."""
+
+
+def __getattr__(name: str) -> object:
+    """The parsers that the packs of 0.4.0 look for here."""
+    if name not in PARSERS:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return PARSERS[name]
 
 
 @dataclass(frozen=True)

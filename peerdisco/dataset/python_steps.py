@@ -297,6 +297,10 @@ class Settle(Step):
         return "apply the learnt types"
 
 
+Write = Settle
+"""Its name in the packs of 0.4.0."""
+
+
 @dataclass(frozen=True)
 class Limit(Step):
     """The first rows of each task."""

@@ -7,7 +7,7 @@ part of the graph is run by itself, and replaced by its stored result.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -43,8 +43,6 @@ from peerdisco.dataset.tasks import (
     NO_ROWS,
     DatasetStage,
     Session,
-    as_output,
-    as_result,
     by_sort_key,
     without_sort_key,
 )
@@ -162,7 +160,7 @@ class Run:
         wanted = None if node.wanted is None else [*node.wanted, KEY]
         node.inputs = (Node(sort.keyed(), node.inputs, wanted=wanted),)
         keyed = self._store(root, node.inputs[0])
-        reduce = partial(without_sort_key, finish=_finish(output) or as_result)
+        reduce = partial(without_sort_key, is_written=bool(output))
         functions = {"map_reader": arrow_reader, "map": by_sort_key, "reduce": reduce}
         arguments = {"input": keyed.urls, "sort": "total", "split_size": None, **functions}
         result = self._job({**arguments, "max_bad_records": None}, [f"  {sort}"], output)
@@ -211,7 +209,7 @@ class Run:
                 "group_label" if stage.is_shuffled else "split",
                 Stage(
                     name,
-                    process=_process(stage, following, reads, root, _finish(output)),
+                    process=_process(stage, following, reads, root, output),
                     input_chain=readers if stage is stages[0] else (),
                     combine=True,
                     description=text,
@@ -296,10 +294,6 @@ def _only_reads(node: Node) -> bool:
     return isinstance(node.step, Read | Tabulate | Settle)
 
 
-def _finish(output: Mapping[str, str] | None) -> Callable[[pa.Table], pa.Table] | None:
-    return None if output is None else as_output if output else as_result
-
-
 def _part(job: str) -> list[str]:
     return re.findall(r"-part\d+@", job)
 
@@ -355,7 +349,7 @@ def _process(
     following: StagePlan | None,
     reads: Mapping[str, Node],
     root: Node,
-    finish: Callable[[pa.Table], pa.Table] | None,
+    output: Mapping[str, str] | None,
 ) -> DatasetStage:
     arriving = [*stage.nodes, *stage.carried]
     exchanges = {node.step.name: node for node in arriving if isinstance(node.step, Exchange)}
@@ -368,6 +362,7 @@ def _process(
         exchanges or reads,
         stage.sent if following else [root],
         shuffled,
-        None if following else finish,
+        bool(output) and not following,
         per_process(Session),
+        is_final=output is not None and not following,
     )

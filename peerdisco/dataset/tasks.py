@@ -99,7 +99,8 @@ class DatasetStage:
         inputs: The sources and exchanges that it reads or carries, by their names.
         outputs: The exchanges that begin here, or the result.
         shuffled: If a shuffle follows, the exchanges that end there; else None.
-        finish: What the result's tables go through, if it is that of the query.
+        is_written: Whether the result is the job's `output`.
+        is_final: Whether the result is that of the query.
     """
 
     graph: Sequence[Node]
@@ -107,8 +108,9 @@ class DatasetStage:
     inputs: Mapping[str, Node]
     outputs: Sequence[Node]
     shuffled: Sequence[Node] | None
-    finish: Callable[[pa.Table], pa.Table] | None
+    is_written: bool
     session: Callable[[int], Session]
+    is_final: bool = False
 
     @property
     def peerdisco_trait(self) -> object:
@@ -187,7 +189,8 @@ class _Task:
     def _write(self, output: Node, table: pa.Table) -> None:
         step, interface, shuffled = output.step, self._interface, self._stage.shuffled
         if not isinstance(step, Exchange):
-            table = self._stage.finish(table) if self._stage.finish else table
+            if self._stage.is_written or self._stage.is_final:
+                table = _as_result(table, is_written=self._stage.is_written)
             interface.output(0).add(uncopied(as_table(table), (), ""))
             return
         if output.is_typed and table.schema != PICKLES:
@@ -386,13 +389,13 @@ def _written(output: Node) -> Node:
     return output.inputs[0] if isinstance(output.step, Exchange) else output
 
 
-def as_result(table: pa.Table) -> pa.Table:
-    """The table that all readers of a query's result get."""
-    return conformed(table, visible(table.schema))
+def _as_result(table: pa.Table, *, is_written: bool) -> pa.Table:
+    """The table that all readers of a query's result get.
 
-
-def as_output(table: pa.Table) -> pa.Table:
-    """Integers are marked as nullable in all parts: if only some had nulls, all were rewritten."""
+    Integers are marked as nullable in all parts: if only some had nulls, all were rewritten.
+    """
+    if not is_written:
+        return conformed(table, visible(table.schema))
     assert Task.unasked is not None
     Task.unasked.exact_formats.add("csv")
     schema = pa.schema(
@@ -435,8 +438,8 @@ def by_sort_key(batch: pa.RecordBatch, _params: object) -> Iterator[Columns]:
 
 
 def without_sort_key(
-    records: Any, _params: object, finish: Callable[[pa.Table], pa.Table] = as_result
+    records: Any, _params: object, *, is_written: bool = True
 ) -> Iterator[Columns]:
     """The reduce of the job that sorts."""
     for one in records.tables():
-        yield uncopied(finish(one.table.drop_columns(KEY)), (), "")
+        yield uncopied(_as_result(one.table.drop_columns(KEY), is_written=is_written), (), "")

@@ -1,0 +1,53 @@
+"""A program with 0.4.0 gets the same rows of its datasets from an upgraded node."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.released.nodes import RELEASES, ROOT, Node, NoHistory, environment, take_out
+
+pytest.importorskip("duckdb")
+
+PROGRAM = """
+import sys
+from pathlib import Path
+from peerdisco import read
+
+Path("a.csv").write_text(
+    ";n;price;day;at;ok;name;paid;late\\n"
+    "0;1;1.234,5;31.12.2026;2026-01-05 10:00:00Z;true;ada;1,25;\\n"
+    "1;2;NA;01.02.2026;2026-01-05 11:00:00+01:00;FALSE;;3;\\n"
+    "2;3;;;;;ben;lost;\\n"
+)
+Path("b.jsonl").write_text('{"n": 1, "tags": ["x"]}\\n{"n": 2, "w": 0.5}\\n')
+peer, options = sys.argv[1], {"max_bad_records": 1, "retries": 0}
+table = read("a.csv", schema={"paid": "decimal(9, 2)"}, peer=peer)
+lines = read("b.jsonl", peer=peer)
+print(table.join(lines, "n").sort("n desc").collect(**options).to_arrow().to_pylist())
+lines.map(dict).write("tag://earlier")
+print(read("tag://earlier", peer=peer).group_by().agg(n="sum(n)").take(1), table.count())
+"""
+
+
+def test_datasets_of_the_last_release_run_on_an_upgraded_node(tmp_path):
+    try:
+        released = take_out(RELEASES["0.4.0"].commit, tmp_path / "released")
+    except NoHistory as reason:
+        pytest.skip(str(reason))
+    (program := tmp_path / "program.py").write_text(PROGRAM)
+    node = Node(tmp_path, "node", ("--slots", "2"))
+
+    def run(source):
+        node.run(source)
+        node.wait_ready()
+        command, variables = [sys.executable, program, node.http], environment(released)
+        return subprocess.check_output(command, env=os.environ | variables, cwd=tmp_path, text=True)
+
+    try:
+        before, after = run(released), run(ROOT)
+    finally:
+        node.stop()
+    assert "1234.5" in before
+    assert before == after
