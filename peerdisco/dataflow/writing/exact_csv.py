@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import json
 import re
+import warnings
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from itertools import chain
 from typing import Any
 
 from peerdisco.dataflow.texts.csv_exact import marked
+from peerdisco.dataflow.texts.csv_rows import TASK_WARNINGS
 from peerdisco.dataflow.writing.cells import NUMBERS, as_text
 
 _BLANK = "[\t-\r\x1c- \x85\xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000]"
@@ -26,9 +29,10 @@ _IS_NO_TEXT = re.compile(_NO_TEXT)
 _SPECIAL = re.compile(r'[,"\r\n]')
 _SPECIAL_AT_FIRST = re.compile(r'[,;\t|"\r\n]|^\s|\s$')
 """In a header and in a single column, readers look for other delimiters, too."""
+_EMPTY = "its empty texts as nulls: write Parquet to keep them"
 
 
-@dataclass(frozen=True)
+@dataclass
 class ExactCsv:
     """The lines of one table.
 
@@ -39,29 +43,44 @@ class ExactCsv:
 
     is_known: bool
     has_mark: bool = False
+    _only_name: str | None = field(default=None, init=False)
+    _has_empty_text: bool = field(default=False, init=False)
 
     @classmethod
     def of_file(cls, tables: Iterable[Any]) -> ExactCsv:
         """For a file of any name. It gets the mark if it needs one, and its header can have it."""
-        for table in tables:
+        for table in (tables := iter(tables)):
             if marked(_names(table.column_names)) is None:
+                _warn_of_changes(table.column_names, chain([table], tables))
                 break
             if _needs_mark(table):
                 return cls(is_known=True, has_mark=True)
         return cls(is_known=False)
 
     def header(self, columns: Sequence[str]) -> str:
+        if self._only_name is None and len(columns) == 1:
+            self._only_name = columns[0]
+            self._warn_of_empty_text()
         names = _names(columns)
         return ",".join((self.has_mark and marked(names)) or names) + "\n"
 
     def rows(self, values: Sequence[Sequence[Any]], cells: Sequence[Sequence[str]]) -> str:
         """The lines of some columns; `cells` has the text of each of their `values`."""
+        if self.is_known and len(cells) == 1 and not self._has_empty_text:
+            pairs = zip(values[0], cells[0], strict=True)
+            self._has_empty_text = any(one is not None for one, cell in pairs if not cell)
+            self._warn_of_empty_text()
         special = _SPECIAL if len(cells) > 1 else _SPECIAL_AT_FIRST
         fields = [self._fields(*pair, special) for pair in zip(values, cells, strict=True)]
         lines: Iterable[str] = map(",".join, zip(*fields, strict=True))
         if len(cells) == 1 or not self.is_known:
             lines = map(_set_off, lines)
         return "\n".join([*lines, ""])
+
+    def _warn_of_empty_text(self) -> None:
+        """A single column needs `""` for null. The first rows may be made before the header."""
+        if self._has_empty_text and self._only_name is not None:
+            _warn(self._only_name, _EMPTY)
 
     def _fields(
         self, values: Sequence[Any], cells: Sequence[str], special: re.Pattern[str]
@@ -71,7 +90,7 @@ class ExactCsv:
         return [
             _quoted(cell)
             if special.search(cell)
-            or (self.is_known and type(value) is str and _IS_NO_TEXT.fullmatch(cell))
+            or (self.is_known and type(value) in (str, bytes) and _IS_NO_TEXT.fullmatch(cell))
             else cell
             for value, cell in zip(values, cells, strict=True)
         ]
@@ -128,8 +147,49 @@ def _needs_mark(table: Any) -> bool:
     is_blank = True
     for column in table.columns:
         is_blank = compute.and_(is_blank, column.is_null())
-        if column.type == pa.string():
-            found = compute.match_substring_regex(column, f"^(?:{_NO_TEXT})$")
-            if compute.any(found).as_py():
-                return True
+        if _has_empty_text(column) or (column.type == pa.string() and _count(column, _NO_TEXT)):
+            return True
     return bool(compute.any(is_blank).as_py())
+
+
+def _warn_of_changes(names: Sequence[str], tables: Iterable[Any]) -> None:
+    """Name the columns that a file without the mark does not hold."""
+    import pyarrow as pa
+
+    empty, like_values, surely_text = set[str](), set[str](), set[str]()
+    for table in tables:
+        for name, column in zip(names, table.columns, strict=True):
+            if _has_empty_text(column):
+                empty.add(name)
+            if column.type == pa.string() and name not in surely_text:
+                count = len(column) - column.null_count
+                if _count(column, _NO_TEXT) < count or _count(column, "0[0-9]+"):
+                    surely_text.add(name)
+                elif count:
+                    like_values.add(name)
+    for name in names:
+        if name != name.strip():
+            _warn(name, "its name without the blanks around it: rename it, or write Parquet")
+        elif name in empty:
+            _warn(name, _EMPTY)
+        elif name in like_values - surely_text:
+            _warn(name, f"its texts as other values: pass it schema={{{name!r}: str}}")
+
+
+def _has_empty_text(column: Any) -> bool:
+    import pyarrow as pa
+    from pyarrow import compute
+
+    is_text = column.type in (pa.string(), pa.binary())
+    return is_text and compute.min(compute.binary_length(column)).as_py() == 0
+
+
+def _count(texts: Any, pattern: str) -> int:
+    from pyarrow import compute
+
+    return compute.sum(compute.match_substring_regex(texts, f"^(?:{pattern})$")).as_py() or 0
+
+
+def _warn(name: str, change: str) -> None:
+    message = f"this CSV cannot hold the column {name!r} exactly, and `read` may give {change}"
+    (TASK_WARNINGS.get() or warnings.warn)(message)
