@@ -34,9 +34,13 @@ ONLY_MISSING = matching("missing, as it is in the first rows", "(?!)")
 NO_ROWS = Spelling("empty, as the files were", pa.null(), EMPTY.parse)
 NO_COMMA = replace(matching("no comma", "[^,]*"), plain="[^,]*")
 """No column has it. If it fits, numbers with points are read as the delimiter suggests."""
+_CODES = r"\d+|\d{2,}[eE]\d+"
+CODES = replace(matching("codes", _CODES), plain=_CODES)
+"""No column has it either. If it fits, no value shows that `12E3` is meant as a float."""
+SIGNS = (CODES, NO_COMMA)
 
 _NUMBERS = tuple(family[mark] for mark in FLOATS for family in (INTEGERS, FLOATS))
-GUESSED = (ADDRESS, INTEGER, BOOLEAN, *ISO, *_NUMBERS, *PATTERNS, NO_COMMA)
+GUESSED = (ADDRESS, INTEGER, BOOLEAN, *ISO, *_NUMBERS, *PATTERNS, *SIGNS)
 """The first that fits is taken, unless another would read the same texts differently."""
 _WIDER = {
     EMPTY: GUESSED,
@@ -47,6 +51,7 @@ _WIDER = {
     INTEGERS[COMMA]: (FLOATS[COMMA],),
     FLOATS[""]: (FLOATS[POINT], FLOATS[COMMA], NO_COMMA),
     DIGITS[""]: (DIGITS[POINT], DIGITS[COMMA], NO_COMMA),
+    **{micro: (nano,) for micro, nano in zip(ISO[1::2], ISO[2::2], strict=True)},
 }
 
 
@@ -56,6 +61,9 @@ class Column:
 
     Attributes:
         is_watched: Whether tasks look for doubts, since the sample could not settle them.
+        may_round: Whether they look for numbers with more digits than a float has.
+        keeps_type: Whether it must not get a wider type, which would not hold its sample.
+        cause: For messages, a value that has made it text or widened it.
     """
 
     name: str
@@ -63,6 +71,9 @@ class Column:
     declared: pa.DataType | None = None
     is_watched: bool = False
     is_widened: bool = False
+    may_round: bool = False
+    keeps_type: bool = False
+    cause: str = ""
 
     @property
     def kind(self) -> pa.DataType:
@@ -74,7 +85,10 @@ class Column:
 
     @property
     def wider(self) -> Sequence[Spelling]:
-        return _WIDER.get(self.spelling, ())
+        wider = _WIDER.get(self.spelling, ())
+        if self.keeps_type:
+            return [one for one in wider if one.kind == self.spelling.kind or one in SIGNS]
+        return wider
 
     def read(self, texts: pa.Array) -> tuple[pa.Array, Misfits]:
         """The values of some texts, with nulls for those that are missing or do not fit."""
@@ -102,6 +116,8 @@ class Column:
         kind = self.spelling.name if self.declared is None else self.declared
         if self.declared is not None and (self.spelling.mark or self.spelling in PATTERNS):
             kind = f"{kind}, spelled {self.spelling.name}"
+        if self.is_widened and self.cause:
+            kind = f"{kind} because of {self.cause!r}"
         return (
             f"{text.strip()!r:.100} does not fit the column {self.name!r}, which is read as "
             f"{kind}: correct it, or name another type in schema="

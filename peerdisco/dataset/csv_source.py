@@ -23,13 +23,14 @@ from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import text_of, unpacked
 from peerdisco.dataflow.reader_kinds import Dialect
-from peerdisco.dataflow.texts.csv_exact import is_marked
+from peerdisco.dataflow.texts.csv_exact import is_marked, marked_name
 from peerdisco.dataflow.texts.csv_parts import Layout
 from peerdisco.dataflow.texts.csv_rows import DELIMITERS, NEVER_CLOSED
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.lines import START_BYTES_MAX
 from peerdisco.dataset import decoding
-from peerdisco.dataset.csv_spellings import named
+from peerdisco.dataset.csv_columns import Column
+from peerdisco.dataset.csv_spellings import COMMA, DIGITS, POINT, named
 from peerdisco.dataset.csv_tables import csv_tables
 from peerdisco.dataset.csv_texts import UNNAMED, BlockParser, header_of
 from peerdisco.dataset.csv_types import Sampled, guessed
@@ -54,7 +55,11 @@ _TOTAL = re.compile(r'"?((grand )?total|sum|summe|gesamt):?"?[,;\t|]', re.IGNORE
 
 @dataclass(frozen=True)
 class _Sample:
-    """The first rows of a file; `quoted` has the columns that exact CSV shows to be text."""
+    """The first rows of a file; `quoted` has the columns that exact CSV shows to be text.
+
+    Attributes:
+        marked: The name whose quotes show that it is exact, if only they do.
+    """
 
     file: str
     dialect: tuple[str, int]
@@ -62,6 +67,7 @@ class _Sample:
     is_whole: bool
     quoted: Collection[str]
     doubts: Sequence[str]
+    marked: str
 
 
 def csv_source(
@@ -96,15 +102,21 @@ def csv_source(
     names = {name.lower(): name for name in columns} | {"": UNNAMED}
     declared = {names.get(name.lower(), name): kind for name, kind in declared.items()}
     check_declared(source.name, declared, list(columns))
-    kinds = {
-        name: named(str(kind)) or declared_schema({name: kind}).types[0]
-        for name, kind in declared.items()
-    }
+    kinds = {name: _declared(name, kind) for name, kind in declared.items()}
     delimiter, skip = next(iter(dialects), (",", 0))
     guess = guessed(columns or dict.fromkeys(kinds, Sampled(())), delimiter, kinds, warn)
     read = Read(decoding.tables, False, guess.schema, guess)
     reader = partial(csv_tables, guess=guess, **{**options, "delimiter": delimiter, "skip": skip})
     return replace(source, read=read, reader=reader, schema=guess.schema, selects=True)
+
+
+def _declared(name: str, kind: Any) -> Column | pa.DataType:
+    """What `schema=` names: a type, a spelling, or both as in `bigint like 1.234,5`."""
+    number, _, mark = str(kind).rpartition(" like ")
+    if number and mark in (POINT, COMMA):
+        return Column(name, DIGITS[mark], declared_schema({name: number}).types[0])
+    spelling = named(str(kind))
+    return Column(name, spelling) if spelling else declared_schema({name: kind}).types[0]
 
 
 def _by_column(samples: Sequence[_Sample], chunked: Collection[str]) -> dict[str, Sampled]:
@@ -118,6 +130,7 @@ def _by_column(samples: Sequence[_Sample], chunked: Collection[str]) -> dict[str
             [(one.file, one.texts[name].combine_chunks()) for one, name in found],
             is_whole=all(one.is_whole and one.file not in chunked for one, _ in found),
             is_text=any(name in one.quoted for one, name in found),
+            has_mark=any({name} == {one.marked} == set(one.quoted) for one, name in found),
         )
         for found in places.values()
     }
@@ -154,7 +167,8 @@ def _sample(
         doubts.append(
             f"{name}: the last row, {last!r:.60}, counts as data; filter it out if it is a total"
         )
-    return _Sample(name, (parser.delimiter, skip), texts, is_whole, quoted, doubts)
+    marked = "" if is_part(name.rpartition("/")[2]) else marked_name(text)
+    return _Sample(name, (parser.delimiter, skip), texts, is_whole, quoted, doubts, marked)
 
 
 def _start(content: Any, name: str, encoding: str | None, size: int) -> tuple[str, bool]:

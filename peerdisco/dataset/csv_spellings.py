@@ -152,8 +152,8 @@ _DIGITS = {
 _WHOLE = r"0|-?[1-9]\d{0,14}"
 _FRACTION = r"-?(?:0|[1-9]\d{{0,14}})(?:{}\d{{1,99}}(?:[eE][-+]?\d\d?)?)?"
 _PLAIN = {"": _WHOLE, POINT: _FRACTION.format(r"\."), COMMA: _FRACTION.format(",")}
-_CODE = re.compile(r"[-+]?0\d.*|\+\d{7,}|-?\d{19,}|\d{2,}e\d+", re.IGNORECASE)
-"""Digits that a number would not keep, such as those of postcodes, telephones and parts."""
+_CODE = re.compile(r"[-+]?0\d.*|\+\d{7,}|-?\d{19,}")
+"""Digits that a number would not keep, such as those of postcodes and telephones."""
 
 
 def _digits(mark: str, text: str) -> str:
@@ -301,6 +301,17 @@ ISO = (
     ),
 )
 PATTERNS = tuple(_guessed_pattern(day + time) for day in _DAYS for time in _TIMES)
+
+
+def _clock(text: str) -> str:
+    """A time of day with 24 hours and a decimal point."""
+    if half_day := re.fullmatch(r"(0?[1-9]|1[0-2])(:[\d:.,]+)\s?([ap])m", text, re.IGNORECASE):
+        text = f"{int(half_day[1]) % 12 + 12 * (half_day[3] in 'Pp')}{half_day[2]}"
+    return text.replace(",", ".")
+
+
+CLOCK = Spelling("time of day", pa.string(), _clock, r"[\d:.]+")
+"""For a declared type, as DIGITS is."""
 
 
 # Other values

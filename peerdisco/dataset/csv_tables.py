@@ -63,7 +63,7 @@ def csv_tables(
                 values[column.name], misfits[column] = column.read(texts)
                 if found is None and column.wider:
                     survey.add(column, texts, misfits[column], is_text=column.name in block.quoted)
-                if column.is_watched and not parser.is_output:
+                if not parser.is_output:
                     watch.add(column, texts)
             if survey:
                 continue
@@ -74,7 +74,9 @@ def csv_tables(
             if len(batch):
                 yield batch
     if survey:
-        report_finding(this_input_name(), survey.finding())
+        assert Task.unasked is not None
+        for finding in survey.findings(Task.unasked.taskid):
+            report_finding(this_input_name(), finding)
 
 
 def _warn(message: str) -> None:

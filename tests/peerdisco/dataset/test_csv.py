@@ -138,9 +138,12 @@ def test_codes_and_addresses_are_text(rows, values):
         ([*range(1, 40), 1.5, "-"], "as text, because of '-'"),
         (["?", *range(40)], "as text, because of '\\?'"),
         ([0, 1] * 20 + ["x", "y", "z"], "as text, because of 'x'"),
-        ([*range(40), "007"], "as text, because of '007'"),
+        ([*range(40), "007"], "as text, because of '007', which may be a code"),
         (["2026-01-05", "2026-01-06", "soon"], "as text, because of 'soon'"),
         (["2026-01-05 10:00:00 UTC"], "as text. If '2026-01-05 10:00:00 UTC' is a date"),
+        (["10:11", "10:12", "never"], "is a time of day.*it also has 'never'"),
+        (["10:00:00+01"], "no type holds a time of day with a zone"),
+        (["2026-01-05T10:00:00.1234567"] * 2 + ["0001-01-01T00:00:00"], "no type has both"),
         (["10:11:12"], "as text. If '10:11:12' is a time of day"),
         (['"2,3"', '"4,10"', 7], "as text, because it seems to have lists"),
         (['"2,3"', 7], "as double, but '2,3' may be a list"),
@@ -154,6 +157,26 @@ def test_codes_and_addresses_are_text(rows, values):
 def test_a_doubt_names_the_column_and_the_value(rows, values, warning):
     with pytest.warns(UserWarning, match=f"the column 'v' is read .*{warning}"):
         rows("k,v\n" + "".join(f"a,{one}\n" for one in values))
+
+
+def test_other_floats_show_that_an_exponent_is_no_code(rows):
+    assert [{"v": 1.5}, {"v": 47e3}, {"v": 10e-6}] == rows("v\n1.5\n47e3\n10e-6\n")
+
+
+def test_the_advice_for_times_and_decimals_works(rows):
+    found = rows("k,t\na,1:00 PM\nb,12:30:01am\nc,12:00\n", schema={"t": "time"})
+    assert [time(13), time(0, 30, 1), time(12)] == [row["t"] for row in found]
+    with pytest.raises(BadQuery, match=r"'decimal\(9, 3\) like 1,234.5'"):
+        rows("k;v\na;1.250\n", schema={"v": "decimal(9,3)"})
+    found = rows("k;v\na;1.250\n", schema={"v": "decimal(9, 3) like 1,234.5"})
+    assert "Decimal('1.250')" == repr(found[0]["v"])
+
+
+def test_declared_types_convert_as_in_other_formats(rows):
+    (row,) = rows("t\n1700000000000\n", schema={"t": "timestamp_ms"})
+    assert "2023-11-14 22:13:20" == str(row["t"])
+    with pytest.raises(ValueError, match="'16777217' does not fit the column 'v'"):
+        rows("v\n16777217\n", schema={"v": "float"})
 
 
 def test_a_spelling_from_elsewhere_is_named(rows):

@@ -6,8 +6,13 @@ import pytest
 
 pytest.importorskip("duckdb")
 
+import pyarrow as pa
+
 from peerdisco import BadQuery, read
 from peerdisco.dataset import csv_source
+from peerdisco.dataset.csv_columns import Column
+from peerdisco.dataset.csv_spellings import INTEGER
+from peerdisco.dataset.csv_types import CAUSES_BYTES, CAUSES_TASKS, Survey
 
 EARLY = 20
 
@@ -34,6 +39,9 @@ def values(found, **options):
     [
         ("1", ["2.5"], 1.0, 2.5),
         ("1", ['"1,234.5"'], 1.0, 1234.5),
+        ("1.5", ["12E3"], 1.5, 12000.0),
+        ("", ["2.5", "12E3", "1.5"], None, 1.5),
+        ("", ["12E3"], None, "12E3"),
         ("", ["9"], None, 9),
         ("", ["9", "NA", "0.5"], None, 0.5),
         ("", ["call back"], None, "call back"),
@@ -68,7 +76,7 @@ def test_other_misfits_stay_bad_records(table):
     [("1", "1.250", None), ("", "01/02/2026", None), ("1", "1,500", {"v": float})],
 )
 def test_a_late_value_with_two_readings_is_asked_about(table, early, late, schema):
-    with pytest.raises(BadQuery, match="'v' can be read in two ways"):
+    with pytest.raises(BadQuery, match=f"'v' can be read in two ways, as in '{late}'"):
         values(table(early, [late], delimiter=";", schema=schema))
 
 
@@ -78,10 +86,55 @@ def test_a_late_decimal_comma_is_read(table):
 
 
 def test_late_numbers_in_a_column_of_text_are_named(table):
-    with pytest.warns(UserWarning, match="'v' is read as text, because of"):
+    with pytest.warns(UserWarning, match="'v' is read as text, because of '-'"):
         assert "-" == values(table("", [*range(300), "-"]))[-1]
-    with pytest.warns(UserWarning, match="'v' is read as text, because of"):
+    with pytest.warns(UserWarning, match="'v' is read as text, because of '-'"):
         values(table("-", [*range(3000)]))
+
+
+def test_a_late_code_widens_no_integers(table):
+    with pytest.raises(ValueError, match="'12E3' does not fit"):
+        values(table("1", ["12E3"]))
+
+
+def test_a_late_seventh_digit_gives_nanoseconds(table):
+    found = table("1970-01-01T00:00:00.0000000", ["1970-01-01T00:00:00.1234567"])
+    times = found.collect(runner="inline").to_arrow()["v"]
+    assert [0] * EARLY + [123_456_700] == times.cast("int64").to_pylist()
+
+
+@pytest.mark.parametrize(
+    ("early", "late"),
+    [(2**53 + 1, 1.5), ("0001-01-01 00:00:00", "2026-01-05 00:00:00.1234567")],
+)
+def test_a_column_does_not_widen_to_a_type_that_loses_its_sample(table, early, late):
+    assert [str(early)] * EARLY == list(map(str, values(table(early, [late]), max_bad_records=1)))
+    with pytest.raises(ValueError, match=f"line {EARLY + 2}: '{late}' does not fit"):
+        values(table(early, [late]))
+
+
+def test_a_misfit_of_a_widened_column_names_what_has_widened_it(table):
+    with pytest.raises(ValueError, match=r"because of '1\.5'"):
+        values(table("1", [2**53 + 1, 1.5]))
+
+
+def test_late_digits_that_a_float_lacks_are_named(table):
+    with pytest.warns(UserWarning, match="'0.12345678901234567890123' .* more digits"):
+        values(table("1.5", ["0.12345678901234567890123"]))
+    values(table("1.5", [-0.00012345678901234567, f"{0.1:.18e}"]))
+
+
+def test_codes_are_not_doubted_where_their_leading_zeros_end(table):
+    assert "102999" == values(table("099999", [*range(100_000, 103_000)]))[-1]
+
+
+def test_the_values_for_messages_take_little_room():
+    survey = Survey()
+    for number in range(200):
+        survey.add(Column(f"c{number}", INTEGER), pa.array([f"{number}.5"]), [0], is_text=False)
+    common, causes = survey.findings(0)
+    assert len(causes) < 2 * CAUSES_BYTES
+    assert [common] == list(survey.findings(CAUSES_TASKS))
 
 
 def test_a_clean_file_is_read_once(table):

@@ -20,6 +20,8 @@ TABLES = {
     "rows of nulls": {"a": [None, "x", None], "n": [None, 1, None]},
     "nulls alone": {"a": ["NO", None, "DE", None]},
     "nulls without a word for a name": {"first name": [None, "x"], "last name": [None, "y"]},
+    "names with blanks": {"first name": ["1", "2", "3"], "zip code": ["", "NA", None]},
+    "names with other letters": {"größe": ["1", "2", "3"], "straße": ["", "NA", None]},
     "empty texts": {"a": ["", None, "x", ""], "b": [None, None, "", ""]},
     "blanks": {"a": [" ", " x ", "\t"], "b": [None, "\n", "\r"]},
     "blanks alone": {"a": [" ", "x ", "\t"]},
@@ -81,6 +83,43 @@ def test_a_table_comes_back(again, name):
 def test_other_types_come_back_with_their_schema(again):
     table = pa.table(DECLARED)
     assert table.equals(again(table, schema=table.schema))
+
+
+def test_empty_bytes_come_back(again):
+    table = pa.table({"n": [1, 2, 3], "b": [b"", None, b"x"]})
+    assert table.equals(again(table, schema={"b": bytes}))
+
+
+@pytest.mark.parametrize(
+    ("columns", "warning"),
+    [
+        ({"x": ["1", "2"]}, "'x' .* as other values"),
+        ({"x": ["a", ""]}, "'x' .* empty texts as nulls"),
+        ({" a": [1], "b": [2]}, "' a' .* without the blanks"),
+    ],
+)
+def test_write_names_what_a_file_does_not_hold(tmp_path, columns, warning):
+    with pytest.warns(UserWarning, match=warning):
+        from_items(pa.table(columns)).write(tmp_path / "t.csv", runner="inline")
+
+
+def test_write_names_the_empty_texts_of_a_single_column_in_parts(tmp_path):
+    with pytest.warns(UserWarning, match="'x' .* empty texts as nulls"):
+        from_items([{"x": ""}]).write(f"file://{tmp_path}/t", "csv", runner="inline")
+
+
+def test_a_mark_that_another_program_may_have_made_is_named(tmp_path):
+    (path := tmp_path / "t.csv").write_text('id,"price"\n1,"2.5"\n')
+    with pytest.warns(UserWarning, match="'price' is read as text.* have quotes"):
+        read(path)
+    assert 2.5 == next(iter(read(path, schema={"price": float}).collect(runner="inline")))["price"]
+
+
+@pytest.mark.parametrize("header", ['id,"unit price"', 'größe,"unit price"', 'id,"größe"'])
+def test_quotes_around_odd_names_alone_are_no_mark(tmp_path, header):
+    (tmp_path / "t.csv").write_text(f'{header}\n1,"2"\n,\n', "utf-8")
+    found = read(tmp_path / "t.csv").collect(runner="inline")
+    assert [[1, 2]] == [list(row.values()) for row in found]
 
 
 def test_texts_beyond_the_sample_stay_texts(again, monkeypatch):
