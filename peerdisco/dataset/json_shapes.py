@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import reduce
 from itertools import chain
 from typing import Any
@@ -15,6 +16,7 @@ from typing import Any
 import msgspec
 import numpy as np
 import pyarrow as pa
+from pyarrow import compute
 
 from peerdisco.dataflow.columns.json_types import JSON, object_of
 from peerdisco.dataflow.columns.nesting import types_within
@@ -32,6 +34,7 @@ The larger ratio is for values of several types, with which SQL could no longer 
 
 _FLOAT_INTEGERS = range(-(2**53), 2**53 + 1)
 _SIGNED, _UNSIGNED = range(-(2**63), 2**63), range(2**64)
+_ARRAYS = {str: pa.string(), float: pa.float64(), bool: pa.bool_(), int: pa.int64()}
 _SIMPLE = {"text": pa.string(), "float": pa.float64(), "boolean": pa.bool_()}
 
 
@@ -71,13 +74,6 @@ class Shape(msgspec.Struct, omit_defaults=True):
         if self.kinds and (self.unnamed is not None or len(self.fields) > KEYS_MAX):
             self.unnamed, self.fields = self._of_any_key(), {}
         return self
-
-    @property
-    def is_simple(self) -> bool:
-        """Whether an array of its type gives each value back as it was."""
-        if self.others or self.kinds & {"array", "object"}:
-            return False
-        return len(self.kinds) < 2 and self.type("") != JSON
 
     def type(self, name: str) -> pa.DataType:
         """The type for all its values, in the column `name`. Raises BadQuery."""
@@ -119,6 +115,18 @@ class Shape(msgspec.Struct, omit_defaults=True):
 def merged(shapes: Iterable[Shape]) -> Shape:
     """A new shape with the values of all."""
     return reduce(Shape.merge, shapes, Shape())
+
+
+def shape_and_array(name: str, values: Sequence[Any]) -> tuple[Shape, Any]:
+    """The shape of a column, and its array if that loses nothing whatever the final type is."""
+    own, *others = types_of(values) - {type(None)} or {type(None)}
+    if own in _ARRAYS and not others:
+        with suppress(OverflowError, UnicodeEncodeError):
+            array = pa.array(values, _ARRAYS[own])
+            ends = compute.min_max(array).as_py().values() if own is int else [own()]
+            return shape_of(name, list(ends)), array
+    shape = shape_of(name, values)
+    return shape, None if shape.kinds else guessed_array(name, values)
 
 
 def shape_of(name: str, values: Sequence[Any]) -> Shape:

@@ -15,7 +15,7 @@ import msgspec
 import pyarrow as pa
 
 from peerdisco.dataset.engine import Engine
-from peerdisco.dataset.json_shapes import Shape, shape_of
+from peerdisco.dataset.json_shapes import Shape, shape_and_array
 from peerdisco.dataset.nodes import Binding, Node, bound, input_name, walk
 from peerdisco.dataset.python_steps import Read, Tabulate
 from peerdisco.dataset.rows import PICKLES, Chunk, chunk_of, fitted, in_tables, packed, unpickled
@@ -86,12 +86,11 @@ def noting_shapes(node: Node, given: Iterable[Any]) -> Iterator[pa.Table]:
     seen: list[Shapes] = []
 
     def table_of(chunk: Chunk) -> pa.Table:
-        shapes = {name: shape_of(name, values) for name, values in chunk.columns.items()}
-        kinds = {name: shapes[name].type(name) for name in sorted(shapes) if shapes[name].is_simple}
-        seen[:] = [_merged([*seen, shapes])]
-        if len(kinds) < len(shapes):
+        found = {name: shape_and_array(name, values) for name, values in chunk.columns.items()}
+        seen[:] = [_merged([*seen, {name: shape for name, (shape, _) in found.items()}])]
+        arrays = {name: found[name][1] for name in sorted(found)}
+        if any(array is None for array in arrays.values()):
             return packed([chunk], len(chunk))
-        arrays = {name: pa.array(chunk.columns[name], kind) for name, kind in kinds.items()}
         return pa.table(arrays or {FILLER: pa.nulls(len(chunk))})
 
     if node.inputs[0].gives_rows:
