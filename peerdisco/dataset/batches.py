@@ -97,6 +97,7 @@ class Batch:
         self._arrays = dict(self.given) if form == "numpy" else {}
         fragile = (name for name in table.column_names if _is_fragile(table[name], form))
         self._fragile = {name: _values(self.given, name) for name in fragile}
+        self._with_nan = [n for n in table.column_names if form == "pandas" and _has_nan(table[n])]
 
     def returned(self, result: Any) -> Iterator[pa.Table]:
         """Copy what the function has made: a table, columns, rows, or a generator of such."""
@@ -126,18 +127,14 @@ class Batch:
             yield copied(self._unmarked(self._of_frame(result)))
 
     def _of_frame(self, frame: Any) -> pa.Table:
-        if type(frame).__name__ != "DataFrame" or len(set(frame.columns)) < len(frame.columns):
+        is_frame = type(frame).__name__ == "DataFrame" and (self._fragile or self._with_nan)
+        if not is_frame or len(set(frame.columns)) < len(frame.columns):
             return as_table(frame)
         columns = {name: frame[name] for name in frame.columns if isinstance(name, str)}
         unchanged = self._unchanged(columns)
-        for name, column in columns.items():
-            is_float = (
-                str(column.dtype) in ("float32", "float64") and name in self._table.schema.names
-            )
-            if is_float and (is_nan := _has_mark(column, _NAN)).any():  # pandas would make it null
-                unchanged[name] = pa.array(
-                    column.to_numpy(), mask=np.isnan(column.to_numpy()) & ~is_nan
-                )
+        for name in filter(columns.__contains__, self._with_nan):  # pandas makes null of any NaN
+            if (values := columns[name].to_numpy()).dtype in ("f4", "f8"):
+                unchanged[name] = pa.array(values, mask=np.isnan(values) & ~_has_mark(values, _NAN))
         if unchanged and hasattr(frame, "assign"):  # pandas might not convert them at all
             frame = frame.copy(deep=False)
             frame[list(unchanged)] = None
@@ -154,9 +151,8 @@ class Batch:
                 continue
             zone = self._form == "numpy" and getattr(self._table[own].type, "tz", None)
             if zone and types.is_timestamp(column.type) and not column.type.tz:
-                table = table.set_column(
-                    place, name, column.cast(pa.timestamp(column.type.unit, zone))
-                )
+                zoned = column.cast(pa.timestamp(column.type.unit, zone))
+                table = table.set_column(place, name, zoned)
             elif self._table[own].null_count and _has_nan(column):
                 is_null = _has_mark(column.to_numpy(), _NULL)
                 table = table.set_column(place, name, compute.if_else(is_null, None, column))
@@ -172,7 +168,9 @@ class Batch:
                 found[name] = self._table[name].take(pa.array(rows, pa.int64()))
             elif (array := _as_json(name, returned[name], self._table[name].type)) is not None:
                 found[name] = array
-        if any(map(has_json, self._table.schema.types)):  # it may have been renamed
+        if any(
+            has_json(self._table[name].type) for name in self._fragile
+        ):  # it may have been renamed
             others = (name for name in returned if name not in self._table.schema.names)
             found |= {n: a for n in others if (a := _as_json(n, returned[n], JSON)) is not None}
         return found
