@@ -151,12 +151,16 @@ def _reader(
     schema: pa.Schema, tables: Iterable[pa.Table], failures: list[BaseException]
 ) -> pa.RecordBatchReader:
     fed_as = fed_schema(schema)
+    is_plain = fed_as == schema
+
+    def as_fed(batch: pa.RecordBatch) -> pa.RecordBatch:
+        return pa.RecordBatch.from_arrays(list(map(fed, batch.columns)), schema=fed_as)
 
     def batches() -> Iterator[pa.RecordBatch]:
         try:
             for table in filter(len, tables):
-                for batch in conformed(table, schema).to_batches():
-                    yield pa.RecordBatch.from_arrays(list(map(fed, batch.columns)), schema=fed_as)
+                given = conformed(table, schema).to_batches()
+                yield from given if is_plain else map(as_fed, given)
         except (Exception, KeyboardInterrupt, SystemExit) as error:
             failures.append(error)
             raise OSError("a step before this one has failed") from None
@@ -165,6 +169,8 @@ def _reader(
 
 
 def _restored(batch: pa.RecordBatch, schema: pa.Schema) -> pa.Table:
+    if batch.schema.equals(schema, check_metadata=True):
+        return pa.Table.from_batches([batch])
     arrays = []
     for field, array in zip(schema, batch.columns, strict=True):
         with fitting(field):

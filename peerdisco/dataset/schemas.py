@@ -140,10 +140,12 @@ def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:
     columns = []
     for field in schema:
         column = given.get(field.name, given.get(field.name.lower()))
-        with fitting(field):
-            columns.append(
-                converted(pa.nulls(len(table)) if column is None else column, field.type)
-            )
+        if column is None:
+            column = pa.nulls(len(table), field.type)
+        elif column.type != field.type:
+            with fitting(field):
+                column = converted(column, field.type)
+        columns.append(column)
     return pa.Table.from_arrays(columns, schema=schema)
 
 
