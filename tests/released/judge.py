@@ -28,7 +28,7 @@ JUDGES = (
     "tests/peerdisco/disco/test_programs.py",
     "tests/examples/test_*.py",
 )
-PROGRAMS = ("README.md", "docs", "examples", "tests/peerdisco/disco/programs")
+PROGRAMS = ("README.md", "docs", "examples", "benchmarks", "tests/peerdisco/disco/programs")
 """What these run and read, as the release had it."""
 SAMPLE = 12
 """The sample has one test in so many, always the same ones."""
