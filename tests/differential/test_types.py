@@ -12,13 +12,14 @@ from random import Random
 import pytest
 from hypothesis import strategies as st
 
-from peerdisco import BadQuery, from_items, read
 from tests.differential.examples import MINUTES, differential
 
 pytest.importorskip("duckdb")
 pytest.importorskip("polars")
 pd = pytest.importorskip("pandas")
 pa = pytest.importorskip("pyarrow")
+
+from peerdisco import BadQuery, from_items, read  # noqa: E402 - needs these
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*as formulas")
 
