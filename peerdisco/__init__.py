@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from peerdisco.dataset.dataset import Dataset as Dataset
     from peerdisco.dataset.dataset import from_items as from_items
     from peerdisco.dataset.dataset import read as read
-    from peerdisco.dataset.expressions import sql as sql
+    from peerdisco.dataset.sql.expressions import sql as sql
     from peerdisco.errors import BadQuery as BadQuery
     from peerdisco.functions.commands import Command
     from peerdisco.functions.counters import increment_counter as increment_counter
@@ -108,7 +108,7 @@ _NOT_STARRED = [
 
 _HOMES = {
     **dict.fromkeys(("read", "from_items", "Dataset"), "peerdisco.dataset.dataset"),
-    "sql": "peerdisco.dataset.expressions",
+    "sql": "peerdisco.dataset.sql.expressions",
     "BadQuery": "peerdisco.errors",
     "Backups": "peerdisco.client.backup.backups",
     "Incomplete": "peerdisco.client.errors",

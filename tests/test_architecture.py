@@ -117,7 +117,7 @@ OUTSIDE_THE_SIMULATOR = (
     "peerdisco/daemon/startup.py",
     "peerdisco/cli/**/*.py",
     "peerdisco/client/**/*.py",
-    "peerdisco/dataset/*.py",
+    "peerdisco/dataset/**/*.py",
     "peerdisco/demo/**/*.py",
     "peerdisco/deploy/*.py",
     "peerdisco/disco/**/*.py",

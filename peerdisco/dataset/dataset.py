@@ -26,14 +26,9 @@ from peerdisco.dataflow.columns import is_table
 from peerdisco.dataflow.columns.json_types import has_json
 from peerdisco.dataflow.columns.tables import as_table, copied
 from peerdisco.dataflow.snapshot_records import copied as snapshot
-from peerdisco.dataset import decoding
-from peerdisco.dataset.batches import FORMATS
-from peerdisco.dataset.declared import Columns, declared_schema
-from peerdisco.dataset.engine import planning_engine
-from peerdisco.dataset.expressions import Sql, column, divided, expression, order_terms
-from peerdisco.dataset.files import files_of
-from peerdisco.dataset.nodes import Node, bound_early, has_unseen, known_schema, walk
-from peerdisco.dataset.python_steps import (
+from peerdisco.dataset.execution.running import Explanation, Run
+from peerdisco.dataset.plan.nodes import Node, bound_early, has_unseen, known_schema, walk
+from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
     Function,
     Limit,
@@ -43,14 +38,7 @@ from peerdisco.dataset.python_steps import (
     Tabulate,
     Union,
 )
-from peerdisco.dataset.reading import source_of
-from peerdisco.dataset.results import Rows
-from peerdisco.dataset.rows import chunk_of, table_of
-from peerdisco.dataset.running import Explanation, Run
-from peerdisco.dataset.schemas import lowered, names_of, unified
-from peerdisco.dataset.sources import Source
-from peerdisco.dataset.stages import copy_of
-from peerdisco.dataset.steps import (
+from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     Aggregate,
     Distinct,
@@ -64,6 +52,18 @@ from peerdisco.dataset.steps import (
     Step,
     drawn_once,
 )
+from peerdisco.dataset.plan.stages import copy_of
+from peerdisco.dataset.results import Rows
+from peerdisco.dataset.sources import decoding
+from peerdisco.dataset.sources.declared import Columns, declared_schema
+from peerdisco.dataset.sources.files import files_of
+from peerdisco.dataset.sources.reading import source_of
+from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.sql.engine import planning_engine
+from peerdisco.dataset.sql.expressions import Sql, column, divided, expression, order_terms
+from peerdisco.dataset.tables.batches import FORMATS
+from peerdisco.dataset.tables.rows import chunk_of, table_of
+from peerdisco.dataset.tables.schemas import lowered, names_of, unified
 from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import json_reader
 from peerdisco.spec.job_options import BadOption

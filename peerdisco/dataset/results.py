@@ -15,8 +15,8 @@ from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.dataflow.columns.arrays import values_of
 from peerdisco.dataflow.records import result_tables
 from peerdisco.dataflow.writing.cells import with_columns
-from peerdisco.dataset.rows import rows_of
-from peerdisco.dataset.schemas import VALUE, conformed, empty, visible
+from peerdisco.dataset.tables.rows import rows_of
+from peerdisco.dataset.tables.schemas import VALUE, conformed, empty, visible
 
 
 class Rows(Records):

@@ -21,7 +21,11 @@ from tests.differential.chains import ORDERS, RANK, Chain, schema_of  # noqa: E4
 from tests.differential.dataset_columns import KINDS, aggregates  # noqa: E402
 
 PARTITIONS = ["auto", "auto", 1, 2, 3, 7, 300]
-SMALL_LIMITS = {"running.BROADCAST_BYTES_MAX": 20, "engine.BATCH_ROWS": 7, "tasks.HELD_SHARE": 0}
+SMALL_LIMITS = {
+    "execution.running.BROADCAST_BYTES_MAX": 20,
+    "sql.engine.BATCH_ROWS": 7,
+    "execution.tasks.HELD_SHARE": 0,
+}
 """With these, a few rows are shuffled after all, come in several batches, and are spilled."""
 seeds = st.integers(0, 1 << 32 if MINUTES else 13)
 """A usual run takes all of a few, so that its cost is known."""

@@ -10,7 +10,7 @@ pytest.importorskip("duckdb")
 
 from peerdisco import BadQuery, read
 from peerdisco.dataflow.errors import BadRow
-from peerdisco.dataset import csv_source
+from peerdisco.dataset.sources.csv import source as csv_source
 from tests.differential.examples import differential
 from tests.differential.exporters import EXPORTERS, KINDS, ODD, column_of
 

@@ -32,7 +32,7 @@ MODULES = {
     "polars": ("polars",),
     "pyarrow": _TABLES,
     "peerdisco.dataflow.columns": _TABLES,
-    "peerdisco.dataset": (*_TABLES, "duckdb", "peerdisco.dataset.preloading"),
+    "peerdisco.dataset": (*_TABLES, "duckdb", "peerdisco.dataset.execution.preloading"),
     "to_polars": (*_TABLES, "polars"),
     **dict.fromkeys(
         ("parquet", "parquet_reader", "arrow_reader", "to_arrow", "to_pandas"), _TABLES

@@ -12,7 +12,8 @@ pytest.importorskip("duckdb")
 
 from peerdisco import BadInput, BadQuery, read
 from peerdisco.dataflow.texts.csv_rows import TableParser, opened_table
-from peerdisco.dataset import csv_source, csv_texts
+from peerdisco.dataset.sources.csv import source as csv_source
+from peerdisco.dataset.sources.csv import texts as csv_texts
 
 CLEAN = "city,zip,day,price,n\nZürich,08001,2026-01-13,1200.5,1\nOslo,10150,2026-02-01,0.25,\n"
 ROWS = [

@@ -9,10 +9,10 @@ pytest.importorskip("duckdb")
 import pyarrow as pa
 
 from peerdisco import BadQuery, read
-from peerdisco.dataset import csv_source
-from peerdisco.dataset.csv_columns import Column
-from peerdisco.dataset.csv_spellings import INTEGER
-from peerdisco.dataset.csv_types import CAUSES_BYTES, CAUSES_TASKS, Survey
+from peerdisco.dataset.sources.csv import source as csv_source
+from peerdisco.dataset.sources.csv.columns import Column
+from peerdisco.dataset.sources.csv.spellings import INTEGER
+from peerdisco.dataset.sources.csv.types import CAUSES_BYTES, CAUSES_TASKS, Survey
 
 EARLY = 20
 

@@ -13,7 +13,7 @@ import duckdb
 import pyarrow as pa
 
 from peerdisco import from_items, read
-from peerdisco.dataset import csv_source
+from peerdisco.dataset.sources.csv import source as csv_source
 
 NANOSECONDS = pa.array([1, 1_700_000_000_123_456_789, None])
 TABLES = {

@@ -28,7 +28,7 @@ from peerdisco import (
 )
 from peerdisco.dataflow.columns import parquet as reading
 from peerdisco.dataflow.columns.collect import TableCollector
-from peerdisco.dataset import running
+from peerdisco.dataset.execution import running
 
 HERE = {"runner": "inline"}
 

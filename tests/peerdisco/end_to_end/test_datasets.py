@@ -92,7 +92,7 @@ def test_a_query_does_not_resume_with_other_items(cluster):
 
 
 def test_large_earlier_jobs_are_purged_unless_they_have_counted(cluster, tmp_path, monkeypatch):
-    monkeypatch.setattr("peerdisco.dataset.running.KEPT_BYTES_MAX", 0)
+    monkeypatch.setattr("peerdisco.dataset.execution.running.KEPT_BYTES_MAX", 0)
     (tmp_path / "t.csv").write_text("k;x\n" + "".join(f"{n};{n},5\n" for n in range(5000)))
     DDFS(cluster).chunk("datasets:chunks", [tmp_path / "t.csv"], chunk_size=20_000)
     small = from_items([7, 4999], tasks=1).map(lambda k: increment_counter("keys") or {"k": k})

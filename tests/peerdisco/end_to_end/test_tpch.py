@@ -37,7 +37,9 @@ def check(tmp_path_factory):
 @pytest.mark.parametrize("hints", [True, False], ids=["broadcast", "shuffled"])
 @pytest.mark.parametrize("number", range(1, 23))
 def test_a_query_equals_duckdb(check, monkeypatch, number, hints):
-    monkeypatch.setattr("peerdisco.dataset.running.SMALL_BYTES", 0)  # as if the files were large
+    monkeypatch.setattr(
+        "peerdisco.dataset.execution.running.SMALL_BYTES", 0
+    )  # as if the files were large
     check(number, hints=hints, runner="inline", partitions=3)
 
 

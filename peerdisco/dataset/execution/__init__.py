@@ -1,0 +1,1 @@
+"""Runs the stages of a query: as a job, and in each task."""

@@ -1,0 +1,510 @@
+"""The steps of a query that are SQL: the columns that each needs, and its statement.
+
+A step is a value that knows nothing of its inputs. Next: `nodes.py`, which joins steps to a graph;
+`python_steps.py` has the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import chain
+
+import pyarrow as pa
+from duckdb.sqltypes import DuckDBPyType
+
+from peerdisco.dataflow.columns.nesting import types_within
+from peerdisco.dataset.sql.engine import Engine, quoted
+from peerdisco.dataset.sql.expressions import JOIN, Division, Expression, Use, column
+from peerdisco.dataset.sql.types import fed_type
+from peerdisco.dataset.tables.schemas import (
+    FILLER,
+    UNKNOWN,
+    Wanted,
+    common_of,
+    family,
+    field_of,
+    lowered,
+    names_of,
+)
+from peerdisco.errors import BadQuery
+
+FIRST, SECOND = INPUTS = "\0first", "\0second"
+"""Where a statement reads its inputs. No SQL and no name contains these."""
+LEFT, RIGHT = ALIASES = '"left side"', '"right side"'
+KEY = "peerdisco: key"
+"""A column of bytes that sort and compare as a row's keys do."""
+DRAWN = "peerdisco: drawn"
+"""The column of a random term of an order."""
+EVERY = ("peerdisco: every column",)
+"""The keys of a step that compares whole rows."""
+
+Keys = tuple[str, ...]
+Partitioning = tuple[frozenset[str], ...] | None
+"""For each key of the last shuffle, the columns that still hold it; None if rows are anywhere."""
+
+
+def over(statement: str, inputs: Sequence[str], *, swapped: bool = False) -> str:
+    """Put tables or subqueries in the places of a statement's inputs."""
+    for place, one, alias in zip(INPUTS[:: -1 if swapped else 1], inputs, ALIASES, strict=False):
+        statement = statement.replace(place, f"{one} AS {alias}")
+    return statement
+
+
+def columns_of(
+    engine: Engine, statement: str, *schemas: pa.Schema
+) -> list[tuple[pa.Field, DuckDBPyType]]:
+    """The columns of a statement over inputs of these schemas. Raises BadQuery."""
+    views = {f"t{side}": schema for side, schema in enumerate(schemas)}
+    return engine.columns(over(statement, list(views)), views)
+
+
+class Step:
+    """What a query does with the rows of its inputs; `str` describes it. By default, nothing."""
+
+    def reads(self, side: int) -> Iterable[str]:
+        """The columns of an input that the step looks at."""
+        return self.shuffle_keys(side) or ()
+
+    def needs(self, side: int, wanted: Wanted) -> Wanted:
+        """The columns of an input from which the wanted ones can be made."""
+        return None if wanted is None else lowered(chain(wanted, self.reads(side)))
+
+    def shuffle_keys(self, side: int) -> Keys | None:
+        """The columns whose equal values must be in one task; None if rows need not meet."""
+        return None
+
+    def partitioning(self, *inputs: Partitioning) -> Partitioning:
+        """How the step's rows are partitioned, given that of its inputs."""
+        return None
+
+
+class SqlStep(Step):
+    """A step that is one statement."""
+
+    def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
+        """The statement over `INPUTS` of these schemas. Raises BadQuery."""
+        raise NotImplementedError
+
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        """What it evaluates."""
+        return ()
+
+    def reads(self, side: int) -> Iterable[str]:
+        keys = self.shuffle_keys(side) or ()
+        return [*keys, *(name for one in self.expressions for name in one.columns)]
+
+    def uses(self, _side: int) -> list[Use]:
+        """How its expressions use the columns of an input."""
+        return [use for one in self.expressions for use in one.uses]
+
+    def origin(self, name: str) -> Expression:
+        """What a column of the result is made of."""
+        return column(name)
+
+    def keeps(self, name: str) -> bool:
+        """Whether a column, named in lower case, comes out as it went in."""
+        return True
+
+    def partitioning(self, *inputs: Partitioning) -> Partitioning:
+        return inputs[0] and tuple(frozenset(filter(self.keeps, key)) for key in inputs[0])
+
+
+def _listed(names: Iterable[str]) -> str:
+    return ", ".join(map(quoted, names))
+
+
+def _assignments(results: Mapping[str, Expression]) -> str:
+    return ", ".join(n if one == column(n) else f"{n} = {one.shown}" for n, one in results.items())
+
+
+def _order(terms: Iterable[Expression]) -> str:
+    return ", ".join(f"{one.text} {one.order}" for one in terms)
+
+
+def _shown(terms: Iterable[Expression]) -> str:
+    return ", ".join(dict.fromkeys(one.shown for one in terms))
+
+
+@dataclass(frozen=True)
+class Filter(SqlStep):
+    """The rows for which a condition holds."""
+
+    condition: Expression
+
+    def __str__(self) -> str:
+        return f"filter {self.condition.shown}"
+
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        return [self.condition]
+
+    def statement(self, _engine: Engine, *_: pa.Schema) -> str:
+        return f"SELECT * FROM {FIRST} WHERE {self.condition.text}"
+
+
+@dataclass(frozen=True)
+class Project(SqlStep):
+    """New columns, in place of the input's, or beside all but those that it `drops`."""
+
+    results: Mapping[str, Expression]
+    keeps_others: bool
+    drops: Keys = ()
+
+    def __str__(self) -> str:
+        if self.drops:
+            return ""
+        if DRAWN in self.results:
+            return f"draw {self.results[DRAWN].shown}"
+        if KEY in self.results:
+            return f"prepare the sort by {self.results[KEY].shown}"
+        return f"{'with_columns' if self.keeps_others else 'select'} {_assignments(self.results)}"
+
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        return list(self.results.values())
+
+    def needs(self, side: int, wanted: Wanted) -> Wanted:
+        passed = wanted and lowered(wanted) - lowered(self.results) if self.keeps_others else ()
+        return super().needs(side, passed)
+
+    def origin(self, name: str) -> Expression:
+        return self.results.get(name) or column(name)
+
+    def keeps(self, name: str) -> bool:
+        own = next((one for key, one in self.results.items() if key.lower() == name), None)
+        return self.keeps_others if own is None else own.text.lower() == quoted(name)
+
+    def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
+        passed = [n for n in schemas[0].names if self.keeps_others and n not in self.drops]
+        others = [quoted(name) for name in passed if name.lower() not in lowered(self.results)]
+        made = [f"{one.text} AS {quoted(name)}" for name, one in self.results.items()]
+        # A replaced column keeps its place, yet each result may use those before it.
+        places = {name.lower(): name for name in (*passed, *self.results)}
+        if not places:
+            return f"SELECT NULL AS {quoted(FILLER)} FROM {FIRST}"
+        inner = f"SELECT {', '.join([*others, *made])} FROM {FIRST}"
+        return f"SELECT {_listed(places.values())} FROM ({inner})"
+
+
+@dataclass(frozen=True)
+class Aggregate(SqlStep):
+    """One row for each group. With a `division`, its input comes from a `PartialAggregate`."""
+
+    keys: Keys
+    results: Mapping[str, Expression]
+    division: Division | None
+
+    def __str__(self) -> str:
+        return f"agg {_assignments(self.results)}{self.by}"
+
+    @property
+    def by(self) -> str:
+        return f" by {', '.join(self.keys)}" if self.keys else ""
+
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        return list(self.results.values())
+
+    def needs(self, side: int, _wanted: Wanted) -> Wanted:
+        return None if self.division else lowered(self.reads(side))
+
+    def shuffle_keys(self, _side: int) -> Keys:
+        return self.keys
+
+    def origin(self, name: str) -> Expression:
+        return self.results.get(name) or column(name)
+
+    def keeps(self, name: str) -> bool:
+        return name in lowered(self.keys)
+
+    def statement(self, _engine: Engine, *_: pa.Schema) -> str:
+        return self.grouped({name: one.text for name, one in self.results.items()})
+
+    def grouped(self, results: Mapping[str, str]) -> str:
+        return f"{self._selected(results)} FROM {FIRST} GROUP BY ({_listed(self.keys)})"
+
+    def _selected(self, results: Mapping[str, str]) -> str:
+        named = (f"{text} AS {quoted(name)}" for name, text in results.items())
+        return f"SELECT {', '.join([*map(quoted, self.keys), *named])}"
+
+    def calls(self, engine: Engine, schema: pa.Schema) -> list[tuple[str, str, str]]:
+        """The division's calls with their types; none if a mean is of times, which have no sum."""
+        assert self.division is not None
+        statement = f"SELECT {', '.join(map(''.join, self.division.calls))} FROM {FIRST}"
+        kinds = (str(kind) for _, kind in columns_of(engine, statement, schema))
+        calls = [(*call, kind) for call, kind in zip(self.division.calls, kinds, strict=True)]
+        return [] if any(name == "avg" and kind != "DOUBLE" for name, _, kind in calls) else calls
+
+    def merging(self, engine: Engine, schema: pa.Schema) -> str:
+        """The statement over the partial aggregates of rows that had this schema."""
+        assert self.division is not None
+        merged = {}
+        for number, (function, _, kind) in enumerate(self.calls(engine, schema)):
+            part = f'"peerdisco: part {number}"'
+            if function == "avg":
+                text = f'sum({part})::DOUBLE / sum("peerdisco: count {number}")'
+            elif function.startswith("count"):
+                text = f"coalesce(sum({part}), 0)::BIGINT"
+            else:
+                text = f"{function}(CAST({part} AS {kind}))"
+            merged[f"peerdisco: aggregate {number}"] = text
+        if not merged:
+            return self.statement(engine)
+        results = dict(zip(self.results, self.division.results, strict=True))
+        return f"{self._selected(results)} FROM ({self.grouped(merged)})"
+
+
+@dataclass(frozen=True)
+class PartialAggregate(SqlStep):
+    """What a task can do of an aggregate before the shuffle."""
+
+    whole: Aggregate
+
+    def __str__(self) -> str:
+        return f"{self.whole}, within each task"
+
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        return self.whole.expressions
+
+    def reads(self, side: int) -> Iterable[str]:
+        return self.whole.reads(side)
+
+    def needs(self, side: int, _wanted: Wanted) -> Wanted:
+        return lowered(self.reads(side))
+
+    def keeps(self, name: str) -> bool:
+        return self.whole.keeps(name)
+
+    def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
+        parts = {}
+        for number, (function, rest, _) in enumerate(self.whole.calls(engine, schemas[0])):
+            parts[f"peerdisco: part {number}"] = function.replace("avg", "sum") + rest
+            if function == "avg":
+                parts[f"peerdisco: count {number}"] = f"count{rest}"
+        return self.whole.grouped(parts) if parts else f"SELECT * FROM {FIRST}"
+
+
+@dataclass(frozen=True)
+class Distinct(SqlStep):
+    """The first row of each key in an order: first within each task, and finally among all."""
+
+    keys: Keys
+    order: Sequence[Expression]
+    is_final: bool
+
+    def __str__(self) -> str:
+        keys = "rows" if self.keys == EVERY else ", ".join(self.keys)
+        kept = f", first by {_shown(self.order)}" if self.order else ""
+        return f"distinct {keys}{kept}{'' if self.is_final else ', within each task'}"
+
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        return self.order
+
+    def reads(self, side: int) -> Iterable[str]:
+        return () if self.keys == EVERY else [*self.keys, *super().reads(side)]
+
+    def needs(self, side: int, wanted: Wanted) -> Wanted:
+        return None if self.keys == EVERY else super().needs(side, wanted)
+
+    def shuffle_keys(self, _side: int) -> Keys | None:
+        return self.keys if self.is_final else None
+
+    def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
+        if self.keys == EVERY or (
+            lowered(self.keys) == lowered(schemas[0].names) and not self.order
+        ):
+            return f"SELECT DISTINCT * FROM {FIRST}"
+        for key in self.keys:
+            field_of(schemas[0], key)
+        order = f"ORDER BY {_order(self.order)}" if self.order else ""
+        place = f"row_number() OVER (PARTITION BY {_listed(self.keys)} {order})"
+        return f"SELECT * FROM {FIRST} QUALIFY {place} = 1"
+
+
+@dataclass(frozen=True)
+class Sort(SqlStep):
+    """Rows in an order: all, which takes a job of its own, or the first `count`."""
+
+    order: Sequence[Expression]
+    count: int | None = None
+    is_final: bool = True
+
+    def __str__(self) -> str:
+        what = "sort" if self.count is None else f"first {self.count}"
+        return f"{what} by {_shown(self.order)}{'' if self.is_final else ', within each task'}"
+
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        return self.order
+
+    def shuffle_keys(self, _side: int) -> Keys | None:
+        return () if self.is_final else None
+
+    def statement(self, _engine: Engine, *_: pa.Schema) -> str:
+        limit = "" if self.count is None else f"LIMIT {self.count}"
+        return f"SELECT * FROM {FIRST} ORDER BY {_order(self.order)} {limit}"
+
+    def keyed(self) -> Project:
+        """The step that adds `KEY`. Row numbers let many equal rows go to several tasks."""
+        terms = ", ".join(f"sortable({one.text}), '{one.order}'" for one in self.order)
+        text = f"create_sort_key({terms}, row_number() OVER (), 'ASC NULLS LAST')"
+        key = Expression(text, _shown(self.order), tuple(self.reads(0)), uses=tuple(self.uses(0)))
+        return Project({KEY: key}, keeps_others=True)
+
+
+def drawn_once(step: Distinct | Sort) -> list[Step]:
+    """The steps that choose rows within each task, and then among all, in one and the same order.
+
+    A random term is drawn before both, or the rows of a small task would win too often.
+    """
+    random = [place for place, term in enumerate(step.order) if term.is_random]
+    names = {place: DRAWN + "'" * number for number, place in enumerate(random)}
+    order = [
+        replace(column(names[place]), shown=term.shown, order=term.order)
+        if place in names
+        else term
+        for place, term in enumerate(step.order)
+    ]
+    both: list[Step] = [replace(step, order=order, is_final=final) for final in (False, True)]
+    if not names:
+        return both
+    drawn = {name: step.order[place] for place, name in names.items()}
+    return [Project(drawn, keeps_others=True), *both, Project({}, True, tuple(drawn))]
+
+
+@dataclass(frozen=True)
+class Group(SqlStep):
+    """Puts the rows of each group next to each other, with a `KEY` that tells the groups apart."""
+
+    keys: Keys
+
+    def __str__(self) -> str:
+        return f"group by {', '.join(self.keys) or 'nothing'}"
+
+    def shuffle_keys(self, _side: int) -> Keys:
+        return self.keys
+
+    def statement(self, _engine: Engine, *_: pa.Schema) -> str:
+        terms = ", ".join(f"{one}, 'ASC NULLS LAST'" for one in [*map(quoted, self.keys)] or ["0"])
+        key = quoted(KEY)
+        return f"SELECT *, create_sort_key({terms}) AS {key} FROM {FIRST} ORDER BY {key}"
+
+
+@dataclass(frozen=True)
+class Join(SqlStep):
+    """Rows of two inputs with equal keys.
+
+    Attributes:
+        broadcast: What the user has asked for.
+        whole_side: The input of which every task has all rows, once that is decided.
+    """
+
+    keys: tuple[Keys, Keys]
+    how: str
+    broadcast: bool | None
+    whole_side: int | None = None
+
+    def __str__(self) -> str:
+        pairs = (a if a == b else f"{a} = {b}" for a, b in zip(*self.keys, strict=True))
+        return f"{self.how} join on {', '.join(pairs)}"
+
+    @property
+    def only_filters(self) -> bool:
+        return self.how in ("semi", "anti")
+
+    def keeps_unmatched(self, side: int) -> bool:
+        return self.how == "full" or (not side and self.how in ("left", "anti"))
+
+    def reads(self, side: int) -> Iterable[str]:
+        return self.keys[side]
+
+    def uses(self, side: int) -> list[Use]:
+        return [Use(key, within=(JOIN,)) for key in self.keys[side]]
+
+    def needs(self, side: int, wanted: Wanted) -> Wanted:
+        return super().needs(side, () if side and self.only_filters else wanted)
+
+    def shuffle_keys(self, side: int) -> Keys | None:
+        return self.keys[side] if self.whole_side is None else None
+
+    def partitioning(self, *inputs: Partitioning) -> Partitioning:
+        left, right = inputs
+        if self.how in ("left", "full"):
+            return None
+        if self.how == "inner" and left and right:
+            return tuple(a | b for a, b in zip(left, right, strict=True))
+        return right if self.whole_side == 0 else left
+
+    def origin(self, name: str) -> Expression:
+        is_merged = self.how == "full" and name.lower() in self._common_keys
+        return Expression("", name, (name,), is_column=not is_merged)
+
+    @property
+    def _common_keys(self) -> frozenset[str]:
+        return lowered(a for a, b in zip(*self.keys, strict=True) if a.lower() == b.lower())
+
+    def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
+        left, right = schemas
+        padded = {"left": [right], "full": schemas}.get(self.how, ())
+        if any(UNKNOWN in schema.names for schema in padded):
+            raise BadQuery(
+                "one side has no rows, so its columns are unknown: pass schema= where it is read "
+                "or made"
+            )
+        condition = " AND ".join(
+            _equality(engine, field_of(left, one), field_of(right, other))
+            for one, other in zip(*self.keys, strict=True)
+        )
+        added = [] if self.only_filters else names_of(right)
+        added = [name for name in added if name.lower() not in self._common_keys]
+        if clashes := [name for name in added if name.lower() in lowered(left.names)]:
+            raise BadQuery(
+                f"both sides have the column {' and '.join(map(repr, clashes))}: leave it out or "
+                "rename it on one side, with select"
+            )
+        if UNKNOWN in right.names and UNKNOWN not in left.names and self.how != "anti":
+            added.append(UNKNOWN)
+        columns = [
+            f"{LEFT}.{name}"
+            if self.origin(plain).is_column
+            else f"coalesce({LEFT}.{name}, {RIGHT}.{name}) AS {name}"
+            for plain, name in zip(left.names, map(quoted, left.names), strict=True)
+        ] + [("NULL AS " if one == UNKNOWN else f"{RIGHT}.") + quoted(one) for one in added]
+        return f"SELECT {', '.join(columns)} FROM {FIRST} {self.how} JOIN {SECOND} ON {condition}"
+
+
+def _equality(engine: Engine, left: pa.Field, right: pa.Field) -> str:
+    """Compare two keys so that only those are equal which a shuffle brings together."""
+    kinds = left.type, right.type
+    if not _can_match(*kinds):
+        raise BadQuery(
+            f"{left.name} is {left.type} and {right.name} is {right.type}, so they never match: "
+            "convert one with with_columns"
+        )
+    sides = [f"{LEFT}.{quoted(left.name)}", f"{RIGHT}.{quoted(right.name)}"]
+    has_floats = any(pa.types.is_floating(one) for kind in kinds for one in types_within(kind))
+    if left.type != right.type and has_floats:  # DuckDB would compare integers as the narrower
+        common = "DOUBLE"
+        if left.type.num_fields:
+            both = pa.schema({KEY: common_of(left.name, kinds)})
+            common = str(columns_of(engine, f"FROM {FIRST}", both)[0][1])
+        sides = [
+            f"{side}{'::VARCHAR' * pa.types.is_decimal(kind)}::{common}"
+            for side, kind in zip(sides, kinds, strict=True)
+        ]
+    return " = ".join(sides)
+
+
+def _can_match(left: pa.DataType, right: pa.DataType) -> bool:
+    is_disguised = fed_type(left) != left or fed_type(right) != right
+    if is_disguised and left != right and pa.null() not in (left, right):
+        return False
+    try:
+        common_of(KEY, [left, right])
+    except BadQuery:
+        return family(left) == family(right)
+    return True

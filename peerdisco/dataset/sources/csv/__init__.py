@@ -1,0 +1,1 @@
+"""CSV, whose types are guessed from a sample and checked by the tasks."""

@@ -1,0 +1,88 @@
+"""`Source`: what a dataset reads, on the client: a job's inputs, their reader and their columns."""
+
+from __future__ import annotations
+
+import io
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.jobs.inputs import Input
+from peerdisco.dataflow.formats import text_of
+from peerdisco.dataflow.texts.decoding import utf8
+from peerdisco.dataset.plan.python_steps import Read
+from peerdisco.dataset.sources.files import File, files_of, of_each
+from peerdisco.dataset.tables.schemas import Wanted, is_wanted, names_of
+
+MEASURED_MAX = 256
+"""A source of more files is never taken for small."""
+
+
+@dataclass(frozen=True)
+class Source:
+    """One named input of a query's job.
+
+    Attributes:
+        schema: The columns, if they are known; `read` has them only if it gives such tables.
+        stored: The columns of Parquet files whose statistics have the types of `schema`.
+        selects: Whether the reader takes `columns`.
+        spellings: The names that some files have for its columns, in another letter case.
+        is_files: Whether `inputs` are the user's, and may be patterns, folders or tags.
+    """
+
+    name: str
+    inputs: Sequence[Input]
+    read: Read
+    reader: Callable[..., Any] | None = None
+    schema: pa.Schema | None = None
+    stored: pa.Schema | None = None
+    encoding: str | None = None
+    selects: bool = False
+    spellings: Sequence[str] = ()
+    is_files: bool = True
+    size: float = math.inf
+    bounds: Sequence[tuple[str, str, Any]] = ()
+
+    def reader_for(self, wanted: Wanted) -> Callable[..., Any] | None:
+        if not self.selects or self.reader is None:
+            return self.reader
+        names = [*self._columns(wanted), *(n for n in self.spellings if is_wanted(n, wanted))]
+        reader = partial(self.reader, columns=None if wanted is None else names)
+        return partial(reader, skip_unless=self.bounds) if self.bounds else reader
+
+    def _columns(self, wanted: Wanted) -> list[str]:
+        return [name for name in names_of(self.schema) if is_wanted(name, wanted)]
+
+    def described(self, wanted: Wanted) -> str:
+        if self.schema is None:
+            return f"read {self.name}"
+        limited = ", ".join(dict.fromkeys(name for name, _, _ in self.bounds))
+        skipping = limited and f"; skip row groups by {limited}"
+        return f"read {self.name}: {', '.join(self._columns(wanted)) or 'no column'}{skipping}"
+
+    def measured(self, cluster: Cluster) -> float:
+        """The bytes of its files; infinite if they are many, or cannot be seen from here."""
+        if not self.is_files:
+            return self.size
+        files = files_of(cluster, self.inputs, MEASURED_MAX + 1)
+        if len(files) > MEASURED_MAX:
+            return math.inf
+        sizes = of_each(cluster, files, lambda opened, _: opened.seek(0, io.SEEK_END))
+        return math.inf if isinstance(sizes, Exception) else sum(sizes)
+
+    def may_lack_tasks(self, cluster: Cluster) -> bool:
+        """Whether a job may make no task of it, as of a local text that is empty."""
+        first = files_of(cluster, self.inputs, 1) if self.is_files else self.inputs
+        if not first or not isinstance(first[0], File) or not isinstance(first[0].place, Path):
+            return not first
+        try:
+            with first[0].place.open("rb") as file:
+                return not utf8(text_of(file)).read(1)
+        except ValueError:  # it is no text
+            return False

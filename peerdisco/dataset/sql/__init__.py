@@ -1,0 +1,1 @@
+"""DuckDB as the parser and evaluator of expressions."""

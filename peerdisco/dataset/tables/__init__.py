@@ -1,0 +1,1 @@
+"""Columns and their types, and rows as objects, tables and frames."""
