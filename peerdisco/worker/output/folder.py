@@ -6,6 +6,10 @@
 
 Two attempts may commit the same parts at the same time, and any may die at any step. So each step
 can be repeated, and none destroys the earlier output before `_SUCCESS` lists the new one.
+
+An attempt that has lost against its backup runs on until its node hears of that, perhaps past the
+commit. The commit writes `_SUCCESS` and then clears `_temporary`; an attempt creates its file and
+then looks at `_SUCCESS`. So one of the two removes that file.
 """
 
 from __future__ import annotations
@@ -27,7 +31,7 @@ from peerdisco.spec.written_output import (
     shown,
     without_credentials,
 )
-from peerdisco.stores.objects import NoBucket
+from peerdisco.stores.objects import NoBucket, Upload
 from peerdisco.stores.store import NewFile
 from peerdisco.stores.urls import open_store
 from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed
@@ -38,6 +42,8 @@ if TYPE_CHECKING:
 
 BATCH_PARTS = 256
 """How many parts are moved or removed between two pauses of a commit."""
+CLEARINGS_MAX = 4
+"""How often a commit clears the job's temporary files, if late attempts add more meanwhile."""
 
 
 class Folder:
@@ -48,13 +54,20 @@ class Folder:
 
     def __init__(self, url: str, job: str) -> None:
         self._url = url
-        self._own = f"{TEMPORARY}/{mark_of(job)}"
+        self._mark = mark_of(job)
+        self._own = f"{TEMPORARY}/{self._mark}"
         with self._explained():
             self._store = open_store(FILE + file_path(url) if url.startswith(FILE) else url)
 
     def open_write(self, path: str) -> BinaryIO:
+        """Create one of the job's temporary files; after the commit, what is written is dropped."""
+        if self._is_committed():
+            return cast("BinaryIO", _Written(None, self._explained))
         with self._explained():
             file = self._store.create(f"{self._own}/{path}")
+        if isinstance(file, Upload):  # it appears only when it is closed
+            return cast("BinaryIO", _Written(file, self._explained, self._clear_if_committed))
+        self._clear_if_committed()
         return cast("BinaryIO", _Written(file, self._explained))
 
     @contextmanager
@@ -71,7 +84,11 @@ class Folder:
         """Make a temporary file of another job one of this job, if it still has that size."""
         source, target = f"{TEMPORARY}/{mark_of(job)}/{theirs}", f"{self._own}/{ours}"
         with self._explained():
-            if errors := self._store.move({source: target}):
+            if self._is_committed():
+                raise OSError("another attempt has finished the task")
+            errors = self._store.move({source: target})  # creates our folder, even if it fails
+            self._clear_if_committed()
+            if errors:
                 raise errors[source]
             if self._store.size(target) != size:
                 raise OSError(f"{theirs} has another size than it was written with")
@@ -97,6 +114,26 @@ class Folder:
             self._store.abort_uploads(folder)
             self._store.remove([f"{folder}/{name}" for name in self._names(folder)])
             self._store.remove_empty(folder)
+
+    def _is_committed(self) -> bool:
+        """Whether `_SUCCESS` lists this job's parts."""
+        with suppress(Exception):  # writing will explain what is wrong with the store
+            return f"-{self._mark}.".encode() in self._store.read(SUCCESS).partition(b"\n")[0]
+        return False
+
+    def _clear_if_committed(self) -> None:
+        if self._is_committed():
+            with suppress(WorkerFailed):
+                self._clear([self._mark])
+
+    def _clear(self, marks: Sequence[str]) -> None:
+        """Remove the temporary files of these jobs, and `TEMPORARY` if nothing else is in it."""
+        for _ in range(CLEARINGS_MAX):
+            for mark in marks:
+                self._discard(f"{TEMPORARY}/{mark}")
+            self._store.remove_empty(TEMPORARY)
+            if not (marks := [one for one in self._names(TEMPORARY) if one in marks]):
+                return
 
     def check(self) -> list[str]:
         """Return the folder's parts. Raises BadFunctions if it has files that no job wrote."""
@@ -130,6 +167,7 @@ class Folder:
         try:
             if not self._lists(listing):
                 yield from self._move_in(parts, prepared)
+            if not self._lists(listing):  # also now, since another attempt may have overtaken us
                 scratch = f"{self._own}/{SUCCESS}-{attempt}"
                 with self._explained(), self._store.writing(SUCCESS, scratch) as file:
                     file.write(listing)
@@ -142,12 +180,11 @@ class Folder:
             with self._explained():
                 self._store.remove(some)
             yield
-        for mark in filter(is_mark, staged):
+        for mark in dict.fromkeys([*filter(is_mark, staged), self._mark]):
             try:
-                self._discard(f"{TEMPORARY}/{mark}")
+                self._clear([mark])
             except WorkerFailed as error:
                 warn(f"the output is complete, but its {TEMPORARY} stays and takes space: {error}")
-        self._store.remove_empty(TEMPORARY)
 
     def _move_in(self, parts: Mapping[str, str], prepared: Callable[[str], str]) -> Iterator[None]:
         # Listed first, since another attempt may move the parts meanwhile.
@@ -226,23 +263,32 @@ def _batches(names: list[str]) -> Iterator[list[str]]:
 
 
 class _Written(io.RawIOBase):
-    """A file being written, whose errors are converted by `Folder._explained`."""
+    """A file being written, or None to drop the bytes. `explained` converts its errors."""
 
-    def __init__(self, file: NewFile, explained: Callable[[], Any]) -> None:
+    def __init__(
+        self,
+        file: NewFile | None,
+        explained: Callable[[], Any],
+        after_close: Callable[[], None] = lambda: None,
+    ) -> None:
         self._file = file
+        self._after_close = after_close
         self._explained = explained
 
     def writable(self) -> bool:
         return True
 
     def write(self, data: ReadableBuffer, /) -> int:
-        with self._explained():
-            self._file.write(data)
+        if self._file is not None:
+            with self._explained():
+                self._file.write(data)
         return memoryview(data).nbytes
 
     def close(self) -> None:
         if self.closed:
             return
         super().close()
-        with self._explained():
-            self._file.close()
+        if self._file is not None:
+            with self._explained():
+                self._file.close()
+        self._after_close()

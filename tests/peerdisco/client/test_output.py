@@ -12,6 +12,7 @@ from collections import Counter
 from contextlib import suppress
 from decimal import Decimal
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -19,6 +20,7 @@ import pytest
 from peerdisco import BadInput, BadJob, Columns, Job, Stage, csv_reader
 from peerdisco.functions import nop_reduce, parquet_reader, sum_combiner
 from peerdisco.functions.commands import Command
+from peerdisco.spec.written_output import mark_of, part_names
 from peerdisco.worker.loading import WorkerFailed
 from peerdisco.worker.output import parts as task_parts
 from peerdisco.worker.output.folder import Folder
@@ -432,6 +434,54 @@ def test_a_commit_can_be_interrupted_and_repeated_at_each_step(tmp_path, shaky, 
             assert listed == sorted(one.name for one in tmp_path.glob("part-*"))
     commit(3)
     assert "012" == text(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("late", "moment"),
+    [*product(["writes", "takes over", "commits"], ["before", "creating"]), ("writes", "clearing")],
+)
+def test_an_attempt_that_outlives_the_commit_leaves_nothing(tmp_path, monkeypatch, late, moment):
+    """The commit ends before the attempt begins or as it creates its folder, or is still clearing.
+
+    The attempt is then killed, so it neither closes nor removes its file.
+    """
+    fsspec.register_implementation("shaky", Shaky, clobber=True)
+    folder = Folder(f"shaky://{tmp_path}", "job")
+    names = dict.fromkeys(part_names("job", "text", 1), "0-1-0")
+    with folder.open_write("0-1-0") as file:
+        file.write(b"first")
+    left_open = []
+
+    def commit(attempt=1):
+        list(folder.commit(names, str, attempt))
+
+    def attempt():
+        if late == "writes":
+            left_open.append(folder.open_write("0-2-0"))
+        elif late == "commits":
+            commit(2)
+        else:
+            with pytest.raises(WorkerFailed):
+                folder.take_over("failed", "0-1-0", "0-2-0", 5)
+
+    def once_before(method, action):
+        def interrupted(self, *arguments, **options):
+            monkeypatch.undo()
+            action()
+            return getattr(self, method)(*arguments, **options)
+
+        monkeypatch.setattr(Shaky, method, interrupted)
+
+    if moment == "before":
+        commit()
+        attempt()
+    elif moment == "creating":
+        once_before("makedirs", commit)
+        attempt()
+    else:  # an attempt that has found no `_SUCCESS` creates its file, and is killed at once
+        once_before("rmdir", (tmp_path / "_temporary" / mark_of("job") / "0-2-0").touch)
+        commit()
+    assert "first" == text(tmp_path)
 
 
 def test_errors_have_no_credentials(tmp_path, shaky):
