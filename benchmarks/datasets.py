@@ -1,6 +1,6 @@
-"""Datasets on TPC-H beside DuckDB, Dask and Spark, and their word count beside that of a job.
+"""Datasets on TPC-H beside DuckDB, Sail, Dask and Spark, and their word count beside a job's.
 
-    make bench NAME=datasets                                  all of it, about ten minutes
+    make bench NAME=datasets                                  all of it, about twenty minutes
     make bench NAME=datasets ARGS="--size 0.1 --rounds 1"     a quick look
     make bench NAME=datasets ARGS="--only tpch --queries q5 --peers spark --inputs /tmp/tpch"
 
@@ -9,10 +9,18 @@ DuckDB's. What counts is the CPU time of all processes of a system, as in `jobs.
 says how the peers are installed. The last line is one JSON object, with null for what has not run:
 
     equal      tpch_equal               how many of the 22 queries equal DuckDB's, at scale 1
-    tpch       tpch_x_peer              queries 1, 3, 5, 6, 10 and 18: the geometric mean of our
-                                        time over that of the better peer at each
+    tpch       tpch_x_peer              queries 1, 3, 5, 6, 10 and 18 with broadcast=True placed by
+                                        hand: the geometric mean of our time over that of Dask or
+                                        Spark, whichever is better at each
                tpch_x_duckdb            the same over DuckDB alone
-    unhinted   tpch_x_duckdb_unhinted   the same without any broadcast=True
+    unhinted   tpch_x_duckdb_unhinted   the same without hints, as in all other parts
+               tpch_x_dask_unhinted     the same over Dask, which keeps its hints
+               tpch_x_sail              the same over Sail, which has none
+    all22      tpch22_x_sail            the same for all 22 queries
+    worst      worst_order_x_best       queries 5 and 9 with their joins in the worst order, over
+                                        the same in a good one: the larger of both ratios
+    tiny       tiny_query_x_job         the README's query on three rows over a word count of one
+                                        line, in wall time
     words      words_x_job              a word count as a dataset, over a job with a combiner
     spill      spill_worker_mb          the largest worker of query 18 with memory="1G"
     csv        csv_x_duckdb             a filter and a group-by over 1 GB of orders, without
@@ -25,7 +33,7 @@ from __future__ import annotations
 import json
 import tempfile
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 from statistics import geometric_mean, median
@@ -39,13 +47,19 @@ from common_parts.session import summary
 from common_parts.system import WORK_S_MAX, System, SystemFailed
 from common_parts.usage import Usage
 from datasets_parts.data import TIMED, generate
-from datasets_parts.orders import make_orders
+from datasets_parts.orders import make_orders, make_three_orders
+from datasets_parts.queries import WORST_ORDER
 from datasets_parts.statements import STATEMENTS
 from jobs_parts.data import files, make_once, make_words
 
-PACKAGE, JUDGE, PEERS = "datasets_parts", "duckdb", ("dask", "spark")
+PACKAGE, JUDGE, PEERS = "datasets_parts", "duckdb", ("dask", "spark", "sail")
+HINTED_PEERS, UNHINTED_PEERS = ("dask", "spark"), ("dask", "sail")
 SCALE, EQUAL_SCALE = 5, 1
+TINY_TIMES = 5
+"""How often the tiny works run in each round."""
 KEYS = ("tpch_equal", "tpch_x_peer", "tpch_x_duckdb", "tpch_x_duckdb_unhinted")
+KEYS += ("tpch_x_dask_unhinted", "tpch_x_sail", "tpch22_x_sail")
+KEYS += ("worst_order_x_best", "tiny_query_x_job")
 KEYS += ("words_x_job", "spill_worker_mb", "csv_x_duckdb", "jsonl_x_duckdb")
 Figures = dict[str, Any]
 
@@ -59,7 +73,8 @@ def equal(options: Any) -> Figures:
                 print(f"{query:20}has no answer at this scale", flush=True)
                 continue
             try:
-                print(f"{query:20}equal{checked(ours, query, expected)['cpu_s']:14.2f} CPU s")
+                cost = checked(ours, f"{query}_unhinted", expected)["cpu_s"]
+                print(f"{query:20}equal{cost:14.2f} CPU s", flush=True)
                 count += 1
             except SystemFailed as error:
                 print(f"{query:20}{error}", flush=True)
@@ -67,14 +82,51 @@ def equal(options: Any) -> Figures:
 
 
 def tpch(options: Any) -> Figures:
-    """Time the queries on all systems."""
-    runs = _timed(options, "", peers.available(options.peers))
-    return {"tpch_x_peer": _mean(runs, PEERS), "tpch_x_duckdb": _mean(runs, [JUDGE])}
+    """Time the queries with hints."""
+    runs = _timed(options, TIMED, "", HINTED_PEERS)
+    return {"tpch_x_peer": _mean(runs, HINTED_PEERS), "tpch_x_duckdb": _mean(runs, [JUDGE])}
 
 
 def unhinted(options: Any) -> Figures:
     """Time the queries of a user who says nothing about sizes."""
-    return {"tpch_x_duckdb_unhinted": _mean(_timed(options, "_unhinted", []), [JUDGE])}
+    runs = _timed(options, TIMED, "_unhinted", UNHINTED_PEERS)
+    return {
+        "tpch_x_duckdb_unhinted": _mean(runs, [JUDGE]),
+        "tpch_x_dask_unhinted": _mean(runs, ["dask"]),
+        "tpch_x_sail": _mean(runs, ["sail"]),
+    }
+
+
+def all22(options: Any) -> Figures:
+    """Time all queries, so that the six are not tuned alone."""
+    return {"tpch22_x_sail": _mean(_timed(options, STATEMENTS, "_unhinted", ["sail"]), ["sail"])}
+
+
+def worst(options: Any) -> Figures:
+    """Time the queries of a user who joins in the worst order."""
+    folder, ratios = _tables(options, SCALE), []
+    with _system(JUDGE, folder, options) as judge, _system(OURS, folder, options) as ours:
+        for query in (query for query in WORST_ORDER if query in options.queries):
+            works = dict.fromkeys(
+                [f"{query}_unhinted", f"{query}_worst"], judge.do(query)["summary"]
+            )
+            best, given = _medians(ours, works, options.rounds, "cpu_s")
+            ratios.append(round(given / best, 2))
+    return {"worst_order_x_best": max(ratios, default=None)}
+
+
+def tiny(options: Any) -> Figures:
+    """Time a query and a job that have next to nothing to do, on a warm cluster."""
+    make_once(folder := options.inputs / "three-orders", make_three_orders, 1)
+    works = {
+        "tiny_query": ["city,total", "Lima,30", "Oslo,20"],
+        "tiny_job": ["be", 1, "do", 1, "or", 1, "to", 2],
+    }
+    with _system(OURS, folder, options) as ours:
+        for work in [*works] * TINY_TIMES:
+            ours.do(work)
+        query, job = _medians(ours, works, TINY_TIMES * options.rounds, "seconds")
+    return {"tiny_query_x_job": round(query / job, 2)}
 
 
 def words(options: Any) -> Figures:
@@ -82,12 +134,10 @@ def words(options: Any) -> Figures:
     make_once(folder := options.inputs / f"words-{options.size:g}", make_words, options.size)
     texts = (Path(path).read_text() for path in files(folder, "words"))
     expected = summary(Counter(word for text in texts for word in text.split()))
-    costs: dict[str, list[float]] = {"words": [], "words_job": []}
+    works = dict.fromkeys(["words", "words_job"], expected)
     with _system(OURS, folder, options) as ours:
-        for work in [*costs] * options.rounds:
-            costs[work].append(checked(ours, work, expected)["cpu_s"])
-            print(f"{work:32}{costs[work][-1]:7.2f} CPU s", flush=True)
-    return {"words_x_job": round(median(costs["words"]) / median(costs["words_job"]), 2)}
+        query, job = _medians(ours, works, options.rounds, "cpu_s")
+    return {"words_x_job": round(query / job, 2)}
 
 
 def spill(options: Any) -> Figures:
@@ -128,9 +178,19 @@ def _tables(options: Any, scale: float) -> Path:
     return folder
 
 
-def _timed(options: Any, variant: str, others: Iterable[str]) -> Runs:
-    works = {query + variant: query for query in TIMED if query in options.queries}
-    names = JUDGE, OURS, *others
+def _medians(ours: System, works: Mapping[str, Any], rounds: int, figure: str) -> list[float]:
+    """The median figure of each of our workloads, which are given with their expected results."""
+    found: dict[str, list[float]] = {work: [] for work in works}
+    for work in [*works] * rounds:
+        answer = checked(ours, work, works[work])
+        found[work].append(answer[figure])
+        print(f"{work:32}{answer['cpu_s']:7.2f} CPU s{answer['seconds']:8.3f} s", flush=True)
+    return list(map(median, found.values()))
+
+
+def _timed(options: Any, queries: Iterable[str], variant: str, others: Iterable[str]) -> Runs:
+    works = {query + variant: query for query in queries if query in options.queries}
+    names = JUDGE, OURS, *peers.available(one for one in others if one in options.peers)
     runs = compare(PACKAGE, _tables(options, SCALE), works, names, options.rounds, options.limit)
     for work, systems in runs.items():
         costs = (f"{n} {median(one['cpu_s'] for one in systems[n]):.2f}" for n in systems)
@@ -145,7 +205,8 @@ def _mean(runs: Runs, others: Sequence[str]) -> float | None:
 
 def main() -> None:
     """Measure and print the results."""
-    parts = {part.__name__: part for part in (equal, tpch, unhinted, words, spill, csv, jsonl)}
+    every = equal, tpch, unhinted, all22, worst, tiny, words, spill, csv, jsonl
+    parts = {part.__name__: part for part in every}
     parser = comparison_parser(__doc__, parts, PEERS, WORK_S_MAX)
     parser.add_argument("--queries", type=among(STATEMENTS), default=list(STATEMENTS))
     parser.add_argument("--rounds", type=int, default=3)

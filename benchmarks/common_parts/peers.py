@@ -1,4 +1,4 @@
-"""The interpreter of the systems that peerdisco is compared with, in a separate environment."""
+"""The interpreters of the systems that peerdisco is compared with, in separate environments."""
 
 from __future__ import annotations
 
@@ -18,26 +18,29 @@ PACKAGES = {
     "ray_nodes": "ray",
     "dask": "distributed",
     "spark": "pyspark",
+    "sail": "pysail",
     "polars": "polars",
     "joblib": "joblib",
 }
 """The modules of the systems."""
+APART = ("sail",)
+"""Systems whose packages conflict with the others'. Each has its own folder and group."""
 
 
-def python() -> Path:
-    """The interpreter, with the group's packages installed on first use.
+def python(system: str) -> Path:
+    """A system's interpreter, with its group's packages installed on first use.
 
     What cannot be installed for this Python or without a network is left out.
     """
-    program = FOLDER / "bin" / "python"
+    ending = f"-{system}" if system in APART else ""
+    folder = FOLDER.with_name(FOLDER.name + ending)
+    program = folder / "bin" / "python"
     if not program.exists():
-        print(
-            f"installing Ray, Dask, Spark and others in {FOLDER}: a few minutes, only once",
-            flush=True,
-        )
-        venv.create(FOLDER, with_pip=True)
+        what = system if ending else "Ray, Dask, Spark and others"
+        print(f"installing {what} in {folder}: a few minutes, only once", flush=True)
+        venv.create(folder, with_pip=True)
         with (REPOSITORY / "pyproject.toml").open("rb") as file:
-            requirements = tomllib.load(file)["dependency-groups"][GROUP]
+            requirements = tomllib.load(file)["dependency-groups"][GROUP + ending]
         for requirement in requirements:
             # Compiled now: Ray gives its processes a fixed time to start.
             command = [program, "-m", "pip", "install", "-q", requirement]
@@ -60,7 +63,7 @@ def _why_not(system: str) -> str:
     """Why a peer cannot run; empty if it can."""
     if system == "spark" and shutil.which("java") is None:
         return "there is no Java"
-    command = [python(), "-c", f"import {PACKAGES[system]}"]
+    command = [python(system), "-c", f"import {PACKAGES[system]}"]
     if subprocess.run(command, capture_output=True, check=False).returncode:
-        return f"{PACKAGES[system]} cannot be imported by {python()}"
+        return f"{PACKAGES[system]} cannot be imported by {python(system)}"
     return ""

@@ -99,7 +99,7 @@ class System:
         self._scratch.cleanup()
 
     def _start(self) -> None:
-        program = peers.python() if self.name in peers.PACKAGES else sys.executable
+        program = peers.python(self.name) if self.name in peers.PACKAGES else sys.executable
         self._process = subprocess.Popen(
             [program, "-m", "common_parts.session", self._module, str(self._folder)],
             stdin=subprocess.PIPE,

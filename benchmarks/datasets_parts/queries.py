@@ -309,6 +309,35 @@ def q22(db: Database) -> Answer:
     return db.take(idle.group_by("code").agg(n="count(*)", balance="sum(c_acctbal)").sort("code"))
 
 
+def worst_q5(db: Database) -> Answer:
+    """Query 5, beginning with all pairs of a supplier and a customer of one nation.
+
+    Run as written, this has 15 billion rows at scale 5 before it meets the line items.
+    """
+    rows = db.supplier.join(db.customer, {"s_nationkey": "c_nationkey"})
+    rows = rows.join(db.orders, {"c_custkey": "o_custkey"})
+    rows = rows.join(db.lineitem, {"o_orderkey": "l_orderkey", "s_suppkey": "l_suppkey"})
+    rows = rows.join(db.nation, {"s_nationkey": "n_nationkey"})
+    rows = rows.join(db.region, {"n_regionkey": "r_regionkey"})
+    rows = rows.filter(_between("o_orderdate", "1994-01-01", "1994-12-31"))
+    rows = rows.filter("r_name = 'ASIA'")
+    return db.take(rows.group_by("n_name").agg(net=f"sum({NET})").sort("net desc"))
+
+
+def worst_q9(db: Database) -> Answer:
+    """Query 9, in which the only join that drops rows comes last."""
+    rows = db.orders.join(db.lineitem, {"o_orderkey": "l_orderkey"})
+    rows = rows.join(db.partsupp, {"l_partkey": "ps_partkey", "l_suppkey": "ps_suppkey"})
+    rows = rows.join(db.supplier, {"l_suppkey": "s_suppkey"})
+    rows = rows.join(db.nation, {"s_nationkey": "n_nationkey"})
+    rows = rows.join(db.part, {"l_partkey": "p_partkey"}).filter("p_name like '%green%'")
+    groups = rows.with_columns(year="year(o_orderdate)").group_by("n_name", "year")
+    sums = groups.agg(profit=f"sum({NET} - ps_supplycost * l_quantity)")
+    return db.take(sums.sort("n_name", "year desc"))
+
+
 QUERIES: dict[str, Callable[[Database], Answer]] = {
     f"q{number}": globals()[f"q{number}"] for number in range(1, 23)
 }
+WORST_ORDER: dict[str, Callable[[Database], Answer]] = {"q5": worst_q5, "q9": worst_q9}
+"""Queries of `QUERIES` again: all tables are joined in the worst order, and only then filtered."""

@@ -1,7 +1,7 @@
 """The 22 queries of TPC-H in SQL, which judges `queries.py` and shares nothing with it.
 
 The parameters are those of the specification's validation run. Orders are extended until no rows
-tie. Comments with a plus are hints for Spark.
+tie. DuckDB and Sail both understand them. Comments with a plus are hints for Spark.
 """
 
 NET = "l_extendedprice * (1 - l_discount)"
@@ -12,12 +12,14 @@ STATEMENTS = {
             sum(l_extendedprice)::double / count(*), sum(l_discount)::double / count(*), count(*)
         from lineitem where l_shipdate <= date '1998-09-02' group by 1, 2 order by 1, 2""",
     "q2": """
+        with offers as (
+            select *, min(ps_supplycost) over (partition by p_partkey) as lowest
+            from part join partsupp on p_partkey = ps_partkey
+                join supplier on ps_suppkey = s_suppkey join nation on s_nationkey = n_nationkey
+                join region on n_regionkey = r_regionkey
+            where p_size = 15 and p_type like '%BRASS' and r_name = 'EUROPE')
         select s_acctbal, s_name, n_name, p_partkey, p_mfgr, s_address, s_phone, s_comment
-        from part join partsupp on p_partkey = ps_partkey join supplier on ps_suppkey = s_suppkey
-            join nation on s_nationkey = n_nationkey join region on n_regionkey = r_regionkey
-        where p_size = 15 and p_type like '%BRASS' and r_name = 'EUROPE'
-        qualify ps_supplycost = min(ps_supplycost) over (partition by p_partkey)
-        order by 1 desc, 3, 2, 4 limit 100""",
+        from offers where ps_supplycost = lowest order by 1 desc, 3, 2, 4 limit 100""",
     "q3": f"""
         with placed as (
             select /*+ broadcast(customer) */ * from orders join customer on o_custkey = c_custkey
@@ -49,16 +51,17 @@ STATEMENTS = {
         where l_shipdate between date '1994-01-01' and date '1994-12-31'
             and l_discount between 0.05 and 0.07 and l_quantity < 24""",
     "q7": f"""
-        select seller.n_name, buyer.n_name, year(l_shipdate), sum({NET})
+        select seller.n_name as selling, buyer.n_name as buying, year(l_shipdate), sum({NET})
         from lineitem join orders on l_orderkey = o_orderkey join supplier on l_suppkey = s_suppkey
             join customer on o_custkey = c_custkey
             join nation seller on s_nationkey = seller.n_nationkey
             join nation buyer on c_nationkey = buyer.n_nationkey
-        where (seller.n_name, buyer.n_name) in (('FRANCE', 'GERMANY'), ('GERMANY', 'FRANCE'))
+        where (seller.n_name = 'FRANCE' and buyer.n_name = 'GERMANY'
+                or seller.n_name = 'GERMANY' and buyer.n_name = 'FRANCE')
             and year(l_shipdate) in (1995, 1996)
-        group by all order by all""",
+        group by 1, 2, 3 order by 1, 2, 3""",
     "q8": f"""
-        select year(o_orderdate), sum(if(seller.n_name = 'BRAZIL', {NET}, 0)) / sum({NET})
+        select year(o_orderdate), sum(if(seller.n_name = 'BRAZIL', {NET}, 0))::double / sum({NET})
         from lineitem join part on l_partkey = p_partkey join orders on l_orderkey = o_orderkey
             join supplier on l_suppkey = s_suppkey join customer on o_custkey = c_custkey
             join nation seller on s_nationkey = seller.n_nationkey
@@ -85,11 +88,13 @@ STATEMENTS = {
         from customer join losses on c_custkey = o_custkey join nation on c_nationkey = n_nationkey
         order by 3 desc, 1 limit 20""",
     "q11": """
-        select ps_partkey, sum(ps_supplycost * ps_availqty) as worth
-        from partsupp join supplier on ps_suppkey = s_suppkey
-            join nation on s_nationkey = n_nationkey
-        where n_name = 'GERMANY' group by 1 qualify worth > 0.0001 * sum(worth) over ()
-        order by 2 desc, 1""",
+        with stock as (
+            select ps_partkey, sum(ps_supplycost * ps_availqty) as worth
+            from partsupp join supplier on ps_suppkey = s_suppkey
+                join nation on s_nationkey = n_nationkey
+            where n_name = 'GERMANY' group by 1)
+        select ps_partkey, worth from (select *, sum(worth) over () as whole from stock)
+        where worth > 0.0001 * whole order by 2 desc, 1""",
     "q12": """
         select l_shipmode, count_if(o_orderpriority < '3'), count_if(o_orderpriority > '3')
         from lineitem join orders on l_orderkey = o_orderkey
@@ -108,17 +113,19 @@ STATEMENTS = {
         from lineitem join part on l_partkey = p_partkey
         where year(l_shipdate) = 1995 and month(l_shipdate) = 9""",
     "q15": f"""
-        select s_suppkey, s_name, s_address, s_phone, sum({NET}) as sold
-        from lineitem join supplier on l_suppkey = s_suppkey
-        where year(l_shipdate) = 1996 and quarter(l_shipdate) = 1
-        group by 1, 2, 3, 4 qualify sold = max(sold) over () order by 1""",
+        with sales as (
+            select s_suppkey, s_name, s_address, s_phone, sum({NET}) as sold
+            from lineitem join supplier on l_suppkey = s_suppkey
+            where year(l_shipdate) = 1996 and quarter(l_shipdate) = 1 group by 1, 2, 3, 4)
+        select s_suppkey, s_name, s_address, s_phone, sold
+        from (select *, max(sold) over () as most from sales) where sold = most order by 1""",
     "q16": """
         select p_brand, p_type, p_size, count(distinct ps_suppkey)
         from partsupp join part on ps_partkey = p_partkey join supplier on ps_suppkey = s_suppkey
         where p_brand <> 'Brand#45' and p_type not like 'MEDIUM POLISHED%'
             and p_size in (3, 9, 14, 19, 23, 36, 45, 49)
             and s_comment not like '%Customer%Complaints%'
-        group by all order by 4 desc, 1, 2, 3""",
+        group by 1, 2, 3 order by 4 desc, 1, 2, 3""",
     "q17": """
         select sum(l_extendedprice) / 7 from lineitem join part on l_partkey = p_partkey
         where p_brand = 'Brand#23' and p_container = 'MED BOX'
@@ -153,17 +160,22 @@ STATEMENTS = {
                     and year(l_shipdate) = 1994))
         order by 1""",
     "q21": """
-        with late as (from lineitem where l_receiptdate > l_commitdate)
+        with late as (select * from lineitem where l_receiptdate > l_commitdate)
         select s_name, count(*)
         from late join orders on l_orderkey = o_orderkey join supplier on l_suppkey = s_suppkey
             join nation on s_nationkey = n_nationkey
         where o_orderstatus = 'F' and n_name = 'SAUDI ARABIA'
-            and exists (from lineitem where l_orderkey = o_orderkey and l_suppkey <> s_suppkey)
-            and not exists (from late where l_orderkey = o_orderkey and l_suppkey <> s_suppkey)
+            and exists (
+                select * from lineitem other
+                where other.l_orderkey = late.l_orderkey and other.l_suppkey <> late.l_suppkey)
+            and not exists (
+                select * from late other
+                where other.l_orderkey = late.l_orderkey and other.l_suppkey <> late.l_suppkey)
         group by 1 order by 2 desc, 1 limit 100""",
     "q22": """
-        with chosen as (from customer where c_phone[:2]::int in (13, 17, 18, 23, 29, 30, 31))
-        select c_phone[:2], count(*), sum(c_acctbal) from chosen
+        with chosen as (
+            select * from customer where left(c_phone, 2)::int in (13, 17, 18, 23, 29, 30, 31))
+        select left(c_phone, 2), count(*), sum(c_acctbal) from chosen
         where c_acctbal > (select avg(c_acctbal) from chosen where c_acctbal > 0)
             and c_custkey not in (select o_custkey from orders)
         group by 1 order by 1""",

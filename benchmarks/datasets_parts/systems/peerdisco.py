@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 from common_parts.clusters import peerdisco_cluster
@@ -13,7 +14,7 @@ from common_parts.readme_program import map, reduce  # noqa: A004
 from common_parts.session import Work
 from datasets_parts.data import cells
 from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
-from datasets_parts.queries import QUERIES, Database
+from datasets_parts.queries import QUERIES, WORST_ORDER, Database
 from jobs_parts.data import files
 
 from peerdisco import DDFS, Job, read
@@ -28,6 +29,21 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
     def query(name: str, hints: bool, memory: str | None = None) -> list[Any]:
         return cells(QUERIES[name](Database(data, hints=hints, peer=peers, memory=memory)))
+
+    def worst(name: str) -> list[Any]:
+        return cells(WORST_ORDER[name](Database(data, hints=False, peer=peers)))
+
+    def tiny_query() -> list[Any]:
+        orders = read(str(data / "orders/*.parquet"), peer=peers).filter("amount > 10")
+        sales = orders.join(read(str(data / "customers.csv"), peer=peers), on="customer")
+        cities = sales.group_by("city").agg(total="sum(amount)")
+        with TemporaryDirectory() as folder:
+            cities.sort("total desc").write(str(target := Path(folder, "cities.csv")))
+            return target.read_text().split()
+
+    def tiny_job() -> list[Any]:
+        job = Job("words", peer=peers).run(input=["raw://to be or to do"], map=map, reduce=reduce)
+        return cells(sorted(job.result()))
 
     def orders(form: str) -> list[Any]:
         kept = read(f"file://{path_of(data, form)}", peer=peers).filter(CONDITION)
@@ -49,6 +65,9 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
             **{name: partial(query, name, True) for name in QUERIES},
             **{f"{name}_unhinted": partial(query, name, False) for name in QUERIES},
             **{form: partial(orders, form) for form in ROW_BYTES},
+            **{f"{name}_worst": partial(worst, name) for name in WORST_ORDER},
+            "tiny_query": tiny_query,
+            "tiny_job": tiny_job,
             "words": words,
             "words_job": words_job,
         }

@@ -1,0 +1,44 @@
+"""Sail in its mode `local-cluster`: stages and shuffles, between workers that are threads.
+
+Its statements have no hints.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from common_parts.session import Work
+from datasets_parts.data import TABLES, cells
+from datasets_parts.statements import STATEMENTS
+from pysail.spark import SparkConnectServer
+from pyspark.sql import SparkSession
+
+HINT = re.compile(r"/\*\+.*?\*/")
+
+
+@contextmanager
+def session(data: Path) -> Iterator[Mapping[str, Work]]:
+    """The workloads of this system, for `common_parts.session`."""
+
+    def answer(statement: str) -> list[Any]:
+        return cells(spark.sql(HINT.sub("", statement)).collect())
+
+    os.environ["SAIL_MODE"] = "local-cluster"
+    os.environ.setdefault("RUST_LOG", "error")
+    with ExitStack() as stack:
+        server = SparkConnectServer(ip="127.0.0.1")
+        server.start(background=True)
+        stack.callback(server.stop)
+        spark = SparkSession.builder.remote(
+            f"sc://127.0.0.1:{server.listening_address[1]}"
+        ).create()
+        stack.callback(spark.stop)
+        for table in TABLES:
+            spark.read.parquet(str(data / f"{table}.parquet")).createTempView(table)
+        yield {name: partial(answer, text) for name, text in STATEMENTS.items()}
