@@ -43,6 +43,7 @@ from peerdisco.spec import limits
 from peerdisco.spec.job_options import AUTO, DISCO_PACK, Destination, sent_to, wire_version
 from peerdisco.spec.resources import check_resources, resources_of, wire_of_stages
 from peerdisco.spec.splits import SPLITS_MAX
+from peerdisco.spec.stage_inputs import problems, wire_of_plan
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import shown
 from peerdisco_common.codec import BadMessage, Message, decode, encode
@@ -160,6 +161,7 @@ def new_spec(
         "options": RunOptions(**sent_to(Destination.RUN_OPTIONS, values), is_nested=is_nested),
     }
     wire = max(wire_version(values), wire_of_stages(stages), fields.pop("wire", 1))
+    wire = max(wire, wire_of_plan(stages))
     if "pipeline" in values and derived["partitions"]:
         wire = max(wire, Feature.DATASETS.since)
     if derived["partitions"] == AUTO:
@@ -218,6 +220,7 @@ def build(
             is_named(one, pickles[:1])
             for one in ("peerdisco.dataset", "peerdisco.functions.findings")
         ),
+        Feature.CONTRIBUTIONS: is_named("peerdisco.functions.contributions", pickles[:1]),
         Feature.ENVIRONMENTS: spec.environment is not None,
     }
     needed = [feature.since for feature, is_used in used.items() if is_used]
@@ -297,6 +300,8 @@ def check_new(spec: JobSpec) -> None:
         check_blocks(spec.blocks)
     if len(spec.libraries) > LIBRARIES_MAX:
         raise BadPack(f"a job can name at most {LIBRARIES_MAX} libraries")
+    if problem := next(problems(spec), ""):
+        raise BadPack(problem)
     counts = [split.count for _, _, split in spec.splits]
     if min(counts, default=1) < 1 or sum(counts) > SPLITS_MAX:
         raise BadPack(f"a job's files can have 1 to {SPLITS_MAX} splits: raise split_size")

@@ -8,10 +8,11 @@ them. `encode` and `decode` are the only way in and out, and the only error is `
 from __future__ import annotations
 
 import enum
-from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from itertools import chain, repeat
 
+from peerdisco.spec.bundle_messages import Bundled
+from peerdisco.spec.contributions import Contributed
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco.spec.findings import Findings
@@ -84,6 +85,31 @@ class Grouping(enum.StrEnum):
     GROUP_ALL = "group_all"
 
 
+class StageInput(Message, frozen=True, array_like=True):
+    """A named input of the job that a stage scans, if some decisions have come out so.
+
+    Attributes:
+        within, beyond: The names of decisions that must all be within their limits, or beyond.
+    """
+
+    name: str
+    within: tuple[str, ...] = ()
+    beyond: tuple[str, ...] = ()
+
+
+class Decision(Message, frozen=True, array_like=True):
+    """Whether the sizes that tasks have contributed under a name are *within* a limit.
+
+    Attributes:
+        if_within, if_beyond: Texts for users, in which `{size}` stands for the total; may be empty.
+    """
+
+    name: str
+    limit: int
+    if_within: str
+    if_beyond: str
+
+
 class StageSpec(Message, frozen=True, array_like=True):
     """One step of a job's pipeline.
 
@@ -93,6 +119,9 @@ class StageSpec(Message, frozen=True, array_like=True):
         name: Unique within the job.
         grouping: How the outputs of the stage before become its tasks.
         concurrent: Whether its tasks may begin while the stage before runs.
+        inputs: It has a *scan task* for each part of these; see `spec/stage_inputs.py`.
+        decisions: They are made when the stage is complete.
+        tasks_min, divides: How its labels become tasks; see `coordination/state/partitions.py`.
     """
 
     name: str
@@ -103,6 +132,10 @@ class StageSpec(Message, frozen=True, array_like=True):
     gpus: int | None = None
     labels: tuple[str, ...] | None = None
     description: str = ""
+    inputs: tuple[StageInput, ...] = ()
+    decisions: tuple[Decision, ...] = ()
+    tasks_min: int = 0
+    divides: bool = False
 
 
 class RunOptions(Message, frozen=True, array_like=True):
@@ -456,74 +489,8 @@ class Input(Message, frozen=True, array_like=True, gc=False):
         return f"the output of task {self.producer} of the stage before"
 
 
-class Member(Message, frozen=True, array_like=True, gc=False):
-    """A task whose outputs are on a node.
-
-    Attributes:
-        place: Its position in the order in which the stage's outputs are read.
-        directory: The directory of its outputs, relative to the node's data directory.
-    """
-
-    place: int
-    task: int
-    directory: str
-    digest: str
-
-    @classmethod
-    def of(cls, place: int, task: int, url: str, digest: str) -> Member:
-        """Describe a task by the URL of one of its outputs."""
-        return cls(place, task, url.split("/", 3)[-1].rpartition("/")[0], digest)
-
-    @property
-    def attempt(self) -> str:
-        return self.directory.rpartition("/")[2]
-
-
-class Bundle(Message, frozen=True, array_like=True, gc=False):
-    """Outputs of a stage that one node holds; see `coordination/state/bundles.py`."""
-
-    node: str
-    id: str
-
-
-class BundleContents(Message, frozen=True, array_like=True):
-    """The tasks in a bundle, and the first label of each task that reads it, both in order."""
-
-    members: tuple[Member, ...]
-    starts: tuple[int, ...]
-
-
-class Bundled(Message, frozen=True, array_like=True):
-    """The inputs of a task that are not listed one by one.
-
-    Attributes:
-        bundles: An encoded tuple of Bundles, since it is the same for thousands of tasks.
-        labels: The first and the last label that the task reads; None for all.
-        records: The total number of records that the task reads.
-    """
-
-    bundles: bytes
-    labels: tuple[int, int] | None
-    records: int
-
-
-class Sums(Message, frozen=True, array_like=True):
-    """How many bytes and records some tasks have written under each label, in label order."""
-
-    labels: tuple[int, ...] = ()
-    sizes: tuple[int, ...] = ()
-    records: tuple[int, ...] = ()
-
-    @classmethod
-    def of(cls, totals: Mapping[int, Sequence[int]]) -> Sums:
-        """Build the sums from a mapping of labels to (size, records)."""
-        labels = tuple(sorted(totals))
-        return cls(labels, *(tuple([totals[label][n] for label in labels]) for n in (0, 1)))
-
-    def between(self, first: int, last: int) -> tuple[int, int]:
-        """The size and records of a range of labels."""
-        part = slice(bisect_left(self.labels, first), bisect_right(self.labels, last))
-        return sum(self.sizes[part]), sum(self.records[part])
+WHOLE = (0, 1)
+"""The `share` of a task that has its labels to itself."""
 
 
 class Assignment(Message, frozen=True, array_like=True):
@@ -538,7 +505,11 @@ class Assignment(Message, frozen=True, array_like=True):
         label: The label that a grouped task works on, else 0.
     Input, which is one of `inputs`, `bundled` (after a large stage) and `batch` (of items):
         missing: Tasks of the stage before that still run: their outputs follow as `MoreInputs`.
-        findings: Those of the first stage's first round, if it was repeated.
+        is_scan: Whether it reads one of the job's inputs although its stage is not the first.
+        share: Its number among the tasks that all read the same labels, and how many these are.
+        findings: Those of the repeated stages up to its own.
+        is_repeated: Whether its stage is in its second round.
+        contributed: What earlier stages, and the finished tasks of its own, have contributed.
         put_version: Changes with the side results of earlier stages; None if that is unknown.
     Partitioning:
         wire: The job's wire version, which also says how keys are partitioned.
@@ -590,6 +561,15 @@ class Assignment(Message, frozen=True, array_like=True):
     has_own_memory: bool = False
     findings: Findings = ()
     put_version: int | None = None
+    is_scan: bool = False
+    share: tuple[int, int] = WHOLE
+    is_repeated: bool = False
+    contributed: tuple[Contributed, ...] = ()
+
+    @property
+    def reads_job_inputs(self) -> bool:
+        """Whether the inputs are the job's own, and not outputs of the stage before."""
+        return self.is_scan or not self.stage
 
 
 class MoreInputs(Message, frozen=True, array_like=True):
@@ -676,6 +656,7 @@ class SideResults(Message, frozen=True, array_like=True):
         keys: In the order of the stream.
         stage, task: Set only in a job's status.
         bad_records: The start and end, in the blob, of the task's encoded `SetAside` records.
+        contributed: The name and size of each contribution in the stream; `keys` omits these.
     """
 
     url: str
@@ -684,6 +665,7 @@ class SideResults(Message, frozen=True, array_like=True):
     stage: int = 0
     task: int = 0
     bad_records: tuple[int, int] | None = None
+    contributed: tuple[tuple[str, int], ...] = ()
 
 
 class Finished(Message, frozen=True, array_like=True, tag="finished"):

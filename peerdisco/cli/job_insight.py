@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from peerdisco_common.plural import plural
 from peerdisco_common.terminal import escape_line, for_stream
 from peerdisco_common.units import size, span
 
@@ -36,7 +37,10 @@ def show_insight(view: JobView, diagnosis: Diagnosis | None, output: Printer) ->
     from peerdisco_common.rest.tasks import PHASES
 
     for stage in view.stages:
-        if lines := stage.description.splitlines():
+        lines = stage.description.splitlines()
+        if (lines or stage.decided) and stage.records_out:
+            lines.append(f"made: {plural(stage.records_out, 'record')}")
+        if lines := [*lines, *(f"decided: {one}" for one in stage.decided)]:
             output.value(None, "\n  ".join([f"stage {stage.name}:", *map(escape_line, lines)]))
     for name, count in view.counters.items():
         output.value(None, f"counter {name}: {count:{',' if output.fancy else ''}}")

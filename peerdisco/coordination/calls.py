@@ -42,8 +42,9 @@ from peerdisco.coordination.state.messages import (
     Start,
     StatusRequest,
 )
-from peerdisco.messages import BundleContents, MoreInputs
+from peerdisco.messages import MoreInputs
 from peerdisco.peers import Peers
+from peerdisco.spec.bundle_messages import BundleContents
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.status.pauses import FAULT_METHOD, Fault
 from peerdisco_dht.calls import A, Method, Nothing, Q, pack, unpack

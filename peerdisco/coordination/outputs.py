@@ -36,16 +36,16 @@ from peerdisco.functions.task import ANY, SIDE_BYTES_MAX
 from peerdisco.messages import (
     RECOMPUTING,
     Assignment,
-    BundleContents,
     ErrorKind,
     Failed,
     Input,
     InputsLost,
-    Member,
     Outcome,
     Output,
     TaskError,
 )
+from peerdisco.spec.bundle_messages import BundleContents, Member
+from peerdisco.spec.contributions import MARK, Wanted, version_of
 from peerdisco.spec.output_index import count_of, entry_at
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.background import each
@@ -58,6 +58,8 @@ STORED_BYTES_MAX = 3 * SIDE_BYTES_MAX // 2
 TOO_LARGE = f"those with this prefix take more than {STORED_BYTES_MAX >> 20} MiB together"
 JOINED_MAX = 4
 """For how many prefixes a node remembers the side results, since each of its workers asks."""
+CONTRIBUTIONS_MAX = 64
+"""For how many names a node remembers the blobs with their contributions."""
 
 
 class OutputReader:
@@ -70,6 +72,7 @@ class OutputReader:
         self._config = config
         self._leader_client = LeaderClient(ports, config)
         self._joined: BoundedDict[tuple[str, ...], bytes] = BoundedDict(JOINED_MAX)
+        self._contributions: BoundedDict[str, Sequence[str]] = BoundedDict(CONTRIBUTIONS_MAX)
 
     async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
         """Run an attempt on these GPUs, first locating any inputs that other jobs keep."""
@@ -166,6 +169,8 @@ class OutputReader:
 
     async def side_result(self, assignment: Assignment, key: str) -> bytes | None:
         """Read the `records` of a `SideResultFound`. Raises the errors of the storage."""
+        if key.startswith(MARK):
+            return await self._contribution(assignment, Wanted.of(key))
         try:
             urls = await self._side_result_urls(assignment, key)
         except (JobOver, NoSuchJob):
@@ -175,6 +180,15 @@ class OutputReader:
         if (joined := self._joined.use(urls)) is None:
             joined = self._joined[urls] = await self._read_all(urls)
         return joined
+
+    async def _contribution(self, assignment: Assignment, wanted: Wanted) -> bytes:
+        """Read one blob of the very version that the task was told of, and that its key has."""
+        if (urls := self._contributions.use(wanted.version)) is None:
+            urls = await self._side_result_urls(assignment, MARK + wanted.name)
+            if version_of(urls) != wanted.version:
+                raise LookupError("its tasks have run again")
+            self._contributions[wanted.version] = urls
+        return await self._execution.read_shared(assignment.job, urls[wanted.place])
 
     async def _side_result_urls(self, assignment: Assignment, key: str) -> tuple[str, ...]:
         job, stage = assignment.job, assignment.stage

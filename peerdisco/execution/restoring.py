@@ -22,7 +22,8 @@ from peerdisco.execution.shuffle.client import ShuffleClient
 from peerdisco.execution.shuffle.messages import OutputSelection
 from peerdisco.execution.spool import read_file
 from peerdisco.machine import Disk
-from peerdisco.messages import Assignment, Finished, Member, StoredTask
+from peerdisco.messages import Assignment, Finished, StoredTask
+from peerdisco.spec.bundle_messages import Member
 from peerdisco.spec.moves import FileRange
 from peerdisco.spec.output_index import (
     DATA,

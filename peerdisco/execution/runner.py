@@ -68,6 +68,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.peers import Peers
+from peerdisco.spec.contributions import MARK
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.resources import Reserved, reserved, taken_by, task_variables
 from peerdisco.spec.timing import Phase, Stopwatch
@@ -366,6 +367,11 @@ class Runner:
         """End the idle persistent processes of a job's complete stages. Idempotent."""
         self._pool.end_stages(job, stages)
 
+    async def read_shared(self, job: str, url: str) -> bytes:
+        """Read a blob that many tasks of a job need. Raises what blobs raise, and OSError."""
+        async with self._job_blobs.held(job, [url]) as paths:
+            return await self._disk.read(paths[url])
+
     def release(self, job: str, stage: int, last: int) -> None:
         """Remove the outputs of a stage's attempts up to this number. Idempotent.
 
@@ -552,7 +558,8 @@ class Runner:
             found = SideResultFound(records)
         except Exception as error:  # any error of coordination or storage
             found = SideResultFound(None, f"cannot read the side result {response.key!r}: {error}")
-        if len(staging.notes.side_results.by_url) <= SIDE_RESULTS_MAX:
+        is_in_key = response.key.startswith(MARK)  # so it needs no stamp
+        if not is_in_key and len(staging.notes.side_results.by_url) <= SIDE_RESULTS_MAX:
             version = "" if found.error else hash_of(found.records)
             staging.notes.side_results.note(response.key, version)
         return encode(found)
@@ -587,7 +594,7 @@ class Runner:
         if len(here) < len(staged):
             missing = (one for one in staged if isinstance(one, Unreadable))
             raise _InputsUnavailable(self._unreadable(assignment, missing))
-        return here if assignment.stage else list(map(_as_stored, here))
+        return list(map(_as_stored, here)) if assignment.reads_job_inputs else here
 
     def _with_log(self, running: Running, outcome: Outcome) -> Outcome:
         if isinstance(outcome, InputsLost):

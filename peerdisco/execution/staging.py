@@ -40,8 +40,9 @@ from peerdisco.execution.shuffle.server import FindBundle, ShuffleServer
 from peerdisco.execution.spool import Spool, SpoolFile, SpoolFull
 from peerdisco.execution.stamps import FIXED, Notes, can_change
 from peerdisco.machine import Disk
-from peerdisco.messages import Assignment, Bundle, Input
+from peerdisco.messages import Assignment, Input
 from peerdisco.peers import Peers
+from peerdisco.spec.bundle_messages import Bundle
 from peerdisco.spec.output_index import outputs_in
 from peerdisco.worker.messages import InputKind, LocalInput, Stream
 from peerdisco_common.background import each

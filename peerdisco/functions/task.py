@@ -11,6 +11,7 @@ from typing import Any
 from peerdisco.dataflow.row_watcher import RowWatcher
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.functions.counters import count_into
+from peerdisco.spec.contributions import MARK, Contributed
 from peerdisco.spec.findings import Findings
 from peerdisco_common.bounded import BoundedDict
 
@@ -65,6 +66,9 @@ class TaskFacts:
     reported: dict[tuple[str, bytes], None] | None = None  # None if the task may not report
     exact_formats: set[str] = field(default_factory=set)  # see `dataflow/texts/csv_exact.py`
     put_version: int | None = None  # for `values_with`
+    is_repeated: bool = False  # for `findings.py`
+    contributed: tuple[Contributed, ...] = ()  # for `contributions.py`, like the next
+    sizes: dict[str, int] = field(default_factory=dict)  # of the task's own contributions
 
 
 Ask = Callable[[str], Mapping[str, bytes]]
@@ -191,7 +195,9 @@ def get(key: str) -> bytes | None:
     All tasks of earlier stages have succeeded.
     """
     kept: dict[str, bytes] = Task.side_results
-    return kept[key] if key in kept else None if str(key).endswith(ANY) else Task.ask(key).get(key)
+    if str(key).endswith(ANY) or str(key).startswith(MARK):
+        return None
+    return kept[key] if key in kept else Task.ask(key).get(key)
 
 
 def values_with(prefix: str) -> tuple[bytes, ...]:

@@ -1,6 +1,6 @@
-"""*Findings*: what tasks of a first stage discover, and all of them should have known. Pure.
+"""*Findings*: what tasks discover in the job's inputs, and all should have known. Pure.
 
-If any task reports one, the stage runs a second round with the findings of all, and nothing of the
+If a task reports one, its stage runs a second round with the findings of all, and nothing of the
 first round counts. Tasks report with `peerdisco/functions/findings.py`; the coordinator's side is
 `coordination/state/repetition.py`.
 """
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 Findings = tuple[tuple[str, bytes], ...]
-"""Distinct pairs of a key and data, sorted. A job has none unless its stage was repeated."""
+"""Distinct pairs of a key and data, sorted. A job has none unless a stage was repeated."""
 
 BYTES_MAX = 1 << 20
 """The most bytes in a job's distinct findings, since every later assignment carries them."""
@@ -20,9 +20,14 @@ TOO_LARGE = (
 )
 
 
-def data_under(found: Findings, key: str) -> tuple[bytes, ...] | None:
-    """The data of the findings with a key; None if the stage was not repeated."""
-    return tuple(data for one, data in found if one == key) if found else None
+def data_under(found: Findings, key: str, *, is_repeated: bool) -> tuple[bytes, ...] | None:
+    """The data of the findings with a key; None if there are none, and some may still come."""
+    return tuple(data for one, data in found if one == key) or (() if is_repeated else None)
+
+
+def joined(found: Iterable[Iterable[tuple[str, bytes]]]) -> Findings:
+    """The findings of several tasks or stages together."""
+    return tuple(sorted({one for some in found for one in some}))
 
 
 def size_of(found: Iterable[tuple[str, bytes]]) -> int:

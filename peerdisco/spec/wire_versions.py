@@ -56,8 +56,11 @@ class Feature(enum.Enum):
     COUNTERS = 4, "Nodes have `increment_counter`."
     REVISED_PUTS = 4, "No task runs while a side result of an earlier stage is being made again."
 
-    FINDINGS = 5, "The first stage runs again if one of its tasks reports a finding."
+    FINDINGS = 5, "A stage that reads the job's inputs runs again if a task reports a finding."
     SIDE_RESULT_LOOKUPS = 5, "A coordinator finds side results by a key, or by a prefix."
+    STAGE_INPUTS = 5, "Any stage may read named inputs, each in an encoding of its own."
+    CONTRIBUTIONS = 5, "Tasks contribute sizes and data, by which coordinators decide."
+    SHARES = 5, "A stage may have a least number of tasks, and several for one heavy label."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

@@ -24,6 +24,7 @@ from peerdisco.functions.task import TaskFacts
 from peerdisco.messages import SideResults
 from peerdisco.program.per_process import Objects
 from peerdisco.spec import bad_records
+from peerdisco.spec.contributions import MARK
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.findings import Findings
 from peerdisco.spec.wire_versions import Feature, supports
@@ -73,7 +74,9 @@ class TaskContext:
         self.side_results: SideResults | None = None
         self.counters: Counters = ()
         task = request.assignment
-        may_repeat = supports(task.wire, Feature.FINDINGS) and not (task.stage or task.batch)
+        steps = functions.spec.stages[task.stage : task.stage + 1] if functions.spec else ()
+        scans = not task.stage or any(one.inputs for one in steps)
+        may_repeat = supports(task.wire, Feature.FINDINGS) and scans and not task.batch
         self._facts = TaskFacts(
             jobname=task.job,
             host=request.node,
@@ -86,7 +89,9 @@ class TaskContext:
             # Shared between tasks, since persistent objects may remember the values.
             asked=functions.kept.setdefault(TaskFacts, {}),
             findings=task.findings,
-            reported={} if may_repeat and not task.findings else None,
+            reported={} if may_repeat and not task.is_repeated else None,
+            is_repeated=task.is_repeated,
+            contributed=task.contributed,
             put_version=task.put_version,
         )
 
@@ -149,12 +154,13 @@ class TaskContext:
         if self._profile is not None:  # the profile's key contains the task's number
             asked.add("taskid")
         # The key of a task has the names of the job's inputs, but not those of kept outputs.
-        reads_kept = assignment.stage or any(one.digest for one in assignment.inputs)
-        if reads_kept and ("urls" in asked or (assignment.stage and "inputs" in asked)):
+        is_grouped = not assignment.reads_job_inputs
+        reads_kept = is_grouped or any(one.digest for one in assignment.inputs)
+        if reads_kept and ("urls" in asked or (is_grouped and "inputs" in asked)):
             asked.add("jobname")
         if not reads_kept:
             asked.discard("inputs")
-        elif not assignment.stage and (task.has_reader or facts.programs):
+        elif not is_grouped and (task.has_reader or facts.programs):
             asked.add("inputs")
         return Observed(
             task.versions.by_url,
@@ -177,7 +183,9 @@ class TaskContext:
             note = writer.write_note(encode(tuple(bad))) if bad else None
             writer.write(Batch(list(kept), list(kept.values()), None))
             writer.close()
-        return SideResults(path, writer.size, tuple(kept), bad_records=note)
+        keys = tuple(key for key in kept if not key.startswith(MARK))
+        sizes = tuple(self._facts.sizes.items())
+        return SideResults(path, writer.size, keys, bad_records=note, contributed=sizes)
 
     def _step(self, steps: Generator[None, None, list[Segment]], task: Task) -> None:
         # Warnings in the calls of a job over items follow Python's usual rules.

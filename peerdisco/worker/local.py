@@ -13,6 +13,7 @@ import dataclasses
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import chdir, closing, contextmanager, nullcontext, suppress
+from hashlib import file_digest
 from pathlib import Path
 from typing import IO, Any
 
@@ -23,7 +24,7 @@ from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.segments import Segment
 from peerdisco.functions.task import ANY
 from peerdisco.jobpack import Payload
-from peerdisco.messages import WIRE, Assignment, Input, JobSpec
+from peerdisco.messages import WHOLE, WIRE, Assignment, Input, JobSpec, SideResults
 from peerdisco.program.per_process import Objects
 from peerdisco.program.pickling import shared_generators
 from peerdisco.spec.bad_records import (
@@ -34,8 +35,9 @@ from peerdisco.spec.bad_records import (
     over_share,
 )
 from peerdisco.spec.column_orders import order_warnings
+from peerdisco.spec.contributions import MARK, Gathered, Wanted, gathered, told
 from peerdisco.spec.counters import summed
-from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, Findings, size_of
+from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, Findings, joined, size_of
 from peerdisco.spec.sampling import keys_per_task, sampled
 from peerdisco.spec.written_output import is_writing
 from peerdisco.worker.bad_records import listing
@@ -70,7 +72,10 @@ class LocalRunner:
     Attributes:
         side_results: What the tasks have `put`.
         counters: The sums of each stage, by its number.
-        findings: Those of the first round, once the first stage is repeated.
+        records_in, records_out: The same for records.
+        findings: Those of the stages that were repeated.
+        repeated: The numbers of these stages.
+        contributions: The stage, name, size and URL of each contribution so far.
     """
 
     def __init__(
@@ -98,9 +103,14 @@ class LocalRunner:
         self._column_orders: dict[str, int] = {}
         self.side_results: dict[str, bytes] = {}
         self.counters: dict[int, dict[str, int]] = {}
-        self._records_in: dict[int, int] = {}
+        self.records_in: dict[int, int] = {}
+        self.records_out: dict[int, int] = {}
         self._bad_records: list[BadRecordView] = []
         self.findings: Findings = ()
+        self.repeated: set[int] = set()
+        self.contributions: list[tuple[int, str, int, str]] = []
+        self._files_of: dict[str, str] = {}
+        """The files with contributions, by the hashes that stand for their URLs."""
         self._reported: dict[tuple[str, bytes], None] = {}
         self._stage = 0
         self._put_before: dict[str, bytes] = {}
@@ -116,28 +126,48 @@ class LocalRunner:
         self.run(1, 0, 0, samples)
         self._sample_keys = 0
         self.counters.clear()
-        self._records_in.clear()
+        self.records_in.clear()
+        self.records_out.clear()
 
     def repeats(self) -> bool:
-        """Call after the first stage. If it has to run again, this forgets its first round."""
+        """Call after each stage. If it has to run again, this forgets its first round."""
         if not self._reported:
             return False
-        if size_of(self._reported) > BYTES_MAX:
+        self.findings, self._reported = joined([self.findings, self._reported]), {}
+        if size_of(self.findings) > BYTES_MAX:
             raise ValueError(TOO_LARGE)
-        self.findings = tuple(sorted(self._reported))
-        self._reported, self._bad_records = {}, []
-        self.side_results, self.counters, self._records_in = {}, {}, {}
+        stage, name = self._stage, self._spec.stages[self._stage].name
+        self.repeated.add(stage)
+        self._bad_records = [one for one in self._bad_records if one.stage != name]
+        self.contributions = [one for one in self.contributions if one[0] != stage]
+        self.side_results = dict(self._put_before)
+        for sums in (self.counters, self.records_in, self.records_out):
+            del sums[stage]
         return True
+
+    def contributions_before(self, stage: int) -> dict[str, Gathered]:
+        return gathered(one[1:] for one in self.contributions if one[0] < stage)
 
     def use_ranges(self, url: str) -> None:
         """In place of `sample`, take the ranges that a cluster has found."""
         self._ranges = self._staged(Input((url,)), self._folder / "ranges").path
 
-    def run(self, stage: int, number: int, label: int, inputs: Sequence[Input]) -> list[Input]:
+    def run(
+        self,
+        stage: int,
+        number: int,
+        label: int,
+        inputs: Sequence[Input],
+        *,
+        is_scan: bool = False,
+        share: tuple[int, int] = WHOLE,
+    ) -> list[Input]:
         """Run a task, and return its outputs as inputs of the next stage. Its errors propagate."""
         self._attempts += 1
         if stage != self._stage:
             self._stage, self._put_before = stage, dict(self.side_results)
+        own = gathered(one[1:] for one in self.contributions if one[0] == stage)
+        totals = {name: one.total for name, one in own.items()}
         spec, home = self._spec, f"task-{self._attempts}"
         assignment = Assignment(
             job=spec.name,
@@ -154,6 +184,10 @@ class LocalRunner:
             sample_keys=self._sample_keys,
             findings=self.findings,
             put_version=len(self._put_before) or None,
+            is_scan=is_scan,
+            share=share,
+            is_repeated=stage in self.repeated,
+            contributed=told(self.contributions_before(stage), totals),
         )
         staged = tuple(
             replace(self._staged(one, self._folder / f"{home}-input-{place}"), name=one.name)
@@ -194,7 +228,7 @@ class LocalRunner:
         limit, bad = self._spec.options.max_bad_records, self.counters[stage].get(COUNTER, 0)
         problem = over_count(limit, self.bad_records.total)
         if is_complete and not problem:
-            problem = over_share(limit, self._spec.stages[stage].name, bad, self._records_in[stage])
+            problem = over_share(limit, self._spec.stages[stage].name, bad, self.records_in[stage])
         if problem:
             too_many = TooManyBadRecords(problem)
             too_many.add_note(listing(self._bad_records))
@@ -227,16 +261,26 @@ class LocalRunner:
         stage = request.assignment.stage
         self._reported.update(dict.fromkeys(context.findings))
         self.counters[stage] = summed([*self.counters.get(stage, {}).items(), *context.counters])
-        self._records_in[stage] = self._records_in.get(stage, 0) + task.records_in
+        self.records_in[stage] = self.records_in.get(stage, 0) + task.records_in
+        self.records_out[stage] = self.records_out.get(stage, 0) + task.records_out
         listed = task.bad_records.listed[: LISTED_MAX - len(self._bad_records)]
         name, number = request.assignment.stage_name, request.assignment.task
         self._bad_records += (one.view(name, number) for one in listed)
         if self._sample_keys:
             self._ranges = context.side_results.url if context.side_results else ""
         elif context.side_results is not None:
-            with self._files.open_read(context.side_results.url) as file:
-                self.side_results.update(read_records(file, trusted=True))
+            self._keep(stage, context.side_results)
         return segments
+
+    def _keep(self, stage: int, put: SideResults) -> None:
+        with self._files.open_read(put.url) as file:
+            records = read_records(file, trusted=True)
+            self.side_results.update(one for one in records if not one[0].startswith(MARK))
+        if put.contributed:  # versions are hashes of URLs, which must follow from the contents
+            with (self._folder / put.url).open("rb") as file:
+                url = file_digest(file, "sha256").hexdigest()
+            self._files_of[url] = put.url
+            self.contributions += ((stage, name, size, url) for name, size in put.contributed)
 
     @contextmanager
     def _as_in_a_worker(self, work: Path) -> Iterator[None]:
@@ -251,7 +295,17 @@ class LocalRunner:
                 del known[name]
 
     def _ask(self, key: str) -> Mapping[str, bytes]:
+        if key.startswith(MARK):
+            return self._contribution(Wanted.of(key))
         return self._put_before if key.endswith(ANY) else self.side_results
+
+    def _contribution(self, wanted: Wanted) -> dict[str, bytes]:
+        url = self.contributions_before(self._stage)[wanted.name].urls[wanted.place]
+        if url not in self._files_of:  # a task in the cluster has made it
+            copy_path = self._folder / f"contributions-{len(self._files_of)}"
+            self._files_of[url] = self._staged(Input((url,)), copy_path).path
+        with (self._folder / self._files_of[url]).open("rb") as file:
+            return dict(read_records(file))
 
     def _staged(self, one: Input, copy_path: Path) -> LocalInput:
         """Make an input readable for the task, as `execution/staging.py` does on a node."""

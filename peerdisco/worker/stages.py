@@ -151,7 +151,7 @@ class StageTask(Task):
             self.entries.close()
         before, self.entries = self.entries, self._read(inputs)
         self.entries.warnings, self.entries.bytes_in = before.warnings, before.bytes_in
-        if self._assignment.stage:  # only the job's own inputs may mix tables and pairs
+        if not self._assignment.reads_job_inputs:  # only those may mix tables and pairs
             self.entries.shuffled = before.shuffled
         return self._grouped()
 
@@ -263,6 +263,7 @@ class Interface:
         partitions: The number of labels that the job's option `partitions` stands for; else 0.
         memory_bytes: The task's `memory`; 0 without one.
         buffer_bytes: How much the task holds of its records before it spills them.
+        share: Its number among the tasks that all get the same records, and how many these are.
     """
 
     def __init__(
@@ -274,6 +275,7 @@ class Interface:
         self.partitions = request.assignment.partitions
         self.memory_bytes = request.assignment.memory_bytes
         self.buffer_bytes = request.memory_bytes_max
+        self.share = request.assignment.share
         self._add = add
         self._by_key = by_key
         self._outputs: dict[int, LabelOutput] = {}

@@ -209,23 +209,31 @@ class Task:
             yield from self._wait_for_more()
 
     def _new_key_kinds(self) -> KeyKinds | None:
-        if not self._assignment.stage:  # the job's own inputs are not partitioned
+        if self._assignment.reads_job_inputs:  # the job's own inputs are not partitioned
             return None
         is_strict = bool(self._options.by_input) or self._options.stages is not None
         return KeyKinds(self._warn, is_strict=is_strict)
 
     def _named_inputs(self) -> NamedInputs:
         names = dict.fromkeys(local.name for local in self._request.inputs if local.name)
-        return NamedInputs({name: self._reader_for(name) for name in names})
+        return NamedInputs(
+            {name: self._reader_for(name) for name in names},
+            {name: self._encoding_for(name) for name in names},
+        )
 
     def _stage_for(self, name: str) -> StageOptions:
         if not name:
             return self._stage
-        return self._options.by_input[name].stage(self._assignment.stage_name)
+        # The first stage has the readers of all inputs, wherever they are read.
+        first = next(iter(self._options.stages or [self._assignment.stage_name]))
+        return self._options.by_input[name].stage(first)
+
+    def _encoding_for(self, name: str) -> str | None:
+        return self._options.by_input.get(name, self._options).encoding
 
     def _reader_for(self, name: str) -> Function | None:
         stage = self._stage_for(name)
-        return reader_of(stage.input_stream, stage.reader, self._options.encoding)
+        return reader_of(stage.input_stream, stage.reader, self._encoding_for(name))
 
     def _read(self, inputs: Sequence[LocalInput]) -> Entries:
         encoding, reader = self._options.encoding, None

@@ -60,6 +60,8 @@ class StageView(View, frozen=True, kw_only=True):
         estimate_expires_at: When `ends_at` becomes void unless another task has ended.
         counters: The sums of the stage's counters. Like `description`, empty in lists of jobs.
         timing: The sum of the done tasks that were not reused; null if there are none.
+        decided: What was decided by the sizes of the stage's outputs, once it was complete.
+        repeated: Whether the stage ran once more, with what its tasks had found out.
     """
 
     name: str
@@ -81,6 +83,8 @@ class StageView(View, frozen=True, kw_only=True):
     counters: Mapping[str, int] = {}
     description: str = ""
     timing: TimingView | None = None
+    decided: tuple[str, ...] = ()
+    repeated: bool = False
 
     @property
     def total(self) -> int:
@@ -206,8 +210,10 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         preparing: While no task runs, the latest progress line of a node that builds the job's
             environment.
         counters: The sums of the counters of all stages; running tasks count too.
-        findings: Pairs of a key and data, for which the first stage ran twice; null from nodes
-            before 0.5.0.
+        findings: Pairs of a key and data, for which a stage ran twice; null from nodes before
+            0.5.0.
+        contributions: Once the job has ended, the stage, name, size and URL of what each task has
+            passed on to later stages.
     """
 
     version: int = 0
@@ -229,6 +235,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     preparing: str = ""
     counters: Mapping[str, int] = {}
     findings: tuple[tuple[str, bytes], ...] | None = None
+    contributions: tuple[tuple[int, str, int, str], ...] = ()
 
 
 class ResumableStages(View, frozen=True, kw_only=True):

@@ -87,6 +87,8 @@ class TaskView(View, frozen=True, kw_only=True):
         results: URLs of its results (the first ten).
         outputs: Number of its outputs; those of all stages but the last stay on the node.
         labels: The first and last label that it reads, in a job with automatic partitions.
+        scanned: The number of the job's input that it reads, if its stage is not the first.
+        share: Its number among the tasks that all read its labels, and how many these are.
         made_by: For a reused task, the job that made its outputs.
     """
 
@@ -107,6 +109,8 @@ class TaskView(View, frozen=True, kw_only=True):
     outputs: int = 0
     bytes_out: int = 0
     labels: tuple[int, int] | None = None
+    scanned: int | None = None
+    share: tuple[int, int] | None = None
     made_by: str = ""
 
 

@@ -386,6 +386,7 @@ class JobsApi:
             sampling=tuple(_stage(one, job.error) for one in job.sampling),
             ranges=job.ranges,
             findings=job.findings,
+            contributions=_contributions(job),
             wire=job.wire,
             resumable_until=job.resumable_until,
             resumes=job.resumes,
@@ -426,6 +427,14 @@ def _left_out(after: int, number: int, at: float) -> EventView:
     return EventView(number=number, at=at, node="", text=f"({number - after} omitted here)")
 
 
+def _contributions(job: JobStatus) -> tuple[tuple[int, str, int, str], ...]:
+    """Only `Job.debug` needs them, so those who wait for a job do not get them again and again."""
+    if job.status is JobPhase.ACTIVE:
+        return ()
+    ordered = sorted(job.side_results, key=lambda one: (one.stage, one.task))
+    return tuple((one.stage, *given, one.url) for one in ordered for given in one.contributed)
+
+
 def _stage(stage: StageStatus, error: TaskError | None) -> StageView:
     is_blamed = error is not None and error.stage == stage.name  # older nodes omit `failed_tasks`
     return StageView(
@@ -446,6 +455,8 @@ def _stage(stage: StageStatus, error: TaskError | None) -> StageView:
         estimate_expires_at=stage.estimate.expires_at if stage.estimate else 0.0,
         counters=visible(stage.counters),
         description=masked(stage.description),
+        decided=tuple(map(masked, stage.decided)),
+        repeated=stage.is_repeated,
         timing=timing_view(stage.timing),
     )
 

@@ -179,6 +179,8 @@ class TasksApi:
             outputs=task.outputs,
             bytes_out=task.bytes_out,
             labels=task.labels,
+            scanned=task.scanned,
+            share=task.share,
             made_by=task.made_by,
         )
 

@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from functools import cached_property, partial
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, JobError, NotFound
@@ -37,12 +37,13 @@ from peerdisco.coordination.state.grouping import InputGroup, TaskOutput, group
 from peerdisco.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import Pack, parse, payload
-from peerdisco.messages import Grouping, Input, JobSpec
+from peerdisco.messages import WHOLE, Grouping, Input, JobSpec
 from peerdisco.spec.bad_records import TooManyBadRecords
 from peerdisco.spec.counters import visible
 from peerdisco.spec.job_options import AUTO, is_total
 from peerdisco.spec.sampling import STAGE_NAMES
 from peerdisco.spec.splits import split_inputs
+from peerdisco.spec.stage_inputs import decided, read_later, scanned_by
 from peerdisco.spec.written_output import MANIFEST, commit_inputs, final_parts, is_commit, is_tag
 from peerdisco.worker.loading import PlainLoader
 from peerdisco.worker.local import LocalRunner, live_functions
@@ -119,7 +120,7 @@ class InlineJob:
         runner = self.cluster.runner(spec, functions)
         inputs = list(split_inputs(_first_inputs(self.cluster, spec), spec))
         runner.sample(inputs)
-        parts = [TaskOutput(number, 0) for number in range(len(inputs))]
+        parts = _first_parts(spec, inputs)
         before, made = 1, {(number, 0): [one] for number, one in enumerate(inputs)}
         stages = []
         for stage, step in enumerate(spec.stages):
@@ -128,15 +129,25 @@ class InlineJob:
                 stages.append(StageView(name=step.name, done=1))
                 break
             groups = group(step.grouping, parts, predecessors=before)
-            sources, made = made, _run_stage(runner, stage, groups, made)
+            tasks = [_LocalTask(one.label, _read_by(one, made)) for one in groups]
+            scanned = scanned_by(spec.stages, stage, inputs, runner.contributions_before)
+            tasks += (_LocalTask(0, [inputs[number]], is_scan=True) for number in scanned)
+            made = _run_stage(runner, stage, tasks)
             if runner.repeats():
-                made = _run_stage(runner, stage, groups, sources)
+                made = _run_stage(runner, stage, tasks)
             parts = [TaskOutput(*source) for source, some in made.items() for _ in some]
-            before = len(groups)
+            before = len(tasks)
             counters = visible(runner.counters.get(stage, {}).items())
             stages.append(
                 StageView(
-                    name=step.name, done=before, counters=counters, description=step.description
+                    name=step.name,
+                    done=before,
+                    records_in=runner.records_in.get(stage, 0),
+                    records_out=runner.records_out.get(stage, 0),
+                    counters=counters,
+                    description=step.description,
+                    decided=decided(spec.stages, stage, runner.contributions_before),
+                    repeated=stage in runner.repeated,
                 )
             )
             self._outputs.append([one.urls[0] for some in made.values() for one in some])
@@ -173,15 +184,35 @@ class InlineJob:
         return tuple((key, path.as_uri()) for key in side_results)
 
 
-def _run_stage(
-    runner: LocalRunner, stage: int, groups: Sequence[InputGroup], sources: Outputs
-) -> Outputs:
+class _LocalTask(NamedTuple):
+    """What a task reads; see `Assignment`."""
+
+    label: int
+    inputs: Sequence[Input]
+    is_scan: bool = False
+    share: tuple[int, int] = WHOLE
+
+    def run(self, runner: LocalRunner, stage: int, number: int) -> list[Input]:
+        return runner.run(
+            stage, number, self.label, self.inputs, is_scan=self.is_scan, share=self.share
+        )
+
+
+def _first_parts(spec: JobSpec, inputs: Sequence[Input]) -> list[TaskOutput]:
+    later = read_later(spec.stages)
+    return [TaskOutput(number, 0) for number, one in enumerate(inputs) if one.name not in later]
+
+
+def _read_by(found: InputGroup, sources: Outputs) -> list[Input]:
+    return [part for source in found.sources for part in sources[source]]
+
+
+def _run_stage(runner: LocalRunner, stage: int, tasks: Sequence[_LocalTask]) -> Outputs:
     made: Outputs = {}
-    for number, one in enumerate(groups):
-        read = [part for source in one.sources for part in sources[source]]
-        for output in runner.run(stage, number, one.label, read):
+    for number, task in enumerate(tasks):
+        for output in task.run(runner, stage, number):
             made.setdefault((number, output.label), []).append(output)
-        runner.check_bad_records(stage, is_complete=number == len(groups) - 1)
+        runner.check_bad_records(stage, is_complete=number == len(tasks) - 1)
     return made
 
 
@@ -227,34 +258,40 @@ def run_again(
         raise BadJob(f"the task {task} only commits the output, and runs no function of the job")
     functions.pop("output", None)  # the records are returned instead
     index, workspace = names.index(stage), _Workspace(cluster)
-    label, inputs = _task_inputs(cluster, pack.spec, view, index, int(number))
+    local = _task_of(cluster, pack.spec, view, index, int(number))
     runner = workspace.runner(pack.spec, functions)
-    runner.findings = view.findings or ()
+    runner.findings, runner.contributions = view.findings or (), list(view.contributions)
+    runner.repeated = {place for place, one in enumerate(view.stages) if one.repeated}
     if view.ranges and not index:
         runner.use_ranges(view.ranges)
-    outputs = runner.run(index, int(number), label, inputs)
+    outputs = local.run(runner, index, int(number))
     return ResultUrls([one.urls for one in outputs], workspace)
 
 
-def _task_inputs(
-    cluster: Cluster, spec: JobSpec, view: JobView, stage: int, number: int
-) -> tuple[int, list[Input]]:
-    """Return the label and inputs that a task had in the cluster. Raises NotFound and BadJob."""
-    if stage:
-        places = [(output_address(url), url) for url in cluster.stage_outputs(spec.name, stage - 1)]
-        parts = [TaskOutput(one.task, one.label, node_of(url)) for one, url in places]
-        read = [Input((url,), one.label, producer=one.task) for one, url in places]
-        if spec.auto_partitions and spec.stages[stage].grouping is Grouping.GROUP_LABEL:
-            for task in cluster.tasks(spec.name, stage, first=number, limit=1).tasks:
-                first, last = task.labels or (0, -1)
-                return first, [one for one in read if first <= one.label <= last]
-            raise NotFound(404, f"the reduce of job {spec.name} has no task {number}")
-    else:
+def _task_of(cluster: Cluster, spec: JobSpec, view: JobView, stage: int, number: int) -> _LocalTask:
+    """Find what a task has read in the cluster. Raises NotFound and BadJob."""
+    step, known = spec.stages[stage], None
+    has_ranges = spec.auto_partitions and step.grouping is Grouping.GROUP_LABEL
+    if stage and (has_ranges or step.inputs):
+        known = next(iter(cluster.tasks(spec.name, stage, first=number, limit=1).tasks), None)
+        if known is None:
+            raise NotFound(404, f"stage {step.name} of job {spec.name} has no task {number}")
+    if not stage or (known is not None and known.scanned is not None):
         read = list(_first_inputs(cluster, spec))
         if len(read) != view.inputs:  # nodes of earlier releases do not split
             read = list(split_inputs(read, spec))
-        parts = [TaskOutput(place, 0) for place in range(len(read))]
-    step = spec.stages[stage]
+        if known is not None and known.scanned is not None:
+            return _LocalTask(0, [read[known.scanned]], is_scan=True)
+        parts = _first_parts(spec, read)
+        read = [read[part.producer] for part in parts]
+    else:
+        places = [(output_address(url), url) for url in cluster.stage_outputs(spec.name, stage - 1)]
+        parts = [TaskOutput(one.task, one.label, node_of(url)) for one, url in places]
+        read = [Input((url,), one.label, producer=one.task) for one, url in places]
+        if known is not None and has_ranges:
+            first, last = known.labels or (0, -1)
+            read = [one for one in read if first <= one.label <= last]
+            return _LocalTask(first, read, share=known.share or WHOLE)
     groups = group(step.grouping, parts, predecessors=1)
     if not 0 <= number < len(groups):
         raise NotFound(
@@ -265,8 +302,8 @@ def _task_inputs(
             f"cannot determine what task {number} of the concurrent stage {step.name} "
             "has read: debug a job in which that stage is not concurrent"
         )
-    sources = {(part.producer, part.label): one for part, one in zip(parts, read, strict=True)}
-    return groups[number].label, [sources[source] for source in groups[number].sources]
+    sources = {(part.producer, part.label): [one] for part, one in zip(parts, read, strict=True)}
+    return _LocalTask(groups[number].label, _read_by(groups[number], sources))
 
 
 def _first_inputs(cluster: Cluster, spec: JobSpec) -> Iterator[Input]:

@@ -41,6 +41,7 @@ from peerdisco.client.storage.folders import with_partition_types
 from peerdisco.client.transport.forking import ModuleLock
 from peerdisco.client.warnings import warn
 from peerdisco.messages import INPUTS_MAX, Cut, Grouping, JobSpec, Split
+from peerdisco.spec.stage_inputs import read_later
 from peerdisco.spec.table_folders import name_in_table
 from peerdisco.spec.wire_versions import Feature
 from peerdisco.spec.written_output import is_tag
@@ -127,7 +128,7 @@ def _new_spec(name: str, plan: JobPlan) -> JobSpec:
         keep_s=min(KEEP_S, resumable_s),
         resumable_s=0.0 if plan.worker else resumable_s,
         worker=plan.worker,
-        wire=wire_of_calls(plan.functions),
+        wire=Feature.STAGE_INPUTS.since if plan.mixes_encodings else wire_of_calls(plan.functions),
     )
     if spec.save_results and spec.temporary:
         raise BadJob("temporary results cannot be saved under a tag: choose one of the two")
@@ -255,7 +256,8 @@ def _splits(
     """Choose the Parquet files to divide among several tasks; also return the input's cut."""
     plan, cut = source.plan, pushed.cut
     size, first = plan.values.get("split_size"), plan.stages[0]
-    if first.grouping is not Grouping.SPLIT or not reads_row_groups(plan.functions, first.name):
+    is_scanned = first.grouping is Grouping.SPLIT or source.name in read_later(plan.stages)
+    if not is_scanned or not reads_row_groups(plan.functions, first.name):
         return [], cut
     if (cut.split_bytes if size is None else size) == 0:
         return [], msgspec.structs.replace(cut, split_bytes=0)

@@ -80,6 +80,10 @@ class JobPlan(NamedTuple):
         return self.functions, f"{first}_reader"
 
     @property
+    def mixes_encodings(self) -> bool:
+        return len({one.values.get("encoding") for one in self.by_input.values()}) > 1
+
+    @property
     def options(self) -> RunOptions:
         return RunOptions(**sent_to(Destination.RUN_OPTIONS, self.values))
 
@@ -174,6 +178,7 @@ def planned(arguments: Mapping[str, Any]) -> JobPlan:
     try:
         named = arguments_by_input(arguments)
         plan = _plan_named(named) if named else _plan(arguments)
+        _check_listed(plan)
     except BadOption as error:
         raise BadJob(str(error)) from error.__cause__
     stages = with_output(plan.stages, plan.values)
@@ -181,6 +186,13 @@ def planned(arguments: Mapping[str, Any]) -> JobPlan:
     if "output" in plan.values:
         plan.functions["output_format"] = plan.values["output_format"]
     return plan._replace(stages=stages)
+
+
+def _check_listed(plan: JobPlan) -> None:
+    for stage in plan.stages:
+        for one in stage.inputs:
+            if one.name not in plan.by_input:
+                raise BadJob(f"stage {stage.name!r} reads {one.name!r}, which is not in inputs")
 
 
 def _check_resume(values: Mapping[str, Any], stages: Sequence[str]) -> None:

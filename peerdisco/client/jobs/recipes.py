@@ -41,6 +41,7 @@ from peerdisco.program.modules import (
 )
 from peerdisco.reuse.names import CUTS, cache_tag, labels_and_cuts
 from peerdisco.spec.job_options import DISCO_PACK, OPTIONS, Source, is_total
+from peerdisco.spec.stage_inputs import may_read, read_later
 from peerdisco_common.codec import BadMessage
 
 CACHE_S = 7 * 86_400.0
@@ -67,6 +68,8 @@ NOT_IN_KEY = frozenset(
 OF_RESULTS = frozenset({"output", "output_format", "output_columns", "temporary"})
 """The options that affect only the last stage."""
 _TAKEN_APART = frozenset({"pipeline", STAGES, "by_input", DISCO_PACK})
+_READING = ("reader", "input_stream")
+"""What the first stage has for each named input, whichever stage reads it."""
 
 _SPARE_ATTRIBUTES = frozenset(
     {name for name, option in OPTIONS.items() if Source.CLASS in option.sources}
@@ -178,9 +181,12 @@ class _Recipes:
         """Return the functions and options of a stage, by the names that users see."""
         plan = self._plan
         values = dict(self._options(plan, number))
-        for name, one in plan.by_input.items() if number == 0 else ():
-            for key, value in self._options(one, number):
-                if key not in ("params", "required_files"):
+        reading = ["encoding", *(f"{one} of stage {self._stages[0].name!r}" for one in _READING)]
+        if is_spread := bool(read_later(self._stages)):  # the job's are those of its first input
+            values = {key: value for key, value in values.items() if key not in reading}
+        for name, one in plan.by_input.items():
+            for key, value in self._options(one, 0) if may_read(self._stages, number, name) else ():
+                if key in reading if is_spread else key not in ("params", "required_files"):
                     values[f"{key} of the input {name!r}"] = value
         if "required_files" in values:
             values["required_files"] = dict(sorted(values["required_files"].items()))

@@ -146,7 +146,7 @@ def _misfits(old: JobSpec, new: JobSpec, count: int | None, taken: Sequence[int]
     theirs, ours = _stages(old.stages, count), _stages(new.stages, count)
     if theirs != ours:
         yield f"it had the stages {theirs}, and this job has {ours}. {remedy}"
-    if 0 in taken:
+    if any(not number or old.stages[number].inputs for number in taken):
         yield from _retyped(_traits(old, OF_COLUMNS), _traits(new, OF_COLUMNS))
     for number in taken:
         had, has = _traits(old, number), _traits(new, number)

@@ -31,14 +31,14 @@ def values_of_job(job: KnownJob, prefix: str) -> tuple[bytes, ...]:
 
 
 def findings_of(job: KnownJob, key: str) -> tuple[bytes, ...] | None:
-    """What `findings(key)` returns in the job's tasks; None unless its first stage was repeated."""
+    """The data that any stage has found under a key; None unless one was repeated."""
     status = job.status()
     if status.findings is None and supports(status.wire, Feature.FINDINGS):
         raise CommError(
             f"a node before 0.5.0 cannot tell what the tasks of job {status.name} have found: "
             "upgrade it, or connect to another node"
         )
-    return data_under(status.findings or (), key)
+    return data_under(status.findings or (), key, is_repeated=bool(status.findings))
 
 
 class SideResultReader:

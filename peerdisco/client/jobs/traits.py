@@ -18,6 +18,7 @@ from peerdisco.program.bytecode import attributes_read, code_names, codes, may_u
 from peerdisco.program.extras import STAGES
 from peerdisco.program.modules import own_modules_by_value
 from peerdisco.spec.job_options import BYTES, is_total
+from peerdisco.spec.stage_inputs import may_read, read_later
 from peerdisco.spec.written_output import is_tag
 
 HELPERS_MAX = 50
@@ -52,10 +53,18 @@ def traits_of(
                 )
         else:
             found = _of_map(spec, plan) if stage.name == "map" else _of_reduce(plan.functions)
-        found["encoding='bytes'"] = not number and plan.values.get("encoding") == BYTES
+        found["encoding='bytes'"] = _raw_inputs(spec, plan, number)
         found |= _of_results(spec, plan.values) if number == last else {}
         traits += [(number, name, "" if one is True else one) for name, one in found.items() if one]
     return tuple(traits)
+
+
+def _raw_inputs(spec: JobSpec, plan: JobPlan, stage: int) -> bool | str:
+    """Whether a stage reads the job's inputs as bytes; their names if that differs among them."""
+    if not (plan.mixes_encodings or read_later(spec.stages)):
+        return not stage and plan.values.get("encoding") == BYTES
+    raw = (name for name, one in plan.by_input.items() if one.values.get("encoding") == BYTES)
+    return ",".join(name for name in raw if may_read(spec.stages, stage, name))
 
 
 def _of_pipeline(stage: Mapping[str, Any]) -> dict[str, Any]:

@@ -37,6 +37,7 @@ def arguments_by_input(arguments: Mapping[str, Any]) -> dict[str, dict[str, Any]
         for name, one in chosen[option].items() if _is_by_name(arguments.get(option)) else ():
             if not callable(one) and (one is not None or option == "map"):
                 raise BadJob(f"{option} of the input {name!r} must be a function; got {one!r:.100}")
+    chosen["encoding"] = _for_each("encoding", arguments.get("encoding"), inputs)
     chosen |= {"input": inputs, "pipeline": _pipelines(arguments.get("pipeline"), inputs)}
     return {
         name: {**arguments, **{option: values[name] for option, values in chosen.items()}}

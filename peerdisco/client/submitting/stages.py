@@ -72,6 +72,7 @@ class Stage:
     # These are not public attributes: subclasses may use those names otherwise.
     _resources: Mapping[str, Any] | None = field(default=None, repr=False, kw_only=True)
     _description: str = field(default="", repr=False, kw_only=True)
+    _spec: Mapping[str, Any] | None = field(default=None, repr=False, kw_only=True)
 
     def __init__(
         self,
@@ -92,6 +93,7 @@ class Stage:
         description: str | None = None,
         _resources: Mapping[str, Any] | None = None,  # for `dataclasses.replace`
         _description: str = "",
+        _spec: Mapping[str, Any] | None = None,  # further fields of its `StageSpec`, for datasets
     ) -> None:
         self.name = name
         self.init, self.process, self.done, self.input_hook = init, process, done, input_hook
@@ -103,6 +105,8 @@ class Stage:
             self._resources = {**(_resources or {}), **asked}
         if text := _description if description is None else description:
             self._description = text
+        if _spec:
+            self._spec = _spec
 
 
 Pipeline = Sequence[tuple[str, Stage] | tuple[str, Stage, bool]]
@@ -145,6 +149,7 @@ def described_stages(
             any(concurrent),
             description=_description(name, stage),
             **_resources(name, stage),
+            **(stage._spec or {}),  # noqa: SLF001 - of this module's class
         )
         if described.concurrent and not stages:
             raise BadJob(f"stage {name!r} cannot be concurrent: no stage runs before the first")

@@ -63,6 +63,7 @@ class TaskDetail(Message, frozen=True, array_like=True):
         labels: The first and last label that the task reads, with automatic partitions.
         key: The key of the task's stored outputs, once the job has ended (`task_keys.py`).
         made_by: The job that made the outputs, if the task was reused.
+        scanned, share: As in `JobTask`; None unless the task scans, or shares its labels.
     """
 
     number: int
@@ -82,6 +83,8 @@ class TaskDetail(Message, frozen=True, array_like=True):
     labels: tuple[int, int] | None = None
     key: bytes = b""
     made_by: str = ""
+    scanned: int | None = None
+    share: tuple[int, int] | None = None
 
 
 class TaskPage(Message, frozen=True, array_like=True):

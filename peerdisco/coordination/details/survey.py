@@ -17,7 +17,7 @@ from peerdisco.coordination.details.tasks import running_attempt
 from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import JobTask
-from peerdisco.messages import Grouping
+from peerdisco.messages import WHOLE, Grouping
 from peerdisco.spec.timing import MICROSECONDS
 
 STEP_TASKS = 500
@@ -207,6 +207,8 @@ def _heavy_key(state: JobState, stage: int) -> tuple[str, int, float]:
     """The most frequent key that a stage reads, with its records and their share."""
     keys = state.history.heavy_keys.get(stage - 1)
     if not keys or stage >= len(state.stages) or state.grouping(stage) is Grouping.SPLIT:
+        return "", 0, 0.0
+    if state.steps[stage].divides and any(one.share != WHOLE for one in state.stages[stage].tasks):
         return "", 0, 0.0
     key, records = keys[0]
     return key, records, records / max(1, records, state.totals(stage - 1).records_out)

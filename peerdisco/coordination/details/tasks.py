@@ -17,7 +17,7 @@ from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.task_keys import has_keys, key_of
 from peerdisco.coordination.state.tasks import BY_NODE, READING_ALL, Attempt, JobTask
-from peerdisco.messages import Grouping
+from peerdisco.messages import WHOLE, Grouping
 from peerdisco_common.urls import SEGMENT
 
 RESULTS_SHOWN_MAX = 10
@@ -66,6 +66,8 @@ def task_detail(state: JobState, stage: int, number: int) -> TaskDetail:
         labels=None if task.last_label is None else task.label_range,
         key=key_of(state, (stage, number)) if task.done and _may_be_stored(state, stage) else b"",
         made_by=task.made_by,
+        scanned=task.scanned,
+        share=None if task.share == WHOLE else task.share,
     )
 
 
@@ -97,11 +99,11 @@ def _input(state: JobState, stage: int, task: JobTask) -> tuple[str, str, int]:
     """A task's inputs: a description, their node if they are grouped by node, and their number."""
     assert state.spec is not None
     sources = len(task.sources)
-    if stage == 0:
-        if not sources or state.inputs is None:
+    if stage == 0 or task.is_scan:
+        if not (numbers := task.input_numbers) or state.inputs is None:
             return "", "", 0
-        first = state.inputs[task.sources[0][0]]
-        return first.described or next(iter(first.urls), ""), "", sources
+        first = state.inputs[numbers[0]]
+        return first.described or next(iter(first.urls), ""), "", len(numbers)
     before, grouping = state.stage_name(stage - 1), state.spec.stages[stage].grouping
     if grouping is Grouping.SPLIT:
         return f"{before} {task.sources[0][0]}" if sources else "", "", sources
@@ -111,4 +113,6 @@ def _input(state: JobState, stage: int, task: JobTask) -> tuple[str, str, int]:
     part = f"partition {task.label} of" if has_label else "all of"
     if task.last_label not in (None, task.label):
         part = f"partitions {task.label} to {task.last_label} of"
+    if task.share != WHOLE:
+        part = f"share {task.share[0] + 1}/{task.share[1]} of {part}"
     return f"{part} {before}", task.node if grouping in BY_NODE else "", sources

@@ -62,7 +62,8 @@ from peerdisco.coordination.state.side_results import look_up
 from peerdisco.coordination.state.tasks import StageState
 from peerdisco.coordination.state.view import done_batches, job_status, without_items
 from peerdisco.coordination.voters import VoterUpkeep
-from peerdisco.messages import BundleContents, Finished, MoreInputs, TaskError
+from peerdisco.messages import Finished, MoreInputs, TaskError
+from peerdisco.spec.bundle_messages import BundleContents
 from peerdisco.status.pauses import Fault
 from peerdisco_common.background import Bell, Spawn, background
 from peerdisco_dht.calls import NOTHING, Nothing

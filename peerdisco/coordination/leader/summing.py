@@ -16,7 +16,7 @@ from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.bundles import Holding, Placed, group_by_holder, members_of
 from peerdisco.coordination.state.tasks import StageState
 from peerdisco.execution.shuffle.client import decode_summed
-from peerdisco.messages import Sums
+from peerdisco.spec.bundle_messages import Sums
 
 logger = logging.getLogger(__name__)
 

@@ -29,6 +29,7 @@ from peerdisco.coordination.scheduling.scheduler import MACHINES, Choice, Schedu
 from peerdisco.coordination.scheduling.starvation import Starvation
 from peerdisco.coordination.scheduling.turn import DueResponse, Turn
 from peerdisco.coordination.state.bundles import OUTPUTS_LISTED_MAX, Bundles
+from peerdisco.coordination.state.contributions import contributed_for
 from peerdisco.coordination.state.disks import Disks
 from peerdisco.coordination.state.forecasts import Forecasts
 from peerdisco.coordination.state.giving_up import (
@@ -65,7 +66,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.messages import AddItems, Heartbeat, HeartbeatResponse, TaskReport
 from peerdisco.coordination.state.output_stage import delays_kill
-from peerdisco.coordination.state.repetition import is_repetition_due
+from peerdisco.coordination.state.repetition import stage_to_repeat
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import (
     BY_NODE,
@@ -80,7 +81,6 @@ from peerdisco.messages import (
     RETURNED,
     YIELDED,
     Assignment,
-    BundleContents,
     ErrorKind,
     Failed,
     Finished,
@@ -89,9 +89,9 @@ from peerdisco.messages import (
     JobSpec,
     Outcome,
     Resources,
-    Sums,
     TaskError,
 )
+from peerdisco.spec.bundle_messages import BundleContents, Sums
 from peerdisco.spec.resources import has_own_memory, memory_limit
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.codec import encode
@@ -158,7 +158,10 @@ class CoordinatorCore:
         self._cutter = None if draft.items is None else BatchCutter(draft)
         if self.wants_inputs and draft.lacks_inputs:  # an earlier coordinator's list is incomplete
             self._record(InputsListed(encode(()), 0, (), True, False, draft.submitted_at))
-        for number, attempt in draft.attempts.items():
+        self._adopt_attempts(now)
+
+    def _adopt_attempts(self, now: float) -> None:
+        for number, attempt in self._draft.attempts.items():
             self._began(number, attempt.stage, now)
 
     def _begin_to_schedule(self) -> None:
@@ -526,7 +529,8 @@ class CoordinatorCore:
                 if not (draft.ended or draft.is_sampling or draft.items):
                     self._warn(self._forecasts.task_finished(stage, outcome))
             elif attempt is not None:
-                outcome = self._without_doubtful(attempt, self._unbundled(attempt, outcome))
+                if not draft.reads_job_inputs((attempt.stage, attempt.task)):
+                    outcome = self._without_doubtful(attempt, self._unbundled(attempt, outcome))
                 self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
                 self._check_hopeless(attempt, outcome)
                 if may_fail_all(outcome) and not fitness.has_absent:
@@ -603,7 +607,7 @@ class CoordinatorCore:
         Recomputing them can cost as much as the whole stage, so it takes a second node that cannot
         reach their holder, or a task that keeps failing. If the holder died, gossip reports it.
         """
-        if not isinstance(outcome, InputsLost) or not outcome.unreached or not attempt.stage:
+        if not isinstance(outcome, InputsLost) or not outcome.unreached:
             return outcome
         if outcome in (YIELDED, RETURNED):
             return outcome
@@ -636,9 +640,10 @@ class CoordinatorCore:
             return
         if draft.inputs is None:
             self._cut_batches(now)
-        if draft.fatal_error is None and is_repetition_due(draft):
-            self._record(StageRepeated(self._wall))
+        if draft.fatal_error is None and (stage := stage_to_repeat(draft)) is not None:
+            self._record(StageRepeated(self._wall, stage))
             self._begin_to_schedule()
+            self._adopt_attempts(now)
         while draft.fatal_error is None and (stage := draft.next_stage) is not None:
             self._record(StageOpened(stage, self._wall))
         self._cut_batches(now)
@@ -741,7 +746,11 @@ class CoordinatorCore:
             cache=cache,
             partitioned_into=self.reusable.partitioned_into.get(stage, 0),
             writes_output=bool(draft.spec.output) and draft.is_final(stage),
-            findings=draft.findings,
+            findings=draft.findings_for(stage),
+            is_repeated=bool(draft.stages[stage].findings),
+            is_scan=draft.task(key).is_scan,
+            share=draft.task(key).share,
+            contributed=contributed_for(draft, stage),
             put_version=max((one.put_version for one in draft.stages[:stage]), default=0),
         )
 

@@ -64,7 +64,7 @@ class Reusable:
         """Where a task's stored outputs are best restored; None if it has none."""
         if (key := self._key(task)) is None or (stored := self._stored(task[0], key)) is None:
             return None
-        inputs = self._draft.inputs_of(task) if task[0] == 0 else ()
+        inputs = self._draft.inputs_of(task) if self._draft.reads_job_inputs(task) else ()
         if any(url.startswith(FILE) for one in inputs for url in one.urls):
             return (stored.node,)  # no other node has the same file
         if stored.blob:

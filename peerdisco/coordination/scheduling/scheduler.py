@@ -371,7 +371,7 @@ class Scheduler:
         wait = self._waits.get(key)
         if wait is None or wait.tries != tries:
             # Segments move when their producers run again, so a retry locates its inputs again.
-            until = now + self._pause_after(task, key[0])
+            until = now + self._pause_after(task, is_reader=state.reads_job_inputs(key))
             wait = self._waits[key] = _Wait(now, until, tries, self._local(state, key))
         return wait
 
@@ -380,7 +380,7 @@ class Scheduler:
         stage, task = key[0], state.task(key)
         if self._reusable is not None and (nodes := self._reusable.nodes(key)) is not None:
             return frozenset(nodes)
-        if stage == 0:
+        if state.reads_job_inputs(key):
             weights: dict[str, int] = {}
             for item in state.inputs_of(key):
                 for node in self._locate(item):
@@ -422,11 +422,11 @@ class Scheduler:
             due = max(due, wait.since + min(longest, self._config.retry_elsewhere_max_s))
         return due
 
-    def _pause_after(self, task: JobTask, stage: int) -> float:
+    def _pause_after(self, task: JobTask, *, is_reader: bool) -> float:
         """How long a task has to wait after its last attempt, whatever the node."""
         config, of_user = self._config, task.failures.get(ErrorKind.USER, 0)
         others = sum(task.failures.values()) - of_user
-        starved_max_s = config.starved_pause_max_s if stage else config.made_again_pause_max_s
+        starved_max_s = config.made_again_pause_max_s if is_reader else config.starved_pause_max_s
         return max(
             _growing(config.user_pause_s, 3.0, of_user, config.user_pause_max_s),
             _growing(config.retry_pause_s, 2.0, others, config.retry_pause_max_s),
@@ -551,11 +551,11 @@ class Scheduler:
     def _relative_size(self, state: JobState, key: TaskKey) -> float:
         """How many times as much as the median of its stage a task reads, and at least 1.
 
-        It is 1 in the first stage: the coordinator does not know the sizes of a job's inputs.
+        It is 1 for a task that reads the job's inputs, whose sizes the coordinator does not know.
         """
         stage, task = key[0], state.task(key)
         median = self._sizes[stage].value if stage in self._sizes else 0.0
-        if stage == 0 or not median:
+        if state.reads_job_inputs(key) or not median:
             return 1.0
         assert state.spec is not None
         if state.reads_bundles(stage):

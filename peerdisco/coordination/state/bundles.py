@@ -18,7 +18,7 @@ from blake3 import blake3
 from msgspec.structs import replace
 
 from peerdisco.coordination.state.tasks import JobTask, StageState
-from peerdisco.messages import Bundle, BundleContents, Member
+from peerdisco.spec.bundle_messages import Bundle, BundleContents, Member
 from peerdisco_common.codec import encode
 
 OUTPUTS_LISTED_MAX = 16
@@ -68,7 +68,8 @@ class Bundles:
     """
 
     def __init__(self, before: StageState, stage: StageState) -> None:
-        self._starts = tuple(stage.tasks[number].label for number in stage.numbers)
+        readers = (stage.tasks[number] for number in stage.numbers)
+        self._starts = tuple(dict.fromkeys(one.label for one in readers if not one.is_scan))
         self._readers = blake3(encode(self._starts)).digest()
         self._since = stage.opened_version
         self._known = list(before.tasks)

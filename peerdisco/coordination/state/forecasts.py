@@ -126,6 +126,8 @@ class Forecasts:
             )
 
     def _heavy_keys(self, size: int, records: int) -> Iterator[str]:
+        if any(one.divides for one in self._draft.steps[self._stage + 1 : self._stage + 2]):
+            return
         if self._sampled < max(1, min(SAMPLED_RECORDS_MIN, records // 10)):
             return
         common = self._keys.most_common(KEYS_NAMED_MAX)

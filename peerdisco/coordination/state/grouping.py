@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from peerdisco.coordination.state.partitions import label_ranges
 from peerdisco.coordination.state.tasks import BY_NODE, JobTask, StageState
-from peerdisco.messages import Grouping
+from peerdisco.messages import WHOLE, Grouping, StageSpec
 
 
 class TaskOutput(msgspec.Struct, frozen=True, gc=False):
@@ -43,15 +43,25 @@ class InputGroup:
         node: The common node, empty when the grouping ignores nodes.
         sources: (producer, label) of each part; none if the stage before is bundled.
         last_label: The last label, if the group has a range of labels that begins with `label`.
+        scanned, share: As in `JobTask`.
     """
 
     label: int
     node: str
     sources: tuple[tuple[int, int], ...]
     last_label: int | None = None
+    scanned: int | None = None
+    share: tuple[int, int] = WHOLE
 
     def task(self) -> JobTask:
-        return JobTask(self.label, self.node, self.sources, last_label=self.last_label)
+        return JobTask(
+            self.label,
+            self.node,
+            self.sources,
+            last_label=self.last_label,
+            scanned=self.scanned,
+            share=self.share,
+        )
 
 
 def group(
@@ -80,13 +90,13 @@ def group(
             assert_never(grouping)
 
 
-def group_bundles(grouping: Grouping, before: StageState, *, auto: bool) -> list[InputGroup]:
+def group_bundles(step: StageSpec, before: StageState, *, auto: bool) -> list[InputGroup]:
     """The groups of a stage that reads bundles; with `auto`, adjacent labels are joined."""
-    if grouping is Grouping.GROUP_ALL:
+    if step.grouping is Grouping.GROUP_ALL:
         return group_all((), predecessors=sum(not task.is_void for task in before.tasks))
     if auto:
-        ranges = label_ranges(before.sums, len(before.tasks))
-        return [InputGroup(first, "", (), last) for first, last in ranges]
+        ranges = label_ranges(before.sums, len(before.tasks), step)
+        return [InputGroup(first, "", (), last, share=share) for first, last, share in ranges]
     return [InputGroup(label, "", ()) for label in before.sums.labels]
 
 

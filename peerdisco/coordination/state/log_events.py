@@ -17,7 +17,8 @@ from __future__ import annotations
 
 import enum
 
-from peerdisco.messages import Block, Input, JobSpec, Outcome, Sums, TaskError
+from peerdisco.messages import Block, Input, JobSpec, Outcome, TaskError
+from peerdisco.spec.bundle_messages import Sums
 from peerdisco_common.codec import Message
 
 
@@ -115,9 +116,10 @@ class RangesFixed(Message, frozen=True, array_like=True, tag="ranges"):
 
 
 class StageRepeated(Message, frozen=True, array_like=True, tag="repeated"):
-    """The first stage begins anew, with the findings of its tasks (`repetition.py`)."""
+    """A stage begins anew, with the findings of its tasks (`repetition.py`)."""
 
     at: float
+    stage: int = 0
 
 
 class CacheOpened(Message, frozen=True, array_like=True, tag="cache"):

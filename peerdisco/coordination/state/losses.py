@@ -26,7 +26,8 @@ def reopen_lost(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> N
         needed: Sequence[int] = range(len(stage.tasks))
         if state.reads_bundles(number + 1):  # bundles do not say which labels a task has
             following = state.stages[number + 1]
-            is_read = stage.lacks_sums or following.done < len(following.tasks)
+            waiting = (not (task.done or task.is_scan) for task in reversed(following.tasks))
+            is_read = stage.lacks_sums or (following.done < len(following.tasks) and any(waiting))
             needed = needed if is_read else ()
         elif number + 1 < len(state.stages):
             readers = state.stages[number + 1].tasks
@@ -56,7 +57,7 @@ def _needed_by(
     readers: Sequence[JobTask], grouping: Grouping, producers: Sequence[JobTask]
 ) -> list[int]:
     """Producers of which some reader that is not done reads anything, each once."""
-    waiting = [task for task in readers if not task.done]
+    waiting = [task for task in readers if not (task.done or task.is_scan)]
     if grouping not in READING_ALL:
         return list(dict.fromkeys(number for task in waiting for number, _ in task.sources))
     labels = dict.fromkeys(task.label for task in waiting)

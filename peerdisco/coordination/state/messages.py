@@ -65,6 +65,8 @@ class StageStatus(Message, frozen=True, array_like=True, gc=False):
         skipped: Done tasks that have failed, and whose inputs the job does without.
         counters: The sums of the done tasks, with peerdisco's own counters.
         timing: The sum of the done tasks that were not reused.
+        decided: The texts of the decisions that were made when the stage was complete.
+        is_repeated: Whether the stage is in its second round, for its tasks' findings.
     """
 
     name: str
@@ -86,6 +88,8 @@ class StageStatus(Message, frozen=True, array_like=True, gc=False):
     counters: Counters = ()
     timing: Timing | None = None
     description: str = ""
+    decided: tuple[str, ...] = ()
+    is_repeated: bool = False
 
 
 class RunningAttempt(Message, frozen=True, array_like=True):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from peerdisco.coordination.state.grouping import TaskOutput
 from peerdisco.coordination.state.state import JobState
 from peerdisco.spec.sampling import sampled
+from peerdisco.spec.stage_inputs import read_later
 
 
 def next_parts(state: JobState) -> list[TaskOutput]:
@@ -15,8 +16,11 @@ def next_parts(state: JobState) -> list[TaskOutput]:
             return [TaskOutput(number, 0) for number in sampled(range(len(inputs)))]
         nodes = state.input_nodes or [""] * len(inputs)  # listed only for groupings by node
         placed = enumerate(zip(inputs, nodes, strict=True))
+        later = read_later(state.steps)
         return [
-            TaskOutput(number, item.label, node) for number, (item, node) in placed if item.urls
+            TaskOutput(number, item.label, node)
+            for number, (item, node) in placed
+            if item.urls and item.name not in later
         ]
     return [
         TaskOutput(producer, label, task.holder)

@@ -1,36 +1,49 @@
-"""The second round of a first stage whose tasks have reported findings. Pure.
+"""The second round of a stage whose tasks have reported findings. Pure.
 
 A stage with findings is never complete, so nothing that follows it becomes a result. When its tasks
-are done, the job forgets all tasks, as after its sampling, and opens the stage again. See
+are done, the job forgets it and all later stages, and opens it again. If its inputs change after
+that, the findings may be wrong or too few, so it *starts over* with a first round. See
 `peerdisco/spec/findings.py`. Part of `transitions.py`.
 """
 
 from __future__ import annotations
 
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.tasks import StageState
 from peerdisco.messages import ErrorKind, TaskError
-from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, size_of
+from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, Findings, joined, size_of
 
 REPEATED = "Stage %s runs once more, with what its tasks have found out about their inputs"
+STARTS_OVER = "WARNING: the inputs of stage %s have changed, so it starts over"
 
 
-def is_repetition_due(state: JobState) -> bool:
-    """Whether a first round with findings is over."""
-    if not state.stages or not (stage := state.stages[0]).has_findings:
-        return False
-    return stage.done == len(stage.tasks) and not stage.is_growing
+def must_start_over(stage: StageState) -> bool:
+    """Whether a stage is outdated, and cannot be revised since it has findings."""
+    return stage.is_outdated and (stage.has_findings or bool(stage.findings))
 
 
-def forget_round(state: JobState, at: float) -> bool:
-    """Discard the first round but for its findings; return whether the second may begin."""
-    if not is_repetition_due(state):
-        return False
-    found = dict.fromkeys(one for task in state.stages[0].tasks for one in task.findings)
-    if size_of(found) > BYTES_MAX:
+def stage_to_repeat(state: JobState) -> int | None:
+    """The stage for `StageRepeated`; None unless that event is due."""
+    for number, stage in enumerate(state.stages):
+        if must_start_over(stage) and state.has_all_inputs(number):
+            return number
+        is_over = stage.done == len(stage.tasks) and not (stage.is_growing or stage.is_outdated)
+        if stage.has_findings and is_over:
+            # It is grouped anew, so it waits while outputs of the stage before are recomputed.
+            return number if state.has_all_inputs(number) else None
+    return None
+
+
+def forget_round(state: JobState, number: int, at: float) -> Findings | None:
+    """Discard a stage's round. Return the findings for its next one; None if it gets none."""
+    if stage_to_repeat(state) != number:
+        return None
+    stage = state.stages[number]
+    found = () if stage.is_outdated else joined(task.findings for task in stage.tasks)
+    if size_of(joined([found, state.findings_for(number - 1)])) > BYTES_MAX:
         state.fatal_error = state.fatal_error or TaskError(ErrorKind.USER, TOO_LARGE)
-        return False
-    ranges = state.ranges
-    state.forget_tasks()
-    state.ranges, state.findings, state.logged_results = ranges, tuple(sorted(found)), ()
-    state.history.add_event(at, "", REPEATED, state.stage_name(0))
-    return True
+        return None
+    state.forget_stages(number)
+    state.logged_results = ()
+    state.history.add_event(at, "", REPEATED if found else STARTS_OVER, state.stage_name(number))
+    return found

@@ -5,12 +5,14 @@ runs again. So whatever has read the earlier version is *outdated*, and labels m
 The stage is grouped anew, as if it had not begun, and the result is matched with its tasks. Tasks
 keep their numbers: new ones are appended, and those whose group is gone stay as *void* ones.
 
-Used by `transitions.py`, once the stage before is complete again.
+Scan tasks come and go in the same way, if a decision has changed.
+
+Used by `revising.py`, once the stage before is complete again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 
 import msgspec
@@ -18,7 +20,7 @@ import msgspec
 from peerdisco.coordination.state.grouping import InputGroup, TaskOutput, group, group_bundles
 from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.coordination.state.tasks import READING_ALL, JobTask, StageState
-from peerdisco.messages import Grouping
+from peerdisco.messages import Grouping, StageSpec
 from peerdisco.spec.output_index import NO_OUTPUTS
 
 INPUTS_CHANGED = "its inputs have changed"
@@ -57,20 +59,24 @@ class Revision:
 
 
 def revise(
-    grouping: Grouping, before: StageState, stage: StageState, *, auto: bool = False
+    step: StageSpec,
+    before: StageState,
+    stage: StageState,
+    scans: Sequence[InputGroup],
+    *,
+    auto: bool,
 ) -> Revision:
     """The changes that let a stage read exactly the outputs that the one before has now."""
     assert before.complete
+    grouping = step.grouping
     changed = {number for number, task in enumerate(before.tasks) if task.is_changed}
     unmatched = {_key(grouping, task): number for number, task in enumerate(stage.tasks)}
     revision = Revision()
     is_bundled = before.is_bundled
     groups = (
-        group_bundles(grouping, before, auto=auto)
-        if is_bundled
-        else _groups(grouping, before, stage)
+        group_bundles(step, before, auto=auto) if is_bundled else _groups(grouping, before, stage)
     )
-    for found in groups:
+    for found in (*groups, *scans):
         number = unmatched.pop(_key(grouping, found), None)
         if number is None:
             number = len(stage.tasks) + len(revision.added)
@@ -99,14 +105,16 @@ def _groups(grouping: Grouping, before: StageState, stage: StageState) -> list[I
 
 def _key(grouping: Grouping, one: JobTask | InputGroup) -> Hashable:
     """The key by which a task is matched with its group."""
-    return one.sources if grouping is Grouping.SPLIT else (one.label, one.node)
+    if one.scanned is not None:
+        return one.scanned
+    return one.sources if grouping is Grouping.SPLIT else (one.label, one.node, one.share)
 
 
 def _is_outdated(grouping: Grouping, task: JobTask, found: InputGroup, changed: set[int]) -> bool:
-    if task.is_void:
+    if task.is_void or task.last_label != found.last_label:  # ranges follow the number of tasks
         return True
     if grouping in READING_ALL:
-        return bool(changed)
+        return bool(changed) and not task.is_scan
     return any(source in changed for source, _ in (*task.sources, *found.sources))
 
 

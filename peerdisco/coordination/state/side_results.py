@@ -6,10 +6,12 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from peerdisco.coordination.state.contributions import contributions_before
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import TaskKey
 from peerdisco.functions.task import ANY
 from peerdisco.messages import SideResults
+from peerdisco.spec.contributions import MARK
 
 
 def side_results(state: JobState, *, with_outdated: bool = False) -> tuple[SideResults, ...]:
@@ -23,6 +25,9 @@ def side_results(state: JobState, *, with_outdated: bool = False) -> tuple[SideR
 
 def look_up(state: JobState, stage: int, request: str) -> tuple[str, ...]:
     """Like `urls_among`; for a single key its cost does not grow with the job."""
+    if request.startswith(MARK):
+        found = contributions_before(state, stage).get(request.removeprefix(MARK))
+        return tuple(found.urls) if found else ()
     if request.endswith(ANY):
         # Processes remember the answer until `put_version` changes, which it does not if an
         # outdated task puts the same again.

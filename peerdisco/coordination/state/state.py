@@ -27,6 +27,7 @@ from peerdisco.coordination.state.log_events import JobPhase, Printed
 from peerdisco.coordination.state.messages import AttemptState, InputsRequest
 from peerdisco.coordination.state.output_stage import is_committing, stored_outputs
 from peerdisco.coordination.state.reservations import about_reservation, with_reservations
+from peerdisco.coordination.state.snapshots import COPIED, HISTORY, pieces
 from peerdisco.coordination.state.task_blocks import TaskBlocks
 from peerdisco.coordination.state.tasks import (
     READING_ALL,
@@ -43,42 +44,28 @@ from peerdisco.coordination.state.tasks import (
 )
 from peerdisco.messages import (
     LOGGED_BYTES_MAX,
-    Bundled,
     Grouping,
     Input,
     JobSpec,
     MoreInputs,
     Resources,
     Reuse,
+    StageSpec,
     TaskError,
 )
 from peerdisco.spec.auto_labels import label_count
-from peerdisco.spec.findings import Findings
+from peerdisco.spec.bundle_messages import Bundled
+from peerdisco.spec.contributions import Gathered
+from peerdisco.spec.findings import Findings, joined
 from peerdisco.spec.resources import memory_limit, resources_of
 from peerdisco.spec.sampling import STAGE_NAMES, keys_per_task
+from peerdisco.spec.stage_inputs import read_later
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import MANIFEST, commit_inputs, is_commit, is_writing
-from peerdisco_common.codec import array_head, decode, encode
+from peerdisco_common.codec import decode
 
 LOGGING_TASKS_MAX = 16
 """A stage with more tasks keeps its results out of the log: one coordinator would be too slow."""
-HISTORY = (
-    "events",
-    "events_total",
-    "printed",
-    "warnings",
-    "column_orders",
-    "errors",
-    "builds",
-    "heavy_keys",
-)
-"""The fields of a snapshot that are attributes of the state's history."""
-COPIED = tuple(
-    name
-    for name in JobSnapshot.__struct_fields__
-    if name not in (*HISTORY, "listed", "blocks", "newer")
-)
-"""The fields of a snapshot that are attributes of the state itself."""
 
 
 class JobState:
@@ -110,13 +97,13 @@ class JobState:
         logged_pack: The job pack, unless it is a blob.
         logged_results: The results that the coordinator has to make blobs of.
         ranges: The URL of the blob with the ranges of the job's keys; None before `RangesFixed`.
-        findings: Those of the first stage's first round; empty before `StageRepeated`.
         items: The items of a job over items, whose `inputs` are its batches.
         lacks: A warning for each stage whose tasks no node can take now.
         recipe_changes: What has changed since the last job of its name; None before `CacheOpened`.
         reservations: By stage, the memory that tasks reserve unasked; see `reservations.py`.
         putters: By stage and key, the tasks that have put it, in order; None until it is needed.
         common_inputs, equal_tasks: Cached for `task_keys.py`, by stage.
+        contributions: Cached for `contributions.py`, by the stage that gets them.
     """
 
     def __init__(self) -> None:
@@ -126,7 +113,6 @@ class JobState:
         self.logged_pack = b""
         self.logged_results: tuple[bytes, ...] = ()
         self.ranges: str | None = None
-        self.findings: Findings = ()
         self.items: Items | None = None
         self.lacks: tuple[str, ...] = ()
         self.recipe_changes: tuple[str, ...] | None = None
@@ -160,7 +146,8 @@ class JobState:
         self.putters: dict[tuple[int, str], dict[int, None]] | None = None
         self.left_behind: dict[TaskKey, JobTask] = {}
         self.blocks = TaskBlocks()
-        self.common_inputs: dict[int, bytes] = {}
+        self.common_inputs: dict[int, tuple[bytes, bytes]] = {}
+        self.contributions: dict[int, dict[str, Gathered]] = {}
         self.equal_tasks: dict[int, tuple[dict[bytes, int], list[int]]] = {}
         self._totals: dict[int, Totals] = {}
         """The totals of each stage for which they were requested, as a cache."""
@@ -236,7 +223,12 @@ class JobState:
     def grows(self) -> bool:
         """Whether each input is one task, so the first stage begins before all are listed."""
         is_split = self.grouping(0) is Grouping.SPLIT and not self.is_sampling
-        return is_split and isinstance(self.inputs, InputList)
+        return is_split and isinstance(self.inputs, InputList) and not read_later(self.steps)
+
+    @property
+    def steps(self) -> tuple[StageSpec, ...]:
+        """The specifications of all stages, opened or not."""
+        return self.spec.stages if self.spec is not None else ()
 
     @property
     def has_auto_partitions(self) -> bool:
@@ -297,11 +289,20 @@ class JobState:
     def may_lack(self, attempt: Attempt) -> bool:
         """Whether the job may succeed without this task's input."""
         may_skip = supports(self.wire, Feature.RETRIES) and not self.items
-        if attempt.stage or self.spec is None or not may_skip:
+        is_reader = self.reads_job_inputs((attempt.stage, attempt.task))
+        if not is_reader or self.spec is None or not may_skip:
             return False
         if self.ready_at and supports(self.wire, Feature.CHECKSUMS):
             return False  # results that were ready never shrink
-        return self.grouping(0) is Grouping.SPLIT and bool(self.spec.options.max_failed_inputs)
+        has_one = attempt.stage > 0 or self.grouping(0) is Grouping.SPLIT
+        return has_one and bool(self.spec.options.max_failed_inputs)
+
+    def reads_job_inputs(self, key: TaskKey) -> bool:
+        return key[0] == 0 or self.task(key).is_scan
+
+    def findings_for(self, stage: int) -> Findings:
+        """The findings of the stages up to one: a task that runs again must know no more."""
+        return joined(one.findings for one in self.stages[: stage + 1])
 
     def task(self, key: TaskKey) -> JobTask:
         return self.stages[key[0]].tasks[key[1]]
@@ -369,9 +370,9 @@ class JobState:
     def inputs_of(self, key: TaskKey) -> tuple[Input, ...]:
         """The current inputs of a ready task, unless they are bundled."""
         assert self.ready(key), "a task that receives only part of its inputs would lose records"
-        if key[0] == 0:
+        if self.reads_job_inputs(key):
             assert self.inputs is not None
-            return tuple(self.inputs[number] for number, _ in self.task(key).sources)
+            return tuple(self.inputs[number] for number in self.task(key).input_numbers)
         if self.spec is not None and is_commit(self.spec, key[0]):
             return tuple(commit_inputs(stored_outputs(self.stages[key[0] - 1])))
         if self.reads_bundles(key[0]):
@@ -415,7 +416,7 @@ class JobState:
     def bundled(self, key: TaskKey) -> Bundled | None:
         """The inputs of a ready task, if they are bundled."""
         stage, labels = key[0], self.task(key).label_range
-        if not self.reads_bundles(stage):
+        if not self.reads_bundles(stage) or self.task(key).is_scan:
             return None
         before, bundles = self.stages[stage - 1], self.bundles(stage).encoded
         if self.grouping(stage) is Grouping.GROUP_LABEL:
@@ -534,7 +535,8 @@ class JobState:
         why = ended_by(self.error) if self.ended else ""
         if self.keeps_results and stage < len(self.stages) - 1:
             why = "that could change its results, which are ready"
-        if not 0 <= stage < len(self.stages) or self.is_sampling or self.stages[0].has_findings:
+        is_void = self.is_sampling or any(one.has_findings for one in self.stages[: stage + 1])
+        if not 0 <= stage < len(self.stages) or is_void:
             return KeptOutputs((), complete=False, ended_by=why)
         known = self.stages[stage]
         if tasks:
@@ -630,7 +632,7 @@ class JobState:
             self.putters = None if before else self.putters
             self.note_puts((stage, number))
         self.blocks.changed(stage, number)
-        if self.common_inputs and "digest" in changes:
+        if (self.common_inputs or self.contributions) and "digest" in changes:
             self._forget_common_inputs(stage)
         return task
 
@@ -641,26 +643,34 @@ class JobState:
 
     def _forget_common_inputs(self, changed: int) -> None:
         self.common_inputs = {n: one for n, one in self.common_inputs.items() if n <= changed}
+        self.contributions = {n: one for n, one in self.contributions.items() if n <= changed}
 
     def forget_tasks(self) -> None:
         """Discard all stages, attempts and outputs. Numbers of attempts are not used again."""
-        self.left_behind, self.findings, self.putters = {}, (), None
         self.ranges = self.reuse.ranges if self.reuse else None
-        self.segments_on.clear()
-        self.attempts.clear()
+        self.forget_stages(0)
+
+    def forget_stages(self, first: int) -> None:
+        """Discard the stages from one on, with their attempts and outputs."""
+        for known in (self.attempts, self.lost_attempts):
+            for number in [number for number, one in known.items() if one.stage >= first]:
+                del known[number]
         self.attempts_on.clear()
-        self.lost_attempts.clear()
-        self.failed_inputs, self.input_error = 0, None
-        self.stages.clear()
-        self.idle.clear()
-        self.with_side_results.clear()
-        self.history.heavy_keys.clear()
-        self.common_inputs.clear()
-        self.equal_tasks.clear()
-        self._totals.clear()
-        self._grouped.clear()
-        self._bundles.clear()
-        self.blocks.clear()
+        for number, attempt in self.attempts.items():
+            self.attempts_on.setdefault(attempt.node, {})[number] = None
+        self.failed_inputs -= sum(stage.skipped for stage in self.stages[first:])
+        if not first:
+            self.failed_inputs, self.segments_on = 0, {}
+        self.input_error = self.input_error if self.failed_inputs else None
+        for stage in range(first, len(self.stages)):
+            self.history.heavy_keys.pop(stage, None)
+            self.invalidate(stage)
+        del self.stages[first:], self.idle[first:]
+        self.left_behind = {key: one for key, one in self.left_behind.items() if key[0] < first}
+        self.with_side_results = {key: None for key in self.with_side_results if key[0] < first}
+        self.putters = None
+        self._forget_common_inputs(first - 1)
+        self.blocks.forget_stages(first)
 
     def count_done(self, stage: int, number: int) -> None:
         """Count a task that has just become done."""
@@ -721,7 +731,12 @@ class JobState:
         if isinstance(state.inputs, InputList):
             stages = [msgspec.structs.replace(stage, tasks=[]) for stage in state.stages]
             values |= {"inputs": None, "listed": state.inputs.pieces, "stages": stages}
-        return _pieces(JobSnapshot(**values), state)
+        return pieces(
+            JobSnapshot(**values),
+            state.stages,
+            state.blocks,
+            grows=bool(state.stages) and state.grows,
+        )
 
     @classmethod
     def restored(cls, data: bytes) -> Self:
@@ -752,19 +767,6 @@ class JobState:
             held = (task.holder for task in stage.tasks if task.available and holds_segments(task))
             state.segments_on.update(dict.fromkeys(held))
         return state
-
-
-def _pieces(image: JobSnapshot, state: JobState) -> Iterator[bytes]:
-    """Encode a snapshot field by field, with the blocks of a state's tasks."""
-    yield array_head(len(image.__struct_fields__))
-    for name in image.__struct_fields__:
-        if name != "blocks" or image.listed is None:
-            yield encode(getattr(image, name))
-            continue
-        yield array_head(len(state.stages))
-        for number, stage in enumerate(state.stages):
-            of_inputs = number == 0 and state.grows
-            yield from state.blocks.encode(number, stage.tasks, of_inputs=of_inputs)
 
 
 def _outputs_of(stage: StageState, numbers: Sequence[int]) -> tuple[KeptOutput, ...]:

@@ -25,8 +25,8 @@ class TaskBlocks:
         copied._blocks = dict(self._blocks)
         return copied
 
-    def clear(self) -> None:
-        self._blocks.clear()
+    def forget_stages(self, first: int) -> None:
+        self._blocks = {key: block for key, block in self._blocks.items() if key[0] < first}
 
     def changed(self, stage: int, task: int) -> None:
         """Mark the block of a changed task to be encoded again."""

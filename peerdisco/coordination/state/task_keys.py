@@ -13,10 +13,11 @@ from contextlib import suppress
 
 from blake3 import blake3
 
+from peerdisco.coordination.state.contributions import contributions_before
 from peerdisco.coordination.state.kept_outputs import output_address
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import READING_ALL, JobTask, TaskKey
-from peerdisco.messages import Finished, Input, StoredTask
+from peerdisco.messages import WHOLE, Finished, Input, StoredTask
 from peerdisco.spec.counters import named, unpacked
 from peerdisco.spec.output_index import NO_OUTPUTS
 from peerdisco.spec.wire_versions import Feature, supports
@@ -32,12 +33,14 @@ OUTPUTS_WIRE = 4
 def key_of(state: JobState, task: TaskKey) -> bytes:
     """The key of a task, by the versions of the outputs that it reads or has read."""
     stage, known = task[0], state.task(task)
-    reads = (_reads(state, task), _equal_before(state, task)) if _has_own(state, stage) else None
+    reads = (_reads(state, task), _equal_before(state, task)) if _has_own(state, task) else None
     assert state.spec is not None
     wire = max(state.spec.wire, min(state.wire, OUTPUTS_WIRE))
     layout = wire, state.partitions, state.ranges, state.sample_keys, state.is_final(stage)
-    parts = layout, state.grouping(stage), known.label_range, _common_inputs(state, stage), reads
-    return blake3(encode(parts)).digest(KEY_BYTES)
+    of_scans, of_others = _common_inputs(state, stage)
+    common = of_scans if known.is_scan else of_others
+    parts = layout, state.grouping(stage), known.label_range, common, reads
+    return blake3(encode(parts if known.share == WHOLE else (parts, known.share))).digest(KEY_BYTES)
 
 
 def has_keys(state: JobState, stage: int) -> bool:
@@ -65,20 +68,20 @@ def _finished(state: JobState, stage: int) -> Iterator[StoredTask]:
             yield StoredTask(key, outcome, state.ended_at, node=task.holder)
 
 
-def _has_own(state: JobState, stage: int) -> bool:
-    """Whether each task of a stage has its own inputs, and not some labels of all outputs."""
-    return stage == 0 or state.grouping(stage) not in READING_ALL
+def _has_own(state: JobState, task: TaskKey) -> bool:
+    """Whether a task has its own inputs, and not some labels of all outputs."""
+    return state.reads_job_inputs(task) or state.grouping(task[0]) not in READING_ALL
 
 
 def _reads(state: JobState, task: TaskKey) -> bytes:
     """A hash of a task's own inputs."""
-    sources = state.task(task).sources
-    if task[0] == 0:
+    known = state.task(task)
+    if state.reads_job_inputs(task):
         assert state.inputs is not None
-        reads = [_identity(state.inputs[number]) for number, _ in sources]
+        reads = [_identity(state.inputs[number]) for number in known.input_numbers]
     else:
         producers = state.stages[task[0] - 1].tasks
-        reads = [(producers[number].digest, label) for number, label in sources]
+        reads = [(producers[number].digest, label) for number, label in known.sources]
     return blake3(encode(reads)).digest(KEY_BYTES)
 
 
@@ -103,21 +106,38 @@ def _identity(one: Input) -> object:
     return source, one.label, one.origin, one.name, one.split
 
 
-def _common_inputs(state: JobState, stage: int) -> bytes:
-    """A hash of what all tasks of a stage may read: findings, side results, all outputs."""
+def _common_inputs(state: JobState, stage: int) -> tuple[bytes, bytes]:
+    """Hashes of what all tasks of a stage may read: one for its scan tasks, one for the others.
+
+    That is findings and side results, and for the others perhaps all outputs of the stage before.
+    """
     if stage not in state.common_inputs:
         putters = (state.task(key) for key in sorted(state.with_side_results) if key[0] < stage)
-        versions = [task.side_results.url for task in putters if task.side_results]
+        put = [task.side_results.url for task in putters if task.side_results]
         if supports(state.wire, Feature.DATASETS):  # so that a further task may put the same
-            versions = list(dict.fromkeys(reversed(versions)))
+            put = list(dict.fromkeys(reversed(put)))
+        outputs: list[str] = []
         if stage and state.grouping(stage) in READING_ALL:
             before = state.stages[stage - 1]
             digests = (before.tasks[number].digest for number in before.numbers)
-            versions += (digest for digest in digests if digest != NO_OUTPUTS)
-        if state.findings:
-            versions.append(blake3(encode(state.findings)).hexdigest())
-        state.common_inputs[stage] = blake3(" ".join(versions).encode()).digest()
+            outputs += (digest for digest in digests if digest != NO_OUTPUTS)
+        told = list(_told(state, stage))
+        state.common_inputs[stage] = _hashed([*put, *told]), _hashed([*put, *outputs, *told])
     return state.common_inputs[stage]
+
+
+def _told(state: JobState, stage: int) -> Iterator[str]:
+    """The versions of what assignments tell a stage's tasks. Equal contributions all count."""
+    if findings := state.findings_for(stage):
+        yield blake3(encode(findings)).hexdigest()
+    if stage and state.stages[stage].findings:  # an earlier stage may have found the same
+        yield "repeated"
+    for name, one in sorted(contributions_before(state, stage).items()):
+        yield f"{name}={one.total},{one.version}"
+
+
+def _hashed(versions: list[str]) -> bytes:
+    return blake3(" ".join(versions).encode()).digest()
 
 
 def _outcome(task: JobTask, counter_names: tuple[str, ...]) -> Finished:

@@ -18,6 +18,7 @@ from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import AttemptState, Event, TaskAttempt
 from peerdisco.messages import (
     RETURNED,
+    WHOLE,
     YIELDED,
     ErrorKind,
     Failed,
@@ -29,9 +30,9 @@ from peerdisco.messages import (
     Outcome,
     Output,
     SideResults,
-    Sums,
     TaskError,
 )
+from peerdisco.spec.bundle_messages import Sums
 from peerdisco.spec.counters import Counters, unpacked
 from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco.spec.findings import Findings
@@ -126,6 +127,9 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
         stamp, made_by, findings: Copied from the `Finished` of the attempt that counts.
         counters: Those of the attempt that counts, packed by its stage's `counter_names`.
         lost_bytes: The size of the outputs that it had when it was re-opened.
+        scanned: The number of a scan task's input; such a task has no `sources`.
+        share: Its number among the tasks that read the same labels, and how many these are.
+        is_skipped: Whether it is a scan task that has failed, and the job does without its input.
     """
 
     label: int
@@ -162,6 +166,18 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
     counters: bytes = b""
     findings: Findings = ()
     lost_bytes: int = 0
+    scanned: int | None = None
+    share: tuple[int, int] = WHOLE
+    is_skipped: bool = False
+
+    @property
+    def is_scan(self) -> bool:
+        return self.scanned is not None
+
+    @property
+    def input_numbers(self) -> list[int]:
+        """The numbers of the job's inputs that a scan task or a task of the first stage reads."""
+        return [number for number, _ in self.sources] if self.scanned is None else [self.scanned]
 
     @property
     def labels(self) -> Iterable[int]:
@@ -220,6 +236,8 @@ class StageState(msgspec.Struct, array_like=True):
         changes: How often a task has made a new version of its outputs, while it was bundled.
         has_findings: Whether a task has reported any, so that this round will be discarded.
         put_version: The job's version when the side results of its tasks last changed.
+        findings: Those of its first round, if this is its second.
+        skipped: How many of its tasks are `is_skipped`.
     """
 
     tasks: list[JobTask]
@@ -239,6 +257,8 @@ class StageState(msgspec.Struct, array_like=True):
     counter_names: tuple[str, ...] = ()
     has_findings: bool = False
     put_version: int = 0
+    findings: Findings = ()
+    skipped: int = 0
 
     @property
     def complete(self) -> bool:
@@ -269,6 +289,8 @@ class Totals:
         until: When the last measured task ended.
         counts: The sums of counters, by their places in the stage's `counter_names`.
         timing: The sum of the measured tasks' timings.
+        contributed: The sums of the sizes of contributions, by name.
+        scanned: The part of `records_in` that scan tasks have read.
     """
 
     tasks: int = 0
@@ -285,6 +307,8 @@ class Totals:
     until: float = 0.0
     counts: dict[int, int] = field(default_factory=dict)
     timing: Timing = field(default_factory=Timing)
+    contributed: dict[str, int] = field(default_factory=dict)
+    scanned: int = 0
 
     def count(self, number: int, task: JobTask) -> None:
         """Count a task's success, in place of its earlier one."""
@@ -302,6 +326,9 @@ class Totals:
         self.bytes_out += times * (task.bytes_out or task.lost_bytes)
         self.reused += times * bool(task.made_by)
         self.bytes_in += times * task.bytes_in
+        self.scanned += times * task.records_in * task.is_scan
+        for name, size in task.side_results.contributed if task.side_results else ():
+            self.contributed[name] = self.contributed.get(name, 0) + times * size
         for place, count in unpacked(task.counters).items():
             self.counts[place] = self.counts.get(place, 0) + times * count
         for attempt in () if task.made_by else task.past[::-1]:
@@ -391,7 +418,6 @@ class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     reservations: dict[int, int] = {}
     builds: dict[str, tuple[float, float]] = {}
     heavy_keys: dict[int, Counters] = {}
-    findings: Findings = ()
 
 
 def input_task(number: int) -> JobTask:

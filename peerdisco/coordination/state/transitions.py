@@ -10,7 +10,6 @@ recomputed, in `revision.py`. Which events happen is decided in `scheduling/core
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import assert_never
 
 import msgspec
@@ -22,13 +21,12 @@ from peerdisco.coordination.state.announcements import (
     add_opened,
     add_ready,
     add_reused,
-    why_again,
 )
 from peerdisco.coordination.state.bad_records import check_bad_records
-from peerdisco.coordination.state.bundles import TASKS_LISTED_MAX
+from peerdisco.coordination.state.contributions import scan_groups
 from peerdisco.coordination.state.disks import apply_release
 from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_permanent, lacks_too_many
-from peerdisco.coordination.state.grouping import InputGroup, TaskOutput, group, group_bundles, grow
+from peerdisco.coordination.state.grouping import TaskOutput, group, group_bundles, grow
 from peerdisco.coordination.state.input_list import InputList
 from peerdisco.coordination.state.items import Items, may_be_of_item
 from peerdisco.coordination.state.log_events import (
@@ -62,16 +60,15 @@ from peerdisco.coordination.state.log_events import (
 from peerdisco.coordination.state.losses import close_reopened, lose, reopen_lost
 from peerdisco.coordination.state.messages import AttemptState
 from peerdisco.coordination.state.next_parts import next_parts
-from peerdisco.coordination.state.repetition import forget_round
+from peerdisco.coordination.state.repetition import forget_round, must_start_over
 from peerdisco.coordination.state.retiring import past_with, retire
-from peerdisco.coordination.state.revision import INPUTS_CHANGED, VOID, discarded, revise
+from peerdisco.coordination.state.revising import compare, note_outputs, revise_stage
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import (
     Attempt,
     Idle,
     JobTask,
     StageState,
-    TaskKey,
     end_state_of,
     holds_segments,
     input_task,
@@ -83,7 +80,6 @@ from peerdisco.messages import (
     ErrorKind,
     Failed,
     Finished,
-    Grouping,
     InputsLost,
     SideResults,
     TaskError,
@@ -248,9 +244,12 @@ def _ranges_fixed(state: JobState, event: RangesFixed) -> None:
 
 
 def _repeated(state: JobState, event: StageRepeated) -> None:
-    if forget_round(state, event.at):
-        _opened(state, StageOpened(0, event.at))
-        state.stages[0].released = state.attempts_given  # nodes delete the first round's outputs
+    if (findings := forget_round(state, event.stage, event.at)) is not None:
+        _opened(state, StageOpened(event.stage, event.at))
+        stage = state.stages[event.stage]
+        stage.findings = findings
+        stage.released = state.attempts_given  # nodes delete the earlier round's outputs
+        reopen_lost(state, event.at)  # the tasks need their inputs again
 
 
 def _grow(state: JobState, at: float) -> None:
@@ -286,18 +285,20 @@ def _opened(state: JobState, event: StageOpened) -> None:
                 _pass_on(state, event.stage - 1, number)
         add_opened(state, event.stage, event.at)
         return
-    grouping = state.grouping(event.stage)
+    step = state.steps[event.stage]
     if state.stages and state.stages[-1].is_bundled:
-        groups = group_bundles(grouping, state.stages[-1], auto=state.has_auto_partitions)
+        groups = group_bundles(step, state.stages[-1], auto=state.has_auto_partitions)
     else:
         predecessors = len(state.stages[-1].tasks) if state.stages else 1
-        groups = group(grouping, next_parts(state), predecessors=predecessors)
-    tasks = [found.task() for found in groups]
+        groups = group(step.grouping, next_parts(state), predecessors=predecessors)
+    tasks = [found.task() for found in (*groups, *scan_groups(state, event.stage))]
     if state.spec is not None and is_commit(state.spec, event.stage):
         tasks = [JobTask(0, "", ())]  # the commit runs even without any part
     state.stages.append(StageState(tasks, event.at, opened_version=state.version))
     state.idle.append(Idle(range(len(tasks))))
     add_opened(state, event.stage, event.at)
+    if state.ready_at and state.complete:  # temporary results were recomputed, and are none now
+        state.results = state.final_results()
 
 
 def _add_complete(state: JobState, stage: int, at: float) -> None:
@@ -310,9 +311,11 @@ def _add_complete(state: JobState, stage: int, at: float) -> None:
                 state.results = state.final_results()  # temporary results were recomputed
             break
         following = state.stages[number + 1]
+        if must_start_over(following):
+            break
         was_complete = following.complete
         if following.is_outdated:
-            _revise(state, number + 1, at)
+            revise_stage(state, number + 1, at)
             is_revised = True
         following.is_growing = following.is_outdated = following.runs_again = False
         if was_complete or not following.complete:
@@ -393,7 +396,7 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
         state.with_side_results[attempt.stage, attempt.task] = None
     stage = state.stages[attempt.stage]
     stage.counter_names, counters = packed(stage.counter_names, outcome.counters)
-    stage.has_findings |= bool(outcome.findings) and not state.findings
+    stage.has_findings |= bool(outcome.findings) and not stage.findings
     _complete(
         state,
         attempt,
@@ -431,10 +434,10 @@ def _complete(
     if side_results != state.task((attempt.stage, attempt.task)).side_results:
         changes["put_version"] = state.version
     earlier = state.task((attempt.stage, attempt.task))
-    _compare(state, (attempt.stage, attempt.task), digest, side_results)
+    compare(state, (attempt.stage, attempt.task), digest, side_results, at)
     task = state.change_task(attempt.stage, attempt.task, **changes)
     if digest != earlier.digest:
-        _bundle(state, attempt.stage, task)
+        note_outputs(state, attempt.stage, task)
     _pass_on(state, attempt.stage, attempt.task)
     if holds_segments(task):
         state.segments_on[attempt.node] = None
@@ -446,15 +449,6 @@ def _complete(
         _add_complete(state, attempt.stage, at)
 
 
-def _bundle(state: JobState, number: int, task: JobTask) -> None:
-    """After a task's new outputs, bundle its stage if it is large, and outdate its sums."""
-    stage = state.stages[number]
-    is_large = len(stage.tasks) > TASKS_LISTED_MAX or any(one.count for one in task.outputs)
-    if stage.is_bundled or ((is_large or state.has_auto_partitions) and state.may_bundle(number)):
-        stage.is_bundled, stage.changes = True, stage.changes + 1
-        stage.lacks_sums = state.grouping(number + 1) is Grouping.GROUP_LABEL
-
-
 def _summed(state: JobState, event: OutputsSummed) -> None:
     if not 0 <= event.stage < len(state.stages):
         return
@@ -463,84 +457,6 @@ def _summed(state: JobState, event: OutputsSummed) -> None:
         stage.sums, stage.lacks_sums = event.sums, False
         if stage.complete:
             _add_complete(state, event.stage, event.at)
-
-
-def _compare(state: JobState, key: TaskKey, digest: str, side_results: SideResults | None) -> None:
-    """If a task has made another version than before, the stages after it are outdated."""
-    earlier, later = state.task(key), state.stages[key[0] + 1 :]
-    if not earlier.digest or (digest, side_results) == (earlier.digest, earlier.side_results):
-        return
-    if later and digest != earlier.digest:
-        state.change_task(*key, is_changed=True)
-    for stage in later:
-        stage.is_outdated = True
-        stage.runs_again |= side_results != earlier.side_results
-
-
-def _revise(state: JobState, number: int, at: float) -> None:
-    """Let a stage read the version of the outputs that the one before it has now."""
-    before, stage = state.stages[number - 1], state.stages[number]
-    revision = revise(state.grouping(number), before, stage, auto=state.has_auto_partitions)
-    affected = dict.fromkeys((*revision.outdated, *revision.void))
-    begun = sum(stage.tasks[one].done or bool(stage.tasks[one].running) for one in affected)
-    for lost, attempt in list(state.lost_attempts.items()):
-        if attempt.stage == number and attempt.task in affected:
-            del state.lost_attempts[lost]  # its success would come from the earlier version
-    if any((put := stage.tasks[one].side_results) and put.keys for one in revision.outdated):
-        _stop_after(state, number, at)
-    for task, found in revision.outdated.items():
-        _undo(state, (number, task), at)
-        reads = {"sources": found.sources, "last_label": found.last_label}
-        state.change_task(number, task, **reads, is_outdated=True, is_void=False)
-    for task in revision.void:
-        _make_void(state, (number, task), at)
-    _append(state, number, revision.added)
-    stage.order = tuple(revision.order)
-    state.invalidate(number)
-    changed = [task for task, one in enumerate(before.tasks) if one.is_changed]
-    for task in changed:
-        state.change_task(number - 1, task, is_changed=False)
-    if begun:
-        state.history.warn(at, (why_again(state, number, changed, begun),), "")
-
-
-def _stop_after(state: JobState, stage: int, at: float) -> None:
-    """Stop the attempts of later stages, whose `get` would miss what outdated tasks have put."""
-    if supports(state.wire, Feature.REVISED_PUTS):
-        for number, attempt in sorted((state.attempts | state.lost_attempts).items()):
-            if attempt.stage > stage:
-                retire(state, number, at, AttemptState.STOPPED, INPUTS_CHANGED)
-                state.lost_attempts.pop(number, None)
-
-
-def _undo(state: JobState, key: TaskKey, at: float) -> None:
-    """Discard all that a task has done, but keep its digest to compare with the next one."""
-    for attempt in state.task(key).running:
-        retire(state, attempt, at, AttemptState.STOPPED, INPUTS_CHANGED)
-    if state.task(key).done:
-        past = tuple(map(discarded, state.task(key).past))
-        state.change_task(*key, done=False, available=False, outputs=(), holder="", past=past)
-        state.stages[key[0]].done -= 1
-        state.idle[key[0]].put_back(key[1])
-
-
-def _make_void(state: JobState, key: TaskKey, at: float) -> None:
-    """Make a task whose inputs are no longer made count as if it had never existed."""
-    _undo(state, key, at)
-    _compare(state, key, NO_OUTPUTS, None)
-    _bundle(state, key[0], state.change_task(key[0], key[1], **VOID))
-    state.idle[key[0]].take(key[1])
-    state.stages[key[0]].done += 1
-
-
-def _append(state: JobState, stage: int, groups: Sequence[InputGroup]) -> None:
-    """Add tasks to a stage. Their first outputs count as a change for the next stage."""
-    tasks = state.stages[stage].tasks
-    state.blocks.grows(stage, len(tasks))
-    for found in groups:
-        state.idle[stage].untried[len(tasks)] = None
-        new = {"passed_on": True, "digest": NO_OUTPUTS, "is_outdated": True}
-        tasks.append(msgspec.structs.replace(found.task(), **new))
 
 
 def _pass_on(state: JobState, stage: int, number: int) -> None:
@@ -605,6 +521,9 @@ def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> 
     )
     digest = NO_OUTPUTS if supports(state.wire, Feature.CHECKSUMS) else ""
     nothing = {"records_in": 0, "records_out": 0, "bytes_in": 0, "counters": b""}
+    if attempt.stage:
+        state.change_task(attempt.stage, attempt.task, is_skipped=True)
+        state.stages[attempt.stage].skipped += 1
     _complete(state, attempt, at, digest, None, outputs=(), holder="", made_by="", **nothing)
     _check_failed_inputs(state)
 
@@ -636,7 +555,7 @@ def _avoid(state: JobState, attempt: Attempt) -> None:
 
 def _inputs_lost(state: JobState, attempt: Attempt, lost: InputsLost, at: float) -> None:
     name, producers = state.task_name(attempt.stage, attempt.task), lost.producers
-    if attempt.stage == 0 and lost != RECOMPUTING:
+    if state.reads_job_inputs((attempt.stage, attempt.task)) and lost != RECOMPUTING:
         error = TaskError(ErrorKind.INPUT, f"no replica of an input of {name} can be read")
         _failed(state, attempt, error, at)
         return

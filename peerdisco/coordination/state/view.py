@@ -7,6 +7,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from peerdisco.coordination.state.contributions import decisions_of
 from peerdisco.coordination.state.history import urgent_in
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import (
@@ -38,13 +39,14 @@ def job_status(
     """The status of a job."""
     stages = _stages(state)
     is_ready = state.keeps_results
+    scanned = sum(state.totals(number).scanned for number in range(1, len(state.stages)))
     status = JobStatus(
         name=name,
         owner=state.spec.owner if state.spec else "",
         status=JobPhase.READY if is_ready else state.phase,
         version=state.version,
         stages=stages,
-        records=stages[0].records_in if stages else 0,
+        records=stages[0].records_in + scanned if stages else 0,
         coordinator=coordinator,
         term=term,
         voters=voters,
@@ -70,7 +72,7 @@ def job_status(
         cache_changes=state.recipe_changes,
         function=state.spec.function if state.spec and state.items is not None else "",
         commands_failed=commands_failed(state.history.errors),
-        findings=state.findings,
+        findings=state.findings_for(len(state.stages)),
     )
     return _active(status) if state.is_withheld else status
 
@@ -133,7 +135,7 @@ def job_summary(status: JobStatus) -> JobSummary:
 def _brief(stage: StageStatus) -> StageStatus:
     """A stage without what lists of jobs do not show."""
     own = tuple(one for one in stage.counters if one[0].startswith(INTERNAL))
-    return replace(stage, counters=own, timing=None, description="")
+    return replace(stage, counters=own, timing=None, description="", decided=())
 
 
 def _sources(state: JobState) -> tuple[ResultSource, ...]:
@@ -175,6 +177,7 @@ def _stage(state: JobState, number: int) -> StageStatus:
     else:
         ready = sum(state.may_begin((number, task)) for task in idle)
     tried = (*idle.again, *idle.pausing) if state.ended else ()
+    skipped_later = sum(one.skipped for one in state.stages) if state.failed_inputs else 0
     return StageStatus(
         name=state.stage_name(number),
         pending=len(idle) - ready,
@@ -190,11 +193,13 @@ def _stage(state: JobState, number: int) -> StageStatus:
         bytes_in=totals.bytes_in,
         bytes_out=totals.bytes_out,
         failed_tasks=sum(state.has_failed((number, task)) for task in tried),
-        skipped=0 if number else state.failed_inputs,
+        skipped=stage.skipped if number else state.failed_inputs - skipped_later,
         estimate=estimate(state, number),
         counters=() if state.is_sampling else named(stage.counter_names, totals.counts),
         timing=totals.timing if totals.timing.total else None,
         description=state.spec.stages[number].description,
+        decided=decisions_of(state, number),
+        is_repeated=bool(stage.findings),
     )
 
 

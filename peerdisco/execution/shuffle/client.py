@@ -31,8 +31,8 @@ from peerdisco.execution.shuffle.messages import (
 )
 from peerdisco.execution.shuffle.server import ShuffleServer, ranges_in
 from peerdisco.machine import FileWriter
-from peerdisco.messages import Member
 from peerdisco.peers import Peers
+from peerdisco.spec.bundle_messages import Member
 from peerdisco.worker.messages import Extent, Stream
 from peerdisco_common.codec import BadMessage, decode, encode
 

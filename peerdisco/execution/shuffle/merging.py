@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from peerdisco.machine import Disk, FileWriter
-from peerdisco.messages import Member
+from peerdisco.spec.bundle_messages import Member
 from peerdisco.spec.output_index import DATA, ENTRY, key_of, section, span_of
 from peerdisco.worker.messages import Extent
 

@@ -6,7 +6,7 @@ A response is a stream: `WORKING` from time to time, so that a long merge causes
 
 from __future__ import annotations
 
-from peerdisco.messages import Member, Sums
+from peerdisco.spec.bundle_messages import Member, Sums
 from peerdisco.worker.messages import Extent
 from peerdisco_common.codec import Message
 

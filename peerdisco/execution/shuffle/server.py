@@ -35,8 +35,8 @@ from peerdisco.execution.shuffle.messages import (
 )
 from peerdisco.execution.spool import PIECE_BYTES, read_file
 from peerdisco.machine import Disk
-from peerdisco.messages import BundleContents, Member, Sums
 from peerdisco.peers import Peers
+from peerdisco.spec.bundle_messages import BundleContents, Member, Sums
 from peerdisco.spec.moves import FileRange
 from peerdisco.spec.output_index import (
     DATA,

@@ -152,8 +152,7 @@ class Entries:
         self._inputs = inputs
         self._reader = reader
         self._params = params
-        self._is_raw = encoding == BYTES
-        self._encoding = None if self._is_raw else encoding
+        self._decode_as(encoding)
         self._counter = ticks or EntryCounter()
         self._remote = remote or RemoteInputs(files, "", {})
         self._input_began = 0
@@ -167,6 +166,10 @@ class Entries:
         self.gauge: Gauge | None = None
         self._opening = self._opened(self._entries)
         self.stream = self._counter.through(chain.from_iterable(self._followed(self._opening)))
+
+    def _decode_as(self, encoding: str | None) -> None:
+        self._is_raw = encoding == BYTES
+        self._encoding = None if self._is_raw else encoding
 
     @property
     def count(self) -> int:
@@ -292,6 +295,8 @@ class Entries:
             self._input_began = self.count
             self.url, self._position = local.url, Position(_name(local))
             self._reader = self._named.readers.get(local.name, self._reader)
+            if local.name in self._named.encodings:
+                self._decode_as(self._named.encodings[local.name])
             self._named.enter([local])
             if local.split and local.split.number and not self._reads_row_groups:
                 continue  # a reader that cannot split reads the whole file in split 0

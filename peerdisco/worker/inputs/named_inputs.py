@@ -1,6 +1,6 @@
 """What the names of a job's inputs mean in a task: which reader, and which name for tables.
 
-Only the inputs of a first stage have names. Next: `entries.py`, which opens them.
+Only the job's own inputs have names. Next: `entries.py`, which opens them.
 """
 
 from __future__ import annotations
@@ -17,11 +17,15 @@ class NamedInputs:
 
     Attributes:
         readers: The reader of each name.
+        encodings: The encoding of each name.
         current: The name of the input being read; empty if entries may come from several names.
     """
 
-    def __init__(self, readers: Mapping[str, Any]) -> None:
+    def __init__(
+        self, readers: Mapping[str, Any], encodings: Mapping[str, str | None] | None = None
+    ) -> None:
         self.readers = readers
+        self.encodings = encodings or {}
         self.current = ""
 
     def enter(self, inputs: Sequence[LocalInput]) -> None:

@@ -13,8 +13,9 @@ from collections.abc import AsyncIterator, Generator, Sequence
 
 from peerdisco.execution.shuffle.messages import Summed, SumRequest
 from peerdisco.execution.staging import UNKNOWN_BUNDLE, Staging, Unreadable
-from peerdisco.messages import Assignment, Bundle, Finished, Input, Member, Output, Sums
+from peerdisco.messages import Assignment, Finished, Input, Output
 from peerdisco.node import Node
+from peerdisco.spec.bundle_messages import Bundle, Member, Sums
 from peerdisco.spec.output_index import digest_of
 from peerdisco.worker.messages import Completed, decode_request
 from peerdisco_common.codec import decode, encode

@@ -11,7 +11,7 @@ from peerdisco.coordination.agent.headroom import Devices, Headroom
 from peerdisco.coordination.leader.coordinator import Coordinator
 from peerdisco.coordination.leader.finalizer import Finalizer
 from peerdisco.coordination.scheduling.turn import Turn
-from peerdisco.coordination.state import transitions
+from peerdisco.coordination.state import revising, transitions
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Attempt, JobTask, TaskKey
@@ -175,7 +175,7 @@ def _lost_outputs(seed: int, *kinds: str) -> Schedule:
 @bug("J1 wrong result", schedule=lambda seed: _lost_outputs(seed, "scatter"))
 def stale_consumer() -> None:
     """A finished task keeps its outputs although a task that it read from has new ones."""
-    original = transitions._undo
+    original = revising._undo
 
     def undo(state: JobState, key: TaskKey, at: float) -> None:
         if not state.task(key).done:
@@ -185,9 +185,9 @@ def stale_consumer() -> None:
         if not state.task(key).done:
             voiding(state, key, at)
 
-    voiding = transitions._make_void
-    put(transitions, "_undo", undo)
-    put(transitions, "_make_void", make_void)
+    voiding = revising._make_void
+    put(revising, "_undo", undo)
+    put(revising, "_make_void", make_void)
 
 
 def _slow_reduces(seed: int) -> Schedule:

@@ -19,7 +19,7 @@ def _reusing(seed: int) -> Schedule:
 @bug("J1 wrong result", schedule=_reusing)
 def key_without_producers() -> None:
     """A task that reads a whole stage is reused although that stage has other outputs now."""
-    put(task_keys, "_common_inputs", lambda _state, _stage: b"")
+    put(task_keys, "_common_inputs", lambda _state, _stage: (b"", b""))
 
 
 @bug("J1 wrong result", schedule=_reusing)

@@ -12,7 +12,6 @@ from peerdisco.execution.shuffle.messages import Summed
 from peerdisco.messages import (
     YIELDED,
     Assignment,
-    Bundle,
     Capacity,
     ErrorKind,
     Failed,
@@ -20,9 +19,9 @@ from peerdisco.messages import (
     Input,
     InputsLost,
     Output,
-    Sums,
     TaskError,
 )
+from peerdisco.spec.bundle_messages import Bundle, Sums
 from peerdisco_common.codec import decode, encode
 from peerdisco_dht import StorageError
 

@@ -44,7 +44,7 @@ def listed(pairs, params):
 
 def test_only_the_second_round_counts_and_all_know_the_findings(run):
     job = run(map=number, reduce=listed, partitions=0)
-    assert [("[1.0, 2.0, 3.5, 4.5]", ((b".5",), ()))] == list(job.result())
+    assert [("[1.0, 2.0, 3.5, 4.5]", ((b".5",), None))] == list(job.result())
     assert ({"rounds": 4}, ["round-2"]) == (job.counters(), job.oob_list())
     assert ((b"3.5", b"4.5"), ()) == (findings_of(job, "words"), findings_of(job, "other"))
 

@@ -6,15 +6,8 @@ from msgspec.structs import replace
 from peerdisco.execution.shuffle import merging
 from peerdisco.execution.shuffle.client import decode_summed
 from peerdisco.execution.shuffle.messages import OutputSelection
-from peerdisco.messages import (
-    Bundle,
-    BundleContents,
-    Bundled,
-    Finished,
-    Input,
-    InputsLost,
-    Member,
-)
+from peerdisco.messages import Finished, Input, InputsLost
+from peerdisco.spec.bundle_messages import Bundle, BundleContents, Bundled, Member
 from peerdisco.worker.inputs import input_streams
 from peerdisco_common.codec import encode
 

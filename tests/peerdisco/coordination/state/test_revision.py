@@ -25,14 +25,13 @@ from peerdisco.coordination.state.log_events import (
     StageRepeated,
 )
 from peerdisco.coordination.state.messages import InputsRequest
-from peerdisco.coordination.state.repetition import is_repetition_due
+from peerdisco.coordination.state.repetition import stage_to_repeat
 from peerdisco.coordination.state.side_results import look_up, urls_among
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import (
     YIELDED,
-    Bundle,
     ErrorKind,
     Failed,
     Finished,
@@ -44,10 +43,10 @@ from peerdisco.messages import (
     RunOptions,
     SideResults,
     StageSpec,
-    Sums,
     TaskError,
 )
 from peerdisco.spec import bad_records
+from peerdisco.spec.bundle_messages import Bundle, Sums
 from peerdisco.spec.output_index import digest_of
 from peerdisco_common.codec import decode
 
@@ -106,8 +105,8 @@ class Job:
         self.log.append(event)
         apply(self.state, event)
         self.state.prepare_bundles()
-        if is_repetition_due(self.state) and not self.state.fatal_error:
-            self.tell(StageRepeated(2.0))
+        if (stage := stage_to_repeat(self.state)) is not None and not self.state.fatal_error:
+            self.tell(StageRepeated(2.0, stage))
         if (stage := self.state.next_stage) is not None:
             self.tell(StageOpened(stage, 2.0))
 

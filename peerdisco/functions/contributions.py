@@ -1,0 +1,63 @@
+"""How peerdisco's own functions pass sizes and small tables to the tasks of later stages.
+
+Not for users. Next: `spec/contributions.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator
+
+from peerdisco.functions.task import KEY, KEYS_MAX, SIDE_BYTES_MAX, Task, TaskFacts
+from peerdisco.spec.contributions import MARK, Contributed, Wanted
+
+SIZE_MAX = 1 << 62
+
+
+def contribute(name: str, size: int, data: bytes) -> None:
+    """Add `size` to `total(name)`, and `data` to `contributions(name)`, if the task succeeds.
+
+    Raises ValueError for a second call with the name, and if `data` is larger than `room()`.
+    """
+    facts = _facts()
+    if KEY.fullmatch(name) is None or not 0 <= size <= SIZE_MAX:
+        raise ValueError(f"invalid name or size of a contribution: {name!r:.100}, {size}")
+    if name in facts.sizes:
+        raise ValueError(f"the task has already contributed to {name}")
+    if len(data) > room() or len(facts.side_results) >= KEYS_MAX:
+        raise ValueError(f"the side results of the task have no room for its part of {name}")
+    facts.side_results[MARK + name], facts.sizes[name] = bytes(data), int(size)
+
+
+def room() -> int:
+    """How many more bytes the task's side results can take."""
+    return SIDE_BYTES_MAX - sum(map(len, _facts().side_results.values()))
+
+
+def total(name: str) -> int:
+    """The sizes from earlier stages, and from the tasks of this one that were done when it began.
+
+    The latter are not in a task's key, so its outputs must be right whatever they were.
+    """
+    return _told(name).total
+
+
+def contributions(name: str) -> Iterator[bytes]:
+    """The data from each task of the earlier stages, in their order. Raises ConnectionError."""
+    told = _told(name)
+    for place in range(told.count):
+        yield Task.ask(Wanted(name, told.version, place).key)[MARK + name]
+
+
+def contributions_version() -> Hashable:
+    """A value that is equal in tasks which get the same contributions under every name."""
+    return tuple((one.name, one.version) for one in _facts().contributed if one.count)
+
+
+def _told(name: str) -> Contributed:
+    return next((one for one in _facts().contributed if one.name == name), Contributed(name, 0))
+
+
+def _facts() -> TaskFacts:
+    if (facts := Task.unasked) is None:
+        raise RuntimeError("contributions exist only while a task runs")
+    return facts

@@ -1,0 +1,81 @@
+"""The messages about the outputs of a large stage; see `coordination/state/bundles.py`.
+
+Like those in `peerdisco/messages.py`, their fields are appended with a default and never reordered.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Mapping, Sequence
+
+from peerdisco_common.codec import Message
+
+
+class Member(Message, frozen=True, array_like=True, gc=False):
+    """A task whose outputs are on a node.
+
+    Attributes:
+        place: Its position in the order in which the stage's outputs are read.
+        directory: The directory of its outputs, relative to the node's data directory.
+    """
+
+    place: int
+    task: int
+    directory: str
+    digest: str
+
+    @classmethod
+    def of(cls, place: int, task: int, url: str, digest: str) -> Member:
+        """Describe a task by the URL of one of its outputs."""
+        return cls(place, task, url.split("/", 3)[-1].rpartition("/")[0], digest)
+
+    @property
+    def attempt(self) -> str:
+        return self.directory.rpartition("/")[2]
+
+
+class Bundle(Message, frozen=True, array_like=True, gc=False):
+    """Outputs of a stage that one node holds; see `coordination/state/bundles.py`."""
+
+    node: str
+    id: str
+
+
+class BundleContents(Message, frozen=True, array_like=True):
+    """The tasks in a bundle, and the first label of each task that reads it, both in order."""
+
+    members: tuple[Member, ...]
+    starts: tuple[int, ...]
+
+
+class Bundled(Message, frozen=True, array_like=True):
+    """The inputs of a task that are not listed one by one.
+
+    Attributes:
+        bundles: An encoded tuple of Bundles, since it is the same for thousands of tasks.
+        labels: The first and the last label that the task reads; None for all.
+        records: The total number of records that the task reads.
+    """
+
+    bundles: bytes
+    labels: tuple[int, int] | None
+    records: int
+
+
+class Sums(Message, frozen=True, array_like=True):
+    """How many bytes and records some tasks have written under each label, in label order."""
+
+    labels: tuple[int, ...] = ()
+    sizes: tuple[int, ...] = ()
+    records: tuple[int, ...] = ()
+
+    @classmethod
+    def of(cls, totals: Mapping[int, Sequence[int]]) -> Sums:
+        """Build the sums from a mapping of labels to (size, records)."""
+        labels = tuple(sorted(totals))
+        return cls(labels, *(tuple([totals[label][n] for label in labels]) for n in (0, 1)))
+
+    def between(self, first: int, last: int) -> tuple[int, int]:
+        """The size and records of a range of labels."""
+        part = slice(bisect_left(self.labels, first), bisect_right(self.labels, last))
+        return sum(self.sizes[part]), sum(self.records[part])
