@@ -1,4 +1,4 @@
-"""`read` and `Dataset`: each method checks its arguments and adds steps. Next: `running.py`."""
+"""`read` and `Dataset`: each method checks its arguments and adds steps. Next: `plan/nodes.py`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import operator
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial, reduce
+from functools import partial
 from itertools import islice, pairwise
 from pathlib import Path
 from typing import Any, Literal, NoReturn
@@ -26,8 +26,9 @@ from peerdisco.dataflow.columns import is_table
 from peerdisco.dataflow.columns.json_types import has_json
 from peerdisco.dataflow.columns.tables import as_table, copied
 from peerdisco.dataflow.snapshot_records import copied as snapshot
-from peerdisco.dataset.execution.running import Explanation, Run
-from peerdisco.dataset.plan.nodes import Node, bound_early, has_unseen, known_schema, walk
+from peerdisco.dataset.execution.running import Run, explained
+from peerdisco.dataset.plan.binding import node_of
+from peerdisco.dataset.plan.nodes import Node, has_unseen, rewritten, walk
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
     Function,
@@ -45,21 +46,18 @@ from peerdisco.dataset.plan.sql_steps import (
     Filter,
     Group,
     Join,
-    PartialAggregate,
     Project,
     Sort,
     SqlStep,
     Step,
-    drawn_once,
 )
-from peerdisco.dataset.plan.stages import copy_of
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, declared_schema
 from peerdisco.dataset.sources.files import files_of
 from peerdisco.dataset.sources.reading import source_of
 from peerdisco.dataset.sources.source import Source
-from peerdisco.dataset.sql.engine import planning_engine
+from peerdisco.dataset.sources.statistics import ROW_BYTES, of_size
 from peerdisco.dataset.sql.expressions import Sql, column, divided, expression, order_terms
 from peerdisco.dataset.tables.batches import FORMATS
 from peerdisco.dataset.tables.rows import chunk_of, table_of
@@ -137,7 +135,7 @@ def from_items(
     if isinstance(items, str | bytes | Mapping):
         raise TypeError(f"from_items takes a list of rows, or a table; got {items!r:.100}")
     whole: Any = copied(as_table(items)) if is_table(items) else list(map(snapshot, items))
-    has_rows, known, size = isinstance(whole, list), None, float("inf")
+    has_rows, known, size = isinstance(whole, list), None, ROW_BYTES * len(whole)
     with suppress(BadQuery):  # any objects may go to a function
         table = table_of(chunk_of(whole)) if has_rows else whole
         known, size = unified([table.schema] if whole or not has_rows else []), table.nbytes
@@ -145,7 +143,8 @@ def from_items(
     ends = pairwise(len(whole) * number // count for number in range(count + 1))
     step = Read(partial(decoding.items, whole), has_rows, None if has_rows else known)
     inputs = [f"raw://{start}-{end}" for start, end in ends]
-    source = Source("items", inputs, step, schema=known, is_files=False, size=size)
+    statistics = of_size(size, len(whole))
+    source = Source("items", inputs, step, schema=known, is_files=False, statistics=statistics)
     return _reading(source, peer, schema)
 
 
@@ -163,7 +162,7 @@ class Dataset:
     or a column, at once if the columns are known. A function gets a row as a dictionary, or bare
     if its only column is `value`; it may be a `per_process`.
 
-    The actions `write`, `collect`, `take`, `count` and `persist` wait for their jobs. They take
+    The actions `write`, `collect`, `take`, `count` and `persist` wait for their job. They take
     `name`, `peer`, `show`, and the options of `Job.run` that say how a job runs, such as `cache`,
     `resume`, `memory`, `packages`, `partitions`, `max_bad_records` and `runner`.
     """
@@ -240,9 +239,7 @@ class Dataset:
             _check_unsorted(self._node, "distinct", "pass the order as keep=")
         order = [] if keep is None else order_terms(keep)
         step = Distinct(_unique("distinct", *keys) if keys else EVERY, order, is_final=True)
-        if not any(term.is_random for term in order):
-            _node(step, self._table)  # so that an error names the step as the user knows it
-        return self._then(*drawn_once(step))
+        return self._then(step)
 
     def join(
         self,
@@ -259,8 +256,9 @@ class Dataset:
             on: The names of the keys, or a mapping from the names here to those in `other`.
             how: `left` also keeps rows of this side without a partner, and `full` those of both.
                 `semi` gives the rows of this side that have one, and `anti` those that have none.
-            broadcast: Whether each task gets all of `other`, which saves a shuffle. By default,
-                a side is broadcast if its files are below 16 MiB. None is above 64 MiB.
+            broadcast: Whether each task gets all of `other`, which saves a shuffle; never above
+                64 MiB. By default, the smaller side is broadcast if it turns out to have at most
+                32 MiB. True and False also keep the join where it is written.
         """
         if how not in JOINS:
             raise BadQuery(f"unknown how={how!r:.100}: use one of {', '.join(JOINS)}")
@@ -311,12 +309,11 @@ class Dataset:
                 )
             rows = self.collect(**options)
             rows.save(target, form)
-            return rows.jobs[-1]
+            return rows.jobs[0]
         run = Run(self._peer, options)
         check_target(run.cluster, str(target))
         _note_draws(self._table)
-        run.result(self._table, output=str(target), output_format=form)
-        return run.jobs[-1]
+        return run.result(self._table, output=str(target), output_format=form).job
 
     def collect(self, **options: Any) -> Rows:
         """Compute all rows, to iterate over them or to get pandas, polars or Arrow."""
@@ -328,10 +325,9 @@ class Dataset:
         if not (count := _count("count", count, 0)):
             return []
         _note_draws(self._table)
-        root = _best(self._node, count)
-        if root is None and self._node.is_typed:
-            root = _node(Limit(count), self._node)
-        root = root or _tabulated(_node(Limit(count), self._node), known_schema(self._table))
+        root = _node(Limit(count), self._node)
+        if not root.is_typed:
+            root = _tabulated(root, self._table.schema)
         for some in _on_first_files(root, LazyCluster(options.get("peer") or self._peer)):
             try:
                 rows = list(islice(self._collected(some, options), count))
@@ -345,26 +341,21 @@ class Dataset:
 
     def count(self, **options: Any) -> int:
         """The number of rows."""
-        is_sorted = isinstance(self._node.step, Sort)
-        rows = Dataset(self._node.inputs[0], self._peer) if is_sorted else self
-        (count,) = rows.group_by().agg(value="count(*)").collect(**options)
+        (count,) = self.group_by().agg(value="count(*)").collect(**options)
         return int(count)
 
     def persist(self, **options: Any) -> Dataset:
         """Compute the rows now, and return a dataset that reads them, until their job is purged."""
         _note_draws(self._table)
-        run = Run(self._peer, options)
-        result = run.result(self._table)._replace(name=f"the result of {run.jobs[-1].name}")
-        return _reading(result.source(run.stored_bytes()), options.get("peer") or self._peer)
+        result = Run(self._peer, options).result(self._table)
+        return _reading(result.source(), options.get("peer") or self._peer)
 
     def explain(self) -> str:
-        """Describe the jobs, stages, columns and broadcasts of `collect`. It runs nothing."""
-        explanation = Explanation(self._peer)
-        explanation.result(self._table)
-        return _Text("\n".join(explanation.lines))
+        """Describe the stages of `collect`, with their steps and columns. It runs nothing."""
+        return _Text(explained(self._table, LazyCluster(self._peer)))
 
     def __repr__(self) -> str:
-        if (schema := known_schema(self._table)) is None:
+        if (schema := self._table.schema) is None:
             return "<Dataset: its columns are known when it has run>"
         columns = (f"{name} {schema.field(name).type}" for name in names_of(schema))
         return f"<Dataset: {', '.join(columns) or 'no columns'}>"
@@ -374,11 +365,8 @@ class Dataset:
 
     __len__ = __iter__ = __bool__
 
-    def _then(self, *steps: Step) -> Dataset:
-        node = self._table
-        for step in steps:
-            node = _node(step, node)
-        return Dataset(node, self._peer)
+    def _then(self, step: Step) -> Dataset:
+        return Dataset(_node(step, self._table), self._peer)
 
     def _calling(
         self, step: Function, given: Node, schema: Columns | None, resources: Mapping[str, Any]
@@ -399,12 +387,11 @@ class Dataset:
         if schema is not None:
             node = _node(Tabulate(declared_schema(schema), is_strict=True), node)
         is_filter = step.method == "filter"
-        return Dataset(node, self._peer, known_schema(self._table) if is_filter else None)
+        return Dataset(node, self._peer, self._table.schema if is_filter else None)
 
     def _collected(self, root: Node, options: Mapping[str, Any]) -> Rows:
-        run = Run(self._peer, options)
-        result = run.result(root)
-        return Rows(result.urls, result.schema, run.jobs)
+        result = Run(self._peer, options).result(root)
+        return Rows(result.urls, result.schema, result.job)
 
     @staticmethod
     def _of(other: Dataset) -> Node:
@@ -423,17 +410,10 @@ class Groups:
         """A row for each group: its keys, and aggregates of SQL, as in `agg(n="count(*)")`."""
         _unique("agg", *self._keys, *_unique("agg", *columns))
         results = {name: expression(given, aggregates=True) for name, given in columns.items()}
-        whole = Aggregate(self._keys, results, None)
-        undivided = self._rows._then(whole)
-        if (division := divided(list(results.values()))) is None:
+        aggregated = self._rows._then(Aggregate(self._keys, results, None))
+        if divided(tuple(results.values())) is None:
             _check_unsorted(self._rows._node, "agg", "give it its own, as in first(x order by t)")
-        # A mean's sum and count would each draw their own rows.
-        if division is None or any(one.is_random for one in results.values()):
-            return undivided
-        whole, rows = replace(whole, division=division), self._rows
-        if isinstance(rows._table.step, Settle) and not whole.reads(0):
-            rows = Dataset(_node(Tabulate(), rows._node), rows._peer)  # a count needs no types
-        return rows._then(PartialAggregate(whole), whole)
+        return aggregated
 
     def map_groups(
         self,
@@ -457,14 +437,13 @@ class _Text(str):
 
 
 def _node(step: Step, *inputs: Node, **fields: Any) -> Node:
-    node = Node(step, inputs, depth=1 + max((one.depth for one in inputs), default=0), **fields)
-    if node.depth > STEPS_MAX and not isinstance(step, Tabulate | Limit | Settle):
+    depth = max((one.depth for one in inputs), default=0)
+    if depth >= STEPS_MAX and not isinstance(step, Tabulate | Limit | Settle):
         raise BadQuery(
             f"a dataset can have {STEPS_MAX} steps after one another: make several columns in one "
             "call, or persist() it on the way"
         )
-    node.binding = bound_early(node, planning_engine())
-    return node
+    return node_of(step, *inputs, **fields)
 
 
 def _tabulated(rows: Node, schema: pa.Schema | None) -> Node:
@@ -475,9 +454,9 @@ def _tabulated(rows: Node, schema: pa.Schema | None) -> Node:
 
 
 def _has_json(node: Node) -> bool:
-    if (schema := known_schema(node)) is not None:
-        return any(map(has_json, schema.types))
-    return isinstance(node.step, Read) and node.source.reader is json_reader
+    if node.schema is not None:
+        return any(map(has_json, node.schema.types))
+    return node.source is not None and node.source.reader is json_reader
 
 
 def _follows_learning(node: Node) -> bool:
@@ -507,33 +486,27 @@ def _check_unsorted(node: Node, method: str, remedy: str) -> None:
         raise BadQuery(f"{method} would not see the order of a sort: leave that out, and {remedy}")
 
 
-def _best(node: Node, count: int) -> Node | None:
-    """A node whose sort keeps only the first rows; None unless each later step keeps every row."""
-    step = node.step
-    if isinstance(step, Sort):
-        return reduce(
-            lambda n, one: _node(one, n), drawn_once(replace(step, count=count)), *node.inputs
-        )
-    if isinstance(step, Project) and not any(one.unnests for one in step.results.values()):
-        return (given := _best(node.inputs[0], count)) and _node(step, given)
-    return None
-
-
 def _on_first_files(root: Node, cluster: LazyCluster) -> Iterable[Node]:
     """Yield a query without a shuffle on ever more of its files, but not on all."""
     read, *later = walk(root)
     if any(len(one.inputs) != 1 or one.step.shuffle_keys(0) is not None for one in later):
         return
     source, count = read.source, 1
+    assert source is not None
     while True:
         inputs = source.inputs[: count + 1]
         if source.is_files:
             inputs = [file.given for file in files_of(cluster, source.inputs, count + 1)]
         if len(inputs) <= count:
             return
-        walk(some := copy_of(root))[0].source = replace(source, inputs=inputs[:count])
-        yield some
+        yield _with_source(root, replace(source, inputs=inputs[:count]))
         count *= TAKE_GROWTH
+
+
+def _with_source(root: Node, source: Source) -> Node:
+    return rewritten(
+        root, lambda n, inputs: n.over(*inputs) if inputs else replace(n, source=source)
+    )
 
 
 def _unique(method: str, *names: str) -> tuple[str, ...]:

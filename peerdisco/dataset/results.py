@@ -24,17 +24,17 @@ class Rows(Records):
 
     Attributes:
         schema: The columns, as a schema of Arrow.
-        jobs: The jobs of the query that were kept, for their counters, bad records and pages. The
-            last one holds the rows, until it is purged.
+        jobs: The one job of the query, for its counters, bad records and page. It holds the rows,
+            until it is purged.
     """
 
     _is_exact = True
 
-    def __init__(self, urls: ResultUrls, schema: pa.Schema, jobs: Sequence[Job]) -> None:
-        super().__init__(jobs[-1].cluster, lambda _: map(rows_of, self._tables()))
+    def __init__(self, urls: ResultUrls, schema: pa.Schema, job: Job) -> None:
+        super().__init__(job.cluster, lambda _: map(rows_of, self._tables()))
         self._urls = urls
         self.schema = visible(schema)
-        self.jobs = tuple(jobs)
+        self.jobs = (job,)
         is_bare = self.schema.names == [VALUE]
         self._first_rows = FirstRows(lambda _: [({VALUE: row} if is_bare else row for row in self)])
 
@@ -44,10 +44,6 @@ class Rows(Records):
             yield from zip(*map(values_of, with_columns(table, columns).columns), strict=True)
 
     def _tables(self) -> Iterator[pa.Table]:
-        return chain(stored_tables(self._urls, self.schema), [empty(self.schema)])
-
-
-def stored_tables(urls: ResultUrls, schema: pa.Schema) -> Iterator[pa.Table]:
-    """Read the results of a query's job."""
-    stored = result_iterator(urls, reader=result_tables)
-    return (conformed(one.table, schema) for one in stored if one)
+        stored = result_iterator(self._urls, reader=result_tables)
+        tables = (conformed(one.table, self.schema) for one in stored if one)
+        return chain(tables, [empty(self.schema)])

@@ -22,7 +22,7 @@ from tests.differential.dataset_columns import KINDS, aggregates  # noqa: E402
 
 PARTITIONS = ["auto", "auto", 1, 2, 3, 7, 300]
 SMALL_LIMITS = {
-    "execution.running.BROADCAST_BYTES_MAX": 20,
+    "plan.joins.BROADCAST_BYTES": 20,
     "sql.engine.BATCH_ROWS": 7,
     "execution.tasks.HELD_SHARE": 0,
 }

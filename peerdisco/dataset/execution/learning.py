@@ -14,8 +14,10 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
-from peerdisco.dataset.plan.nodes import Binding, Node, bound, input_name, walk
+from peerdisco.dataset.plan.binding import Binding, bound
+from peerdisco.dataset.plan.nodes import walk
 from peerdisco.dataset.plan.python_steps import Read, Tabulate
+from peerdisco.dataset.plan.stages import Operator
 from peerdisco.dataset.sql.engine import Engine
 from peerdisco.dataset.tables.json_shapes import Shape, shape_and_array
 from peerdisco.dataset.tables.rows import (
@@ -38,29 +40,29 @@ Shapes = Mapping[str, Shape]
 
 
 class Bindings:
-    """The bindings of a job's nodes, with what its tasks have learnt and found.
+    """The bindings of a job's operators, with what its tasks have learnt and found.
 
     Args:
         notes: Returns the side results whose keys have a prefix.
-        findings: Returns those about an input; None unless the first stage was repeated.
+        findings: Returns those about an input; None or nothing unless its stage was repeated.
     """
 
     def __init__(
         self,
         engine: Engine,
-        roots: Sequence[Node],
+        roots: Sequence[Operator],
         notes: Callable[[str], tuple[bytes, ...]],
         findings: Callable[[str], tuple[bytes, ...] | None],
     ) -> None:
         self._engine, self._notes = engine, notes
-        self._known: dict[Node, Binding | None] = {}
+        self._known: dict[Operator, Binding | None] = {}
         for node in walk(*roots):
             guess = node.step.guess if isinstance(node.step, Read) else None
-            if guess is not None and (found := findings(input_name(node))):
+            if guess is not None and (found := findings(node.name)):
                 self._known[node] = Binding(narrowed(guess.revised(found), node.wanted))
         self._is_revised = bool(self._known)
 
-    def of(self, node: Node) -> Binding | None:
+    def of(self, node: Operator) -> Binding | None:
         """None for a node whose rows have no one schema. Raises BadQuery."""
         if node.binding is not None and not self._is_revised:
             return node.binding
@@ -72,12 +74,12 @@ class Bindings:
                 self._known[node] = bound(node, self._engine, self.schema)
         return self._known[node]
 
-    def schema(self, node: Node) -> pa.Schema | None:
+    def schema(self, node: Operator) -> pa.Schema | None:
         binding = self.of(node)
         return binding and binding.schema
 
 
-def noting(node: Node, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
+def noting(node: Operator, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
     """Pass a node's tables on, and note their types at the end. Raises BadQuery."""
     seen: list[pa.Schema] = []
     for table in filter(len, tables):  # the types of empty tables are guesses
@@ -89,7 +91,7 @@ def noting(node: Node, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
         _put(node, _bytes(schema))
 
 
-def noting_shapes(node: Node, given: Iterable[Any]) -> Iterator[pa.Table]:
+def noting_shapes(node: Operator, given: Iterable[Any]) -> Iterator[pa.Table]:
     """Like `noting`, for rows or chunks of JSON. What a table would change goes on as it is."""
     seen: list[Shapes] = []
 
@@ -117,11 +119,11 @@ def settled(table: pa.Table, schema: pa.Schema) -> Iterator[pa.Table]:
         yield conformed(table, schema)
 
 
-def _prefix(node: Node) -> str:
+def _prefix(node: Operator) -> str:
     return f"dataset-columns:{node.number}:"
 
 
-def _put(node: Node, note: bytes) -> None:
+def _put(node: Operator, note: bytes) -> None:
     """Tasks that saw the same use the same key."""
     put(_prefix(node) + blake2b(note, digest_size=8).hexdigest(), note)
 

@@ -5,7 +5,7 @@ That saves each process 50 ms. It is safe because the engine has no thread and n
 
 import pyarrow as pa
 
-from peerdisco.dataset.execution.tasks import unused_engine
+from peerdisco.dataset.execution.session import unused_engine
 from peerdisco.dataset.sql.engine import Query, Stream
 
 _table = pa.table({"x": [1]})  # with its first array of a list, Arrow imports pandas if it can

@@ -1,60 +1,44 @@
-"""`Run`: the jobs of one action.
-
-A query is one job, except that what is broadcast or fully sorted must be computed first. Such a
-part of the graph is run by itself, and replaced by its stored result.
-"""
+"""`Run`: plans the query of an action, and runs its stages as one job. Next: `tasks.py`."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
-from itertools import zip_longest
 from typing import Any, NamedTuple
 
 import pyarrow as pa
 
-from peerdisco.client.errors import BadJob, PeerdiscoError
+from peerdisco.client.cluster import Cluster
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.inline import LazyCluster
 from peerdisco.client.jobs.progress import show_warnings
 from peerdisco.client.jobs.side_results import findings_of, values_of_job
 from peerdisco.client.resolve import Peer
 from peerdisco.client.results import ResultUrls
-from peerdisco.client.submitting.stages import Stage
+from peerdisco.client.submitting import stages as pipelines
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset.execution.learning import Bindings
-from peerdisco.dataset.execution.spool import serialized
-from peerdisco.dataset.execution.tasks import (
-    NO_ROWS,
-    DatasetStage,
-    Session,
-    by_sort_key,
-    without_sort_key,
-)
-from peerdisco.dataset.plan.nodes import Node, input_name, known_schema, walk
-from peerdisco.dataset.plan.python_steps import Broadcast, Exchange, Read, Settle, Tabulate
-from peerdisco.dataset.plan.sql_steps import KEY, Filter, Join, Sort
-from peerdisco.dataset.plan.stages import StagePlan, copy_of, prune, stages_of
-from peerdisco.dataset.results import stored_tables
+from peerdisco.dataset.execution.session import Session
+from peerdisco.dataset.execution.tasks import Process
+from peerdisco.dataset.plan.describing import Description
+from peerdisco.dataset.plan.exchanges import Exchange, Sharing
+from peerdisco.dataset.plan.nodes import Node, rewritten, walk
+from peerdisco.dataset.plan.python_steps import Read
+from peerdisco.dataset.plan.rules import optimized
+from peerdisco.dataset.plan.sql_steps import Group, Join
+from peerdisco.dataset.plan.stages import NO_ROWS, PhysicalPlan, Stage, lower
 from peerdisco.dataset.sources import decoding
-from peerdisco.dataset.sources.json_lines import json_chunks
 from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.sources.statistics import of_size
 from peerdisco.dataset.sql.engine import planning_engine
-from peerdisco.dataset.sql.expressions import bounds
-from peerdisco.dataset.tables.schemas import empty, lowered, narrowed
-from peerdisco.functions.readers import arrow_reader, json_reader
+from peerdisco.dataset.tables.schemas import lowered
+from peerdisco.functions.readers import arrow_reader
+from peerdisco.messages import StageInput
 from peerdisco.program.per_process import per_process
 
-SMALL_BYTES = 16 << 20
-"""A side of a join whose files are smaller is broadcast unasked."""
-BROADCAST_BYTES_MAX, BROADCASTS_BYTES_MAX = 64 << 20, 120 << 20
-"""A larger table, or one that makes all of a query larger, is shuffled after all."""
-KEPT_BYTES_MAX = 64 << 20
-"""An earlier job of a query with smaller results stays, for its page."""
 LIBRARIES = ("duckdb", "numpy", "pyarrow")
 OPTIONS = (
     *("name", "peer", "show", "runner", "owner", "partitions", "split_size", "profile"),
@@ -64,28 +48,61 @@ OPTIONS = (
     *("retries", "retry_on", "timeout", "max_bad_records", "max_failed_inputs"),
 )
 """The options of actions; a job's others are the query's to set."""
+GROUP_TASKS_PER_SLOT = 2
+"""The tasks of a stage that calls a function for each group, so that uneven ones even out."""
+NO_INPUT = ("raw://nothing",)
+"""Gives a stage a task that reads no file."""
 
 
 class Result(NamedTuple):
-    """What a job has stored. The schema is None for objects, and where nothing has run."""
+    """What the job of a query has stored."""
 
-    name: str
+    job: Job
     urls: ResultUrls
-    schema: pa.Schema | None
+    schema: pa.Schema
 
-    def source(self, size: float, *, gives_rows: bool = False) -> Source:
-        read = Read(decoding.objects if gives_rows else decoding.tables, gives_rows, self.schema)
+    def source(self) -> Source:
+        """The source that reads these rows again."""
+        last = self.job.status().stages[-1]
         return Source(
-            self.name, self.urls, read, arrow_reader, self.schema, is_files=False, size=size
+            f"the result of {self.job.name}",
+            self.urls,
+            Read(decoding.tables, False, self.schema),
+            arrow_reader,
+            self.schema,
+            is_files=False,
+            statistics=of_size(last.bytes_out, last.records_out),
         )
 
 
-class Run:
-    """Runs one query. Its methods raise what `Job.run` and `Job.result` raise, and BadQuery.
+def planned(query: Node, cluster: Cluster) -> PhysicalPlan:
+    """Rewrite a query and lower it. Raises BadQuery."""
+    return lower(optimized(_with_statistics(query, cluster)))
 
-    Attributes:
-        jobs: The jobs so far.
-    """
+
+def explained(query: Node, cluster: Cluster) -> str:
+    """Describe the stages of a query. Raises BadQuery."""
+    return str(Description(planned(query, cluster)))
+
+
+def _with_statistics(query: Node, cluster: Cluster) -> Node:
+    """Look at the sources of a query with joins, and at the columns that its steps read."""
+    nodes = walk(query)
+    if not any(isinstance(node.step, Join) for node in nodes):
+        return query
+    sides = ((node.step, side) for node in nodes for side in range(len(node.inputs)))
+    compared = lowered(name for step, side in sides for name in step.reads(side))
+
+    def measured(node: Node, inputs: tuple[Node, ...]) -> Node:
+        if node.source is None:
+            return node.over(*inputs)
+        return replace(node, source=node.source.measured(cluster, compared))
+
+    return rewritten(query, measured)
+
+
+class Run:
+    """The options of one action. Raises TypeError for an unknown one."""
 
     def __init__(self, peer: Peer, options: Mapping[str, Any]) -> None:
         for name in options.keys() - set(OPTIONS):
@@ -95,218 +112,93 @@ class Run:
         self._name = self._options.pop("name", "dataset")
         self._show = self._options.pop("show", None)
         self._peer = self._options.pop("peer", peer)
+        self._is_inline = "runner" in self._options
         self.cluster = LazyCluster(self._peer)
         if isinstance(packages := self._options.get("packages"), list | tuple | set):
             self._options["packages"] = [*packages, *_lacking(packages)]
-        self._room = BROADCASTS_BYTES_MAX
-        self._count = 0
-        self.jobs: list[Job] = []
 
     def result(self, query: Node, **output: str) -> Result:
-        """Run a query, whose last job gets the options for an `output`."""
-        # Each task has only the types that it has learnt itself, and a result is one table.
-        root = copy_of(Node(Settle(), (query,)) if query.is_learning else query)
-        prune(root)
-        try:
-            for node in walk(root):
-                if isinstance(node.step, Join):
-                    self._broadcast(root, node, node.step)
-                elif isinstance(node.step, Sort) and node.step.count is None:
-                    if node is root:
-                        return self._sorted(root, node, node.step, output)
-                    self._replace(node, self._sorted(root, node, node.step, None))
-            return self._pipeline(root, output)
-        except KeyboardInterrupt:
-            self.jobs = []  # the last one goes on, and may need the others
-            raise
-        finally:
-            self.jobs = [job for job in self.jobs if job is self.jobs[-1] or not _purged(job)]
+        """Run a query, perhaps to an `output`. Raises as `Job.result` does, and BadQuery."""
+        plan = planned(query, self.cluster)
+        job = Job(self._name, self._peer).run(**self._arguments(plan, bool(output)), **output)
+        job.result(show=self._show)
+        if not self._is_inline:
+            show_warnings(job.cluster.events(job.name))
+        notes, found = partial(values_of_job, job), partial(findings_of, job)
+        schema = Bindings(planning_engine(), [plan.root], notes, found).schema(plan.root)
+        return Result(job, job.results()[1], schema)
 
-    def _size(self, node: Node) -> float:
-        sources = (one.source for one in walk(node) if isinstance(one.step, Read))
-        return float(sum(source.measured(self.cluster) for source in sources))
-
-    def _broadcast(self, root: Node, node: Node, join: Join) -> None:
-        """Compute a small side of a join, and put it into the graph as a table."""
-        if join.broadcast is False or join.how == "full":
-            return
-        side = 1
-        if not join.broadcast:
-            sides = (1, 0) if join.how == "inner" else (1,)
-            sizes = {one: self._size(node.inputs[one]) for one in sides}
-            if sizes[side := min(sides, key=sizes.__getitem__)] >= SMALL_BYTES:
-                return
-        given, wanted = node.inputs[side], join.needs(side, node.wanted)
-        if isinstance(given.step, Read) and given.source.is_files:
-            given = replace(given, wanted=None if wanted is None else sorted(wanted))
-        result = self._store(root, given)
-        if (table := self._fetched(result, wanted)) is not None:
-            given, node.step = Node(table, source=result.name), replace(join, whole_side=side)
-        node.inputs = (node.inputs[0], given) if side else (given, node.inputs[1])
-
-    def _fetched(self, result: Result, wanted: Any) -> Broadcast | None:
-        schema, size = narrowed(result.schema, wanted), 0
-        tables = [empty(schema)]
-        for table in stored_tables(result.urls, schema):
-            tables.append(table)
-            if (size := size + table.nbytes) > min(BROADCAST_BYTES_MAX, self._room):
-                return None
-        self._room -= size
-        return Broadcast(schema, serialized(pa.concat_tables(tables).combine_chunks()))
-
-    def _sorted(
-        self, root: Node, node: Node, sort: Sort, output: Mapping[str, str] | None
-    ) -> Result:
-        wanted = None if node.wanted is None else [*node.wanted, KEY]
-        node.inputs = (Node(sort.keyed(), node.inputs, wanted=wanted),)
-        keyed = self._store(root, node.inputs[0])
-        reduce = partial(without_sort_key, is_written=bool(output))
-        functions = {"map_reader": arrow_reader, "map": by_sort_key, "reduce": reduce}
-        arguments = {"input": keyed.urls, "sort": "total", "split_size": None, **functions}
-        result = self._job({**arguments, "max_bad_records": None}, [f"  {sort}"], output)
-        schema = keyed.schema and narrowed(
-            pa.schema(f for f in keyed.schema if f.name != KEY), None
-        )
-        return result._replace(schema=schema)
-
-    def _store(self, root: Node, node: Node) -> Result:
-        """Replace a node by its result; first those within it that others need too."""
-        if isinstance(node.step, Read) and node.source.reader is arrow_reader:
-            return Result(node.source.name, node.source.inputs, node.source.schema)
-        within = walk(node)
-        needed = {one for other in walk(root) if other not in within for one in other.inputs}
-        for shared in within[:-1]:
-            if shared in needed and not all(_only_reads(one) for one in walk(shared)):
-                self._store(root, shared)
-        result = self._pipeline(node, None)
-        self._replace(node, result)
-        return result
-
-    def _replace(self, node: Node, result: Result) -> None:
-        node.source = result.source(self.stored_bytes(), gives_rows=node.gives_rows)
-        node.step, node.inputs = node.source.read, ()
-
-    def stored_bytes(self) -> float:
-        """The size of the last job's results."""
-        return self.jobs[-1].status().stages[-1].bytes_out
-
-    def _pipeline(self, query: Node, output: Mapping[str, str] | None) -> Result:
-        root = copy_of(query)
-        prune(root)
-        _tell_readers(root)
-        stages = stages_of(root)
-        names = [_stage_name(number, stage) for number, stage in enumerate(stages)]
-        texts = ["\n".join(stage.lines()) for stage in stages]
-        lines = [
-            f"  stage {name}{''.join(f', {k}={v}' for k, v in (stage.resources or {}).items())}:"
-            + f"\n{text}".replace("\n", "\n    ")
-            for name, stage, text in zip(names, stages, texts, strict=True)
-        ]
-        reads = {input_name(node): node for node in walk(root) if isinstance(node.step, Read)}
-        arguments, readers = self._inputs(reads)
-        arguments["pipeline"] = [
-            (
-                "group_label" if stage.is_shuffled else "split",
-                Stage(
-                    name,
-                    process=_process(stage, following, reads, root, output),
-                    input_chain=readers if stage is stages[0] else (),
-                    combine=True,
-                    description=text,
-                    **(stage.resources or {}),
+    def _arguments(self, plan: PhysicalPlan, is_written: bool) -> dict[str, Any]:
+        inputs = dict(self._inputs(plan))
+        readers = {name: one.reader for name, one in inputs.items()}
+        description, pipeline = Description(plan), []
+        for name, stage in zip(description.names, plan.stages, strict=True):
+            is_first = stage is plan.stages[0]
+            made = pipelines.Stage(
+                name,
+                process=Process(
+                    stage.program, stage is plan.stages[-1], is_written, per_process(Session)
                 ),
+                input_chain=readers if is_first else (),
+                combine=True,
+                description="\n".join(description.lines(stage)),
+                **(stage.resources or {}),
+                _spec={
+                    "inputs": tuple(_listed(stage, inputs)),
+                    "decisions": tuple(description.decisions(stage)),
+                    "tasks_min": self._tasks_min(stage),
+                    "divides": _may_divide(stage),
+                },
             )
-            for name, text, stage, following in zip_longest(names, texts, stages, stages[1:])
-        ]
-        for node in walk(root):
-            node.source, node.resources = None, {}
-        result = self._job(arguments, lines, output)
-        return result._replace(schema=self._schema(root) if root.is_typed else None)
+            pipeline.append(
+                ("split" if is_first or stage.is_shuffled is False else "group_label", made)
+            )
+        arguments = {
+            **self._options,
+            "pipeline": pipeline,
+            "inputs": {name: one.inputs for name, one in inputs.items()},
+            "encoding": {name: one.encoding or None for name, one in inputs.items()},
+        }
+        if all(one.stored is None for one in inputs.values()):
+            arguments["split_size"] = None
+        return arguments
 
-    def _inputs(self, reads: Mapping[str, Node]) -> tuple[dict[str, Any], dict[str, Any]]:
-        """The options of a job that reads these sources, and the reader of each input."""
-        inputs, readers = {}, {}
-        for name, node in reads.items():
+    def _inputs(self, plan: PhysicalPlan) -> Iterator[tuple[str, Source]]:
+        """The named inputs of the job, each with the reader for its wanted columns."""
+        nothing = Source("nothing", NO_INPUT, Read(decoding.as_read, True))
+        for name in dict.fromkeys(one.name for stage in plan.stages for one in stage.inputs):
+            if (node := plan.reads.get(name)) is None or (source := node.source) is None:
+                yield name, nothing
+                continue
             wanted = node.wanted
             if wanted is not None and self._options.get("max_bad_records"):
-                wanted = lowered([*wanted, *node.source.read.declared])
-            if node.source.inputs:
-                inputs[name], readers[name] = node.source.inputs, node.source.reader_for(wanted)
-            if node.source.may_lack_tasks(self.cluster):
-                inputs[name + NO_ROWS], readers[name + NO_ROWS] = ["raw://nothing"], None
-        encodings = {node.source.encoding for node in reads.values()} - {None}
-        if len(encodings) > 1:
-            raise BadJob("one job reads texts of one encoding: persist() the others first")
-        arguments = {"inputs": inputs, "encoding": "".join(encodings) or None}
-        if all(node.source.stored is None for node in reads.values()):
-            arguments["split_size"] = None
-        return arguments, readers
+                wanted = lowered([*wanted, *source.read.declared])
+            if source.inputs:
+                yield name, replace(source, reader=source.reader_for(wanted))
+            if source.may_lack_tasks(self.cluster):
+                yield name + NO_ROWS, nothing
 
-    def _job(
-        self, arguments: Mapping[str, Any], _lines: Sequence[str], output: Mapping[str, str] | None
-    ) -> Result:
-        """Run a job, which is the query's last unless `output` is None."""
-        self._count += 1
-        name = self._name if output is not None else f"{self._name}-part{self._count}"
-        options = {**self._options, **arguments, **(output or {})}
-        resumed = getattr(options.get("resume"), "name", options.get("resume")) or ""
-        if _part(resumed) != _part(f"{name}@"):
-            options |= {"resume": None, "recompute_from": None}
-        if (allowed := options.get("max_bad_records") or 0) >= 1:  # it is for the whole query
-            options["max_bad_records"] = allowed - sum(j.status().bad_records for j in self.jobs)
-        job = Job(name, self._peer).run(**options)
-        self.jobs.append(job)
-        job.result(show=self._show)
-        if "runner" not in options:
-            show_warnings(job.cluster.events(job.name))
-        return Result(f"the result of {name}", job.results()[1], None)
-
-    def _schema(self, root: Node) -> pa.Schema | None:
-        """The schema of the last job's result, with the types that its tasks have learnt."""
-        notes, found = partial(values_of_job, self.jobs[-1]), partial(findings_of, self.jobs[-1])
-        return Bindings(planning_engine(), [root], notes, found).schema(root)
+    def _tasks_min(self, stage: Stage) -> int:
+        has_groups = any(isinstance(node.step, Group) and node.step.keys for node in stage.nodes)
+        if self._is_inline or self._options["partitions"] != "auto" or not has_groups:
+            return 0
+        return GROUP_TASKS_PER_SLOT * self.cluster.slots()
 
 
-class Explanation(Run):
-    """Describes the jobs of a query in `lines`, and runs none."""
-
-    def __init__(self, peer: Peer) -> None:
-        super().__init__(peer, {})
-        self.lines: list[str] = []
-
-    def _job(self, _arguments: object, lines: Sequence[str], _output: object) -> Result:
-        self._count += 1
-        self.lines += [f"job {self._count}", *lines]
-        return Result(f"the result of job {self._count}", ResultUrls([], self.cluster), None)
-
-    def _fetched(self, result: Result, _wanted: Any) -> Broadcast:
-        return Broadcast(result.schema, b"")
-
-    def _schema(self, root: Node) -> pa.Schema | None:
-        return known_schema(root)
-
-    def stored_bytes(self) -> float:
-        return 0
+def _listed(stage: Stage, inputs: Mapping[str, Source]) -> Iterator[StageInput]:
+    for one in stage.inputs:
+        for name in filter(inputs.__contains__, (one.name, one.name + NO_ROWS)):
+            yield StageInput(name, one.within, one.beyond)
 
 
-def _only_reads(node: Node) -> bool:
-    """Whether repeating a step costs less than storing its rows, and cannot give others."""
-    return isinstance(node.step, Read | Tabulate | Settle)
-
-
-def _part(job: str) -> list[str]:
-    return re.findall(r"-part\d+@", job)
-
-
-def _purged(job: Job) -> bool:
-    """Purge a job whose large results have been used, unless it has counted or skipped any."""
-    with suppress(PeerdiscoError):
-        status = job.status()
-        has_news = status.counters or status.bad_records or any(s.skipped for s in status.stages)
-        if status.stages[-1].bytes_out > KEPT_BYTES_MAX and not has_news:
-            job.purge()
-            return True
-    return False
+def _may_divide(stage: Stage) -> bool:
+    """Whether several tasks can share a heavy partition of a stage."""
+    steps = (node.step for node in stage.program.inputs.values())
+    return any(
+        isinstance(step, Exchange)
+        and (step.arrival, step.sharing) == (stage.program.number, Sharing.PART)
+        for step in steps
+    )
 
 
 def _lacking(packages: Iterable[object]) -> Iterator[str]:
@@ -314,55 +206,3 @@ def _lacking(packages: Iterable[object]) -> Iterator[str]:
     for name in LIBRARIES:
         if name not in named:  # DuckDB must read the SQL that this one has printed
             yield f"{name}=={import_module(name).__version__}" if name == "duckdb" else name
-
-
-def _tell_readers(root: Node) -> None:
-    """Let Parquet skip what the filters after it exclude, and JSON what no function gets."""
-    readers: dict[Node, list[Node]] = {node: [] for node in walk(root)}
-    for node in readers:
-        for one in node.inputs:
-            readers[one].append(node)
-    for node, following in readers.items():
-        if isinstance(node.step, Read) and node.source.stored is not None:
-            found: list[tuple[str, str, Any]] = []
-            while len(following) == 1 and isinstance(step := following[0].step, Filter):
-                found += bounds(step.condition, node.source.stored)
-                following = readers[following[0]]
-            node.source = replace(node.source, bounds=found)
-        is_unread = len(following) == 1 and getattr(following[0].step, "is_irregular", False)
-        if is_unread and isinstance(node.step, Read) and node.source.reader is json_reader:
-            node.step = replace(node.step, gives_rows=False)
-            node.source = replace(node.source, reader=partial(json_chunks, wanted=node.wanted))
-
-
-def _stage_name(number: int, stage: StagePlan) -> str:
-    if not number:
-        return "read"
-    steps = (node.step for node in stage.nodes if not isinstance(node.step, Exchange | Settle))
-    step = next(filter(str, steps), "write")
-    words = ["join"] if isinstance(step, Join) else str(step).split()
-    return f"{words[0]}{number}"
-
-
-def _process(
-    stage: StagePlan,
-    following: StagePlan | None,
-    reads: Mapping[str, Node],
-    root: Node,
-    output: Mapping[str, str] | None,
-) -> DatasetStage:
-    arriving = [*stage.nodes, *stage.carried]
-    exchanges = {node.step.name: node for node in arriving if isinstance(node.step, Exchange)}
-    shuffled = None
-    if following is not None and following.is_shuffled:
-        shuffled = [node for node in following.nodes if isinstance(node.step, Exchange)]
-    return DatasetStage(
-        walk(*arriving, *stage.sent),
-        stage.nodes,
-        exchanges or reads,
-        stage.sent if following else [root],
-        shuffled,
-        bool(output) and not following,
-        per_process(Session),
-        is_final=output is not None and not following,
-    )

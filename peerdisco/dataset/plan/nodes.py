@@ -1,102 +1,54 @@
-"""`Node`: a step with its inputs, and `bound`, which finds its schema from theirs.
+"""`Node`: a step with its inputs. The nodes of a dataset are its *logical plan*.
 
-The client binds what it can, so that mistakes show at the call. Tasks bind the rest by the same
-rules, once an earlier stage has learnt the types. Next: `stages.py`.
+A plan never changes: rules return another one. A node that two steps read is *shared*, and is
+computed once. Next: `binding.py`, which finds the schemas, and `rules.py`.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
-from functools import cache
-from typing import Any, NamedTuple
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import pyarrow as pa
-from duckdb.sqltypes import DuckDBPyType
 
-from peerdisco.client.warnings import did_you_mean
-from peerdisco.dataflow.columns.json_types import JSON
-from peerdisco.dataflow.columns.nesting import types_within
-from peerdisco.dataset.plan.python_steps import (
-    Broadcast,
-    Exchange,
-    Function,
-    Limit,
-    Read,
-    RowFunction,
-    Settle,
-    Tabulate,
-)
-from peerdisco.dataset.plan.sql_steps import (
-    EVERY,
-    Aggregate,
-    PartialAggregate,
-    Project,
-    SqlStep,
-    Step,
-    columns_of,
-)
-from peerdisco.dataset.sql.engine import Engine, quoted
-from peerdisco.dataset.sql.types import AS_TEXT, result_type
-from peerdisco.dataset.sql.uses import check_uses, computable, is_function
-from peerdisco.dataset.tables.schemas import (
-    FILLER,
-    UNKNOWN,
-    WAS_ENUM,
-    Wanted,
-    lowered,
-    names_of,
-    narrowed,
-    unified,
-)
-from peerdisco.errors import BadQuery
+from peerdisco.dataset.plan.exchanges import Exchange
+from peerdisco.dataset.plan.python_steps import Function, Limit, Read, RowFunction, Tabulate
+from peerdisco.dataset.plan.sql_steps import PartialAggregate, Step
+from peerdisco.dataset.tables.schemas import Wanted
+
+if TYPE_CHECKING:
+    from peerdisco.dataset.sources.source import Source
 
 
-class Binding(NamedTuple):
-    """The schema of a node; for SQL also its statement, and the schemas that this reads.
-
-    It `is_fusible` if the statement gives its columns as DuckDB would get them from a table.
-    """
-
-    schema: pa.Schema
-    statement: str = ""
-    inputs: tuple[pa.Schema, ...] = ()
-    is_fusible: bool = True
-
-
-@dataclass(eq=False, repr=False)
+@dataclass(frozen=True, eq=False, repr=False)
 class Node:
-    """A step of a query. Those of a dataset never change: a run works on copies.
+    """A step of a query, and the nodes whose rows it gets.
 
     Attributes:
-        binding: None while the schema is unknown, and for Python objects.
+        schema: None while it is unknown, and for Python objects.
         wanted: The columns that later steps need.
-        number: Its place among the nodes of its job.
         depth: The most steps that lead to it.
-        source: Of a `Read`. Like `resources`, it is not sent to the tasks.
+        source: What a `Read` reads.
+        resources: What a function asks for.
     """
 
     step: Step
-    inputs: tuple[Node, ...] = ()
-    binding: Binding | None = None
+    inputs: tuple[Self, ...] = ()
+    schema: pa.Schema | None = None
     wanted: Wanted = None
-    number: int = 0
     depth: int = 0
-    source: Any = None
+    source: Source | None = None
     resources: Mapping[str, Any] = field(default_factory=dict)
-
-    @property
-    def _passes_rows_on(self) -> bool:
-        is_filter = isinstance(self.step, RowFunction) and self.step.method == "filter"
-        return is_filter or isinstance(self.step, Exchange | Limit)
 
     @property
     def gives_rows(self) -> bool:
         """Whether it gives Python objects, and not tables."""
         if self._passes_rows_on:
             return self.inputs[0].gives_rows
-        return isinstance(self.step, RowFunction) or getattr(self.step, "gives_rows", False)
+        if isinstance(self.step, Read):
+            return self.step.gives_rows
+        return isinstance(self.step, RowFunction)
 
     @property
     def is_typed(self) -> bool:
@@ -114,185 +66,59 @@ class Node:
             return self.inputs[0].is_learning
         return isinstance(self.step, Tabulate) and self.step.schema is None
 
+    @property
+    def is_guessed(self) -> bool:
+        """Whether it reads a source whose types its tasks may still widen."""
+        return isinstance(self.step, Read) and self.step.guess is not None
 
-def walk(*roots: Node) -> list[Node]:
+    @property
+    def _passes_rows_on(self) -> bool:
+        is_filter = isinstance(self.step, RowFunction) and self.step.method == "filter"
+        return is_filter or isinstance(self.step, Exchange | Limit)
+
+    def over(self, *inputs: Self) -> Self:
+        """The same step over other inputs, which have the same columns."""
+        return self if inputs == self.inputs else replace(self, inputs=inputs)
+
+    def needs(self, side: int) -> Wanted:
+        """The columns that it needs of an input."""
+        needed = self.step.needs(side, self.wanted)
+        return None if needed is None else sorted(needed)
+
+
+N = TypeVar("N", bound=Node)
+
+
+def walk(*roots: N) -> list[N]:
     """Nodes and all that they are made of, each once and after its inputs."""
-    found: dict[Node, None] = {}
-
-    def visit(node: Node) -> None:
-        if node not in found:
-            for one in node.inputs:
-                visit(one)
+    found: dict[N, None] = {}
+    path = [(root, False) for root in reversed(roots)]
+    while path:
+        node, has_inputs = path.pop()
+        if has_inputs:
             found[node] = None
-
-    for root in roots:
-        visit(root)
+        elif node not in found:
+            path += [(node, True), *((one, False) for one in reversed(node.inputs))]
     return list(found)
 
 
-def input_name(read: Node) -> str:
-    """The name of a source among the inputs of its job."""
-    return f"input{read.number}"
+def readers_in(root: Node) -> dict[Node, list[Node]]:
+    """For each node of a plan, the nodes that read it: once for each side."""
+    readers: dict[Node, list[Node]] = {node: [] for node in walk(root)}
+    for node in readers:
+        for one in node.inputs:
+            readers[one].append(node)
+    return readers
 
 
-def known_schema(node: Node) -> pa.Schema | None:
-    """The schema of a node, if it is bound."""
-    return node.binding.schema if node.binding else None
-
-
-def bound(
-    node: Node, engine: Engine, schema_of: Callable[[Node], pa.Schema | None] = known_schema
-) -> Binding | None:
-    """Bind a node; None if a schema that it depends on is unknown. Raises BadQuery."""
-    step = node.step
-    if isinstance(step, Read | Broadcast | Tabulate):
-        return None if step.schema is None else Binding(narrowed(step.schema, node.wanted))
-    if not node.is_typed or None in (schemas := list(map(schema_of, node.inputs))):
-        return None
-    if not isinstance(step, SqlStep):
-        return Binding(unified(narrowed(schema, node.wanted) for schema in schemas))
-    given = own = tuple(_with_asked(step, side, schema) for side, schema in enumerate(schemas))
-    if isinstance(step, Aggregate) and step.division:  # its types follow from the rows, not parts
-        partial = node.inputs[0]
-        partial = partial.inputs[0] if isinstance(partial.step, Exchange) else partial
-        own = (_with_asked(step, 0, schema_of(partial.inputs[0])),)
-    inputs, typed = (
-        tuple(computable(schema, step.uses(side)) for side, schema in enumerate(some))
-        for some in (given, own)
-    )
-    try:
-        _check_columns(step, typed)
-        statement = step.statement(engine, *typed)
-        columns = columns_of(engine, statement, *typed)
-        if isinstance(step, Aggregate) and step.division:
-            statement = step.merging(engine, *typed)
-        results = {one.name: _result(step, one, kind, own) for one, kind in columns}
-        made = [one for one, _ in results.values()]
-        check_uses(step.uses(0), [*made, *typed[0]])  # a result may use those before it
-        schema = narrowed(unified([pa.schema(made)]), node.wanted)
-        if isinstance(step, PartialAggregate):
-            _check_parts(step, node.inputs[0], made)
-    except BadQuery as error:
-        raise BadQuery(f"{step}: {' '.join(_explained(str(error), step, typed))}") from None
-    selected = (
-        f"{'NULL' if name == FILLER else results[name][1]} AS {quoted(name)}"
-        for name in schema.names
-    )
-    statement = f"SELECT {', '.join(selected)} FROM ({statement})"
-    return Binding(schema, statement, inputs, is_fusible=typed == own)
-
-
-def bound_early(node: Node, engine: Engine) -> Binding | None:
-    """Bind a node before its job runs; None also if it needs the type of an unseen column."""
-
-    @cache
-    def with_nulls(one: Node) -> pa.Schema | None:
-        unseen = one.step.unseen if isinstance(one.step, Read) else ()
-        binding = bound(one, engine, with_nulls)
-        return binding and pa.schema(
-            f.with_type(pa.null()) if f.name in unseen else f for f in binding.schema
-        )
-
-    try:
-        return bound(node, engine)
-    except BadQuery as error:
-        if not has_unseen(node):
-            raise
-        try:
-            with_nulls(node)
-        except BadQuery:
-            raise error from None
-    return None
+def rewritten(root: Node, rewrite: Callable[[Node, tuple[Node, ...]], Node]) -> Node:
+    """Rewrite a plan from its sources up; `rewrite` gets each node, and its rewritten inputs."""
+    made: dict[Node, Node] = {}
+    for node in walk(root):
+        made[node] = rewrite(node, tuple(made[one] for one in node.inputs))
+    return made[root]
 
 
 def has_unseen(*roots: Node) -> bool:
     """Whether some nodes read a CSV with a column of which the sample had no value."""
     return any(isinstance(node.step, Read) and node.step.unseen for node in walk(*roots))
-
-
-def _check_columns(step: SqlStep, inputs: tuple[pa.Schema, ...]) -> None:
-    for side, schema in enumerate(inputs):
-        check_uses(step.uses(side), schema)
-        known = set(lowered(schema.names))
-        missing = [key for key in step.shuffle_keys(side) or () if key.lower() not in known]
-        names = iter(step.results if isinstance(step, Project | Aggregate) else ())
-        for one in step.expressions:
-            missing += (use.column for use in one.uses if use.column.lower() not in known)
-            known.add(next(names, "").lower())  # a result may use those before it
-        for name in filter(is_function, missing):
-            raise BadQuery(f'column "{name}" not found')
-
-
-def _check_parts(step: PartialAggregate, given: Node, parts: list[pa.Field]) -> None:
-    """Refuse the least of dictionaries whose keys are in the order in which they were learnt."""
-    is_learnt = given.is_learning or isinstance(given.step, Settle)
-    if is_learnt and step.whole.division and step.whole.division.is_plain:
-        kinds = (k for one in parts[len(step.whole.keys) :] for k in types_within(one.type))
-        if any(map(pa.types.is_struct, kinds)):
-            raise BadQuery("to compare dictionaries, order their keys in schema=")
-
-
-def _with_asked(step: Step, side: int, schema: pa.Schema) -> pa.Schema:
-    """Give a schema of which nothing is known the columns that a step reads."""
-    for name in step.reads(side) if UNKNOWN in schema.names else ():
-        if name.lower() not in lowered([*schema.names, *EVERY]):
-            schema = schema.append(pa.field(name, pa.null()))
-    return schema
-
-
-def _result(
-    step: SqlStep, made: pa.Field, sql_type: DuckDBPyType, inputs: tuple[pa.Schema, ...]
-) -> tuple[pa.Field, str]:
-    """A column and its SQL, with the same type whether or not the next step runs in this task."""
-    name, origin, kind = quoted(made.name), step.origin(made.name), str(sql_type)
-    used, fields = lowered(origin.columns), [one for schema in inputs for one in schema]
-    sources = [one for one in fields if one.name.lower() in used]
-    if origin.is_column and sources:
-        return sources[0].with_name(made.name), name
-    if kind.endswith("HUGEINT"):  # as sums of integers are
-        if isinstance(step, PartialAggregate):
-            return made, f"{name}::DECIMAL(38, 0)"
-        return made.with_type(pa.int64()), f"{name}::BIGINT"
-    # An expression may reach any column that the step reads, through an earlier result.
-    reached = lowered(name for side in range(len(inputs)) for name in step.reads(side))
-    read = [k for one in fields if one.name.lower() in reached for k in types_within(one.type)]
-    if (
-        kind.startswith(AS_TEXT)
-        and not kind.endswith("]")
-        and not (kind == "JSON" and JSON in read)
-    ):
-        mark = {WAS_ENUM: b""} if kind.startswith("ENUM") else None
-        return pa.field(made.name, pa.string(), metadata=mark), f"{name}::VARCHAR"
-    made = pa.field(made.name, result_type(made.type, sql_type, read))
-    zones = [one.type.tz for one in sources if getattr(one.type, "tz", None)]
-    if zones and getattr(made.type, "tz", None):
-        return made.with_type(pa.timestamp(made.type.unit, zones[0])), name
-    # Beyond 292 years, hours would overflow on their way to Arrow.
-    return made, f"in_days({name})" if kind == "INTERVAL" else name
-
-
-def _explained(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> Iterator[str]:
-    """Put what DuckDB says about our statement into words about the user's step."""
-    missing = re.search(r"""olumn ["'](.*?)["']( not found| referenced that exists|$)""", message)
-    results = step.results if isinstance(step, Project | Aggregate) else {}
-    is_own = missing and missing[1] in results and missing[1] not in step.reads(0)
-    if missing and is_own and results[missing[1]].unnests:
-        yield (
-            "unnest makes several columns of a struct, and each result is one: take its fields "
-            "one by one, as in city='home.city'"
-        )
-    elif missing:
-        known = [name for schema in inputs for name in names_of(schema)]
-        yield f"there is no column {missing[1]!r}{did_you_mean(missing[1], known) or '.'}"
-        if quoted(missing[1]) in str(step):
-            yield "A text needs 'single quotes'."
-        elif not missing[1].replace(" ", "").isidentifier():
-            yield "An expression needs a name, as in with_columns(total='a + b')."
-    elif re.search(r"""[&|~]"?\(BOOLEAN""", message):
-        yield "SQL writes &, | and ~ of conditions as and, or and not."
-    else:
-        yield message
-    for side, schema in enumerate(inputs):
-        for one in schema:
-            if one.type == pa.null() and one.name.lower() in lowered(step.reads(side)):
-                yield f"\nNo row has a value for {one.name!r}; schema= can give it a type."

@@ -1,4 +1,4 @@
-"""The steps of a query that are not SQL: reading, the user's functions, and moving rows."""
+"""The steps of a query that are not SQL: reading, the user's functions, and types."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pyarrow import compute
 
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataflow.snapshot_records import copied
-from peerdisco.dataset.plan.sql_steps import KEY, Keys, Partitioning, Step
+from peerdisco.dataset.plan.sql_steps import KEY, Step
 from peerdisco.dataset.sql.engine import BATCH_ROWS
 from peerdisco.dataset.tables.batches import FORMATS, Batch
 from peerdisco.dataset.tables.rows import chunk_of, concatenated, fitted, in_tables, table_of
@@ -57,14 +57,6 @@ class Read(Step):
     @property
     def unseen(self) -> Collection[str]:
         return self.guess.unseen if self.guess else ()
-
-
-@dataclass(frozen=True)
-class Broadcast(Step):
-    """A table that is sent with the job, as a stream of Arrow."""
-
-    schema: pa.Schema
-    data: bytes
 
 
 @dataclass(frozen=True)
@@ -297,10 +289,6 @@ class Settle(Step):
         return "apply the learnt types"
 
 
-Write = Settle
-"""Its name in the packs of 0.4.0."""
-
-
 @dataclass(frozen=True)
 class Limit(Step):
     """The first rows of each task."""
@@ -316,21 +304,3 @@ class Limit(Step):
             yield table[:left]
             if (left := left - len(table)) <= 0:
                 return
-
-
-@dataclass(frozen=True)
-class Exchange(Step):
-    """Brings rows from one stage to a later one.
-
-    Attributes:
-        name: That of the tables between the stages.
-        keys: As `Step.shuffle_keys` returns them.
-        drops_nulls: Whether rows with a null key are not needed, since they join nothing.
-    """
-
-    name: str
-    keys: Keys | None
-    drops_nulls: bool = False
-
-    def partitioning(self, *_: Partitioning) -> Partitioning:
-        return None if self.keys is None else tuple(lowered([key]) for key in self.keys)

@@ -1,6 +1,6 @@
 """The steps of a query that are SQL: the columns that each needs, and its statement.
 
-A step is a value that knows nothing of its inputs. Next: `nodes.py`, which joins steps to a graph;
+A step is a value that knows nothing of its inputs. Next: `nodes.py`, which joins steps to a plan;
 `python_steps.py` has the others.
 """
 
@@ -129,9 +129,10 @@ def _shown(terms: Iterable[Expression]) -> str:
 
 @dataclass(frozen=True)
 class Filter(SqlStep):
-    """The rows for which a condition holds."""
+    """The rows for which a condition holds; it `is_moved` if the user has put it elsewhere."""
 
     condition: Expression
+    is_moved: bool = False
 
     def __str__(self) -> str:
         return f"filter {self.condition.shown}"
@@ -186,6 +187,21 @@ class Project(SqlStep):
             return f"SELECT NULL AS {quoted(FILLER)} FROM {FIRST}"
         inner = f"SELECT {', '.join([*others, *made])} FROM {FIRST}"
         return f"SELECT {_listed(places.values())} FROM ({inner})"
+
+
+@dataclass(frozen=True)
+class Arrange(SqlStep):
+    """The columns in the order and spelling that they had before joins were reordered."""
+
+    names: Keys
+
+    def __str__(self) -> str:
+        return ""
+
+    def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
+        given = lowered(schemas[0].names)
+        names = [quoted(name) for name in self.names if name.lower() in given]
+        return f"SELECT {', '.join(f'{name} AS {name}' for name in names) or '*'} FROM {FIRST}"
 
 
 @dataclass(frozen=True)
@@ -327,7 +343,7 @@ class Distinct(SqlStep):
 
 @dataclass(frozen=True)
 class Sort(SqlStep):
-    """Rows in an order: all, which takes a job of its own, or the first `count`."""
+    """Rows in an order: all, or the first `count`."""
 
     order: Sequence[Expression]
     count: int | None = None
@@ -354,6 +370,26 @@ class Sort(SqlStep):
         text = f"create_sort_key({terms}, row_number() OVER (), 'ASC NULLS LAST')"
         key = Expression(text, _shown(self.order), tuple(self.reads(0)), uses=tuple(self.uses(0)))
         return Project({KEY: key}, keeps_others=True)
+
+
+@dataclass(frozen=True)
+class SortRange(SqlStep):
+    """Ends a `Sort` of all rows: each task orders its range of `KEY`, and drops that column."""
+
+    whole: Sort
+
+    def __str__(self) -> str:
+        return str(self.whole)
+
+    def shuffle_keys(self, _side: int) -> Keys:
+        return (KEY,)
+
+    def partitioning(self, *_: Partitioning) -> Partitioning:
+        return None
+
+    def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
+        others = _listed(name for name in schemas[0].names if name != KEY)
+        return f"SELECT {others or f'NULL AS {quoted(FILLER)}'} FROM {FIRST} ORDER BY {quoted(KEY)}"
 
 
 def drawn_once(step: Distinct | Sort) -> list[Step]:
@@ -396,17 +432,11 @@ class Group(SqlStep):
 
 @dataclass(frozen=True)
 class Join(SqlStep):
-    """Rows of two inputs with equal keys.
-
-    Attributes:
-        broadcast: What the user has asked for.
-        whole_side: The input of which every task has all rows, once that is decided.
-    """
+    """Rows of two inputs with equal keys; `broadcast` is what the user has asked for."""
 
     keys: tuple[Keys, Keys]
     how: str
     broadcast: bool | None
-    whole_side: int | None = None
 
     def __str__(self) -> str:
         pairs = (a if a == b else f"{a} = {b}" for a, b in zip(*self.keys, strict=True))
@@ -428,8 +458,8 @@ class Join(SqlStep):
     def needs(self, side: int, wanted: Wanted) -> Wanted:
         return super().needs(side, () if side and self.only_filters else wanted)
 
-    def shuffle_keys(self, side: int) -> Keys | None:
-        return self.keys[side] if self.whole_side is None else None
+    def shuffle_keys(self, side: int) -> Keys:
+        return self.keys[side]
 
     def partitioning(self, *inputs: Partitioning) -> Partitioning:
         left, right = inputs
@@ -437,7 +467,7 @@ class Join(SqlStep):
             return None
         if self.how == "inner" and left and right:
             return tuple(a | b for a, b in zip(left, right, strict=True))
-        return right if self.whole_side == 0 else left
+        return left
 
     def origin(self, name: str) -> Expression:
         is_merged = self.how == "full" and name.lower() in self._common_keys

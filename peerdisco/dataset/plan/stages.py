@@ -1,154 +1,276 @@
-"""Cuts the graph of one job into the stages of a pipeline.
+"""`lower`: from a logical plan to the stages of one job, which are its *physical plan*.
 
-A stage takes every step that can run on what it has. Another one begins for a shuffle, for other
-resources, or for steps that wait until types are learnt. What a later stage needs is *carried*
-through those between. Next: `tasks.py`, which runs a stage.
+Each fragment gets the latest stage in which it can run, so a source is read just before it is
+needed. The stages suffice even if every join is a shuffle. Where a side is broadcast, tasks bypass
+the exchange and run the next fragment early; and a source is then read so much later that its rows
+need not be carried. Next: `describing.py`, and `execution/tasks.py`, which runs a stage.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from peerdisco.dataset.plan.nodes import Node, bound_early, walk
-from peerdisco.dataset.plan.python_steps import Broadcast, Exchange, Function, Read
-from peerdisco.dataset.plan.sql_steps import EVERY, Join, PartialAggregate, Partitioning
-from peerdisco.dataset.sql.engine import planning_engine
-from peerdisco.dataset.tables.schemas import is_wanted, lowered
+from peerdisco.dataset.plan.binding import Binding, bound_early
+from peerdisco.dataset.plan.exchanges import (
+    Exchange,
+    LargeSide,
+    Ranges,
+    Result,
+    Sharing,
+    SmallSide,
+)
+from peerdisco.dataset.plan.fragments import Fragment, Fragments
+from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.python_steps import Read, Settle
+from peerdisco.dataset.plan.sql_steps import Step
+from peerdisco.messages import StageInput
+
+NO_ROWS = " (no rows)"
+"""Ends the name of an input that only gives a source without content a task."""
+
+
+@dataclass(frozen=True, eq=False, repr=False)
+class Operator(Node):
+    """A node as tasks get it: without source and resources, which would change cache keys.
+
+    Attributes:
+        number: Its place among the operators of its job.
+        binding: None while the schema is unknown, and for Python objects.
+    """
+
+    number: int = 0
+    binding: Binding | None = None
+
+    @property
+    def name(self) -> str:
+        """That of a source among the job's inputs, or of an exchange's tables."""
+        return self.step.name if isinstance(self.step, Exchange) else f"input{self.number}"
+
+
+@dataclass(frozen=True, eq=False)
+class Program:
+    """What the tasks of a stage know. Each runs the operators for which it gets rows.
+
+    Attributes:
+        graph: Its operators and all before them, each after its inputs, so that pickles stay flat.
+        inputs: The sources and exchanges that it reads or carries, by their names.
+        operators: All that may run here, with the exchanges that they feed.
+        bypassable: The exchanges that its tasks bypass if the other side is broadcast.
+        shuffles: Whether a task of the next stage reads some labels of all tasks, not all of one.
+    """
+
+    number: int
+    graph: Sequence[Operator]
+    inputs: Mapping[str, Operator]
+    operators: Sequence[Operator]
+    bypassable: Sequence[Operator]
+    shuffles: bool
 
 
 @dataclass(eq=False)
-class StagePlan:
-    """What the tasks of one stage do.
+class Stage:
+    """A stage on the client.
 
     Attributes:
-        is_shuffled: Whether a task reads some keys of all tasks before, and not all of one.
-        resources: None until the stage has a function, which chooses them.
-        nodes: Each after its inputs; they include the exchanges that end here.
-        sent: The exchanges that begin here.
-        carried: Those that begin before and end later.
+        nodes: The steps and outgoing exchanges of its fragments.
+        is_shuffled: Whether a task reads some labels of all tasks before; None if either will do.
+        resources: None if it has no fragment.
+        inputs: The inputs of the job that it reads, perhaps depending on the sizes of small sides.
     """
 
-    is_shuffled: bool = False
+    nodes: list[Operator] = field(default_factory=list)
+    is_shuffled: bool | None = None
     resources: Mapping[str, Any] | None = None
-    nodes: list[Node] = field(default_factory=list)
-    sent: list[Node] = field(default_factory=list)
-    carried: list[Node] = field(default_factory=list)
+    inputs: list[StageInput] = field(default_factory=list)
+    program: Program = field(init=False)
 
-    def lines(self) -> Iterator[str]:
-        """Describe the stage, a step in each line."""
-        for node in self.nodes:
-            if isinstance(node.step, Read):
-                yield node.source.described(node.wanted)
-            elif isinstance(node.step, Join) and node.step.whole_side is not None:
-                yield f"{node.step}, with {node.inputs[node.step.whole_side].source} broadcast"
-            elif not isinstance(node.step, Exchange) and (text := str(node.step)):
-                yield text
-            for one in self.sent:
-                if one.inputs[0] is node:
-                    yield f"  {_destination(one)}"
-        yield from (f"carry the rows that {_destination(one)}" for one in self.carried)
-
-
-def _destination(node: Node) -> str:
-    assert isinstance(node.step, Exchange)
-    if (keys := node.step.keys) is None:
-        return "go to a later stage"
-    by = "all columns" if keys == EVERY else ", ".join(keys)
-    return f"shuffle by {by}" if keys else "go to one task"
-
-
-def copy_of(root: Node) -> Node:
-    """Copy a graph, to change it."""
-    copies: dict[Node, Node] = {}
-    for node in walk(root):
-        copies[node] = replace(node, inputs=tuple(copies[one] for one in node.inputs))
-    return copies[root]
-
-
-def prune(root: Node) -> None:
-    """Let each node give only the columns that the root needs of it."""
-    needs: dict[Node, list[Any]] = {root: [root.wanted]}
-    for node in reversed(walk(root)):
-        node.wanted = None if None in needs[node] else sorted(set().union(*needs[node]))
-        for side, one in enumerate(node.inputs):
-            needs.setdefault(one, []).append(node.step.needs(side, node.wanted))
-
-
-def stages_of(root: Node) -> list[StagePlan]:
-    """Put exchanges into a graph, bind it, and return its stages. Raises BadQuery."""
-    stages = _Cutter(root).stages
-    for node in walk(root):
-        node.binding = bound_early(node, planning_engine())
-    return stages
-
-
-class _Cutter:
-    def __init__(self, root: Node) -> None:
-        waiting = [node for node in walk(root) if not isinstance(node.step, Broadcast)]
-        has_one_source = sum(not node.inputs for node in waiting) == 1
-        self.stages = [StagePlan(resources=None if has_one_source else {})]
-        self._stage_of: dict[Node, int] = {}
-        self._partitioning: dict[Node, Partitioning] = {}
-        while waiting := [node for node in waiting if not self._take(node)]:
-            # Steps without a shuffle go first, so that their rows keep their order.
-            ready = filter(self._is_ready, waiting)
-            is_shuffled = all(node.step.shuffle_keys(0) is not None for node in ready)
-            self.stages.append(StagePlan(is_shuffled, {} if is_shuffled else None))
-
-    def _is_ready(self, node: Node) -> bool:
-        return all(one in self._stage_of or isinstance(one.step, Broadcast) for one in node.inputs)
-
-    def _take(self, node: Node) -> bool:
-        """Add a node to the last stage, if it can run there."""
-        stage, sides = self.stages[-1], range(len(node.inputs))
-        if not (self._is_ready(node) and all(self._can_read(node, side) for side in sides)):
+    def take(self, fragment: Fragment) -> bool:
+        """Adopt the needs of a fragment, unless they conflict with those of another."""
+        is_shuffled = fragment.is_shuffled if fragment.incoming else self.is_shuffled
+        resources = fragment.resources or {}
+        if self.is_shuffled not in (None, is_shuffled) or self.resources not in (None, resources):
             return False
-        if isinstance(node.step, Function):
-            if stage.resources not in (None, node.resources):
-                return False
-            stage.resources = node.resources
-        node.inputs = tuple(self._brought(node, side) for side in sides)
-        self._add(node)
+        self.is_shuffled, self.resources = is_shuffled, resources
         return True
 
-    def _can_read(self, node: Node, side: int) -> bool:
-        step, given = node.step, node.inputs[side]
-        keys = step.shuffle_keys(side)
-        if self._stage_of.get(given) != len(self.stages) - 1:
-            return keys is None or self.stages[-1].is_shuffled
-        if given.is_learning:
-            division = step.whole.division if isinstance(step, PartialAggregate) else None
-            return division is not None and division.is_plain
-        if keys is None or (held := self._partitioning[given]) is None:
-            return keys is None
-        if isinstance(step, Join):  # its other side is partitioned by exactly these keys
-            pairs = zip(keys, held, strict=False)
-            return len(keys) == len(held) and all(key.lower() in names for key, names in pairs)
-        return all((names if keys == EVERY else names & lowered(keys)) - {*EVERY} for names in held)
 
-    def _brought(self, node: Node, side: int) -> Node:
-        """An input of a node; if an earlier stage has it, an exchange in its place."""
-        step, given, last = node.step, node.inputs[side], len(self.stages) - 1
-        if (first := self._stage_of.get(given, last)) == last:
-            return given
-        keys, needed = step.shuffle_keys(side), step.needs(side, node.wanted)
-        wanted = None if needed is None else sorted(needed)
-        drops_nulls = isinstance(step, Join) and bool(keys) and not step.keeps_unmatched(side)
-        name = f"{first}.{len(self.stages[first].sent)}"
-        exchange = Node(Exchange(name, keys, drops_nulls), (given,), wanted=wanted)
-        self.stages[first].sent.append(exchange)
-        for between in self.stages[first + 1 : last]:
-            between.carried.append(exchange)
-        self._add(exchange)
-        return exchange
+@dataclass(frozen=True)
+class PhysicalPlan:
+    """The stages of a query, the operator of its result, and the node of each of its sources."""
 
-    def _add(self, node: Node) -> None:
-        node.number = 0 if isinstance(node.step, Exchange) else len(self._stage_of)
-        self._stage_of[node] = len(self.stages) - 1
-        self.stages[-1].nodes.append(node)
-        held = node.step.partitioning(*map(self._partitioning.get, node.inputs))
-        self._partitioning[node] = held and tuple(
-            frozenset(name for name in names if is_wanted(name, node.wanted)) for names in held
+    stages: Sequence[Stage]
+    root: Operator
+    reads: Mapping[str, Node]
+
+
+def lower(root: Node) -> PhysicalPlan:
+    """Return the stages that compute a plan. Raises BadQuery."""
+    if root.is_learning:  # each task has only its own types, and a result is one table
+        root = Node(Settle(), (root,))
+    return _Lowering(Fragments(root)).plan()
+
+
+class _Lowering:
+    def __init__(self, fragments: Fragments) -> None:
+        self._fragments = fragments
+        self._nodes = walk(fragments.root)
+        self._small_sides = {
+            node.step.limits.name: node for node in self._nodes if isinstance(node.step, SmallSide)
+        }
+        self._stages, self._stage_of = self._scheduled()
+        self._operators: dict[Node, Operator] = {}
+
+    def plan(self) -> PhysicalPlan:
+        for number, node in enumerate(self._nodes):
+            self._operators[node] = operator = self._operator(node, number)
+            home = node.inputs[0] if isinstance(node.step, Exchange) else node
+            self._stages[self._stage_of[self._fragments.of[home]]].nodes.append(operator)
+        for node in self._nodes:
+            for number, listed in self._listings(node):
+                self._stages[number].inputs.append(listed)
+        on_the_way: dict[Node, None] = {}
+        for number, stage in enumerate(self._stages):
+            stage.program = self._program(number, on_the_way)
+        reads = {self._operators[node].name: node for node in self._nodes if node.source}
+        return PhysicalPlan(self._stages, self._operators[self._fragments.root], reads)
+
+    def _scheduled(self) -> tuple[list[Stage], dict[Fragment, int]]:
+        """Place each fragment as late as it can run, counting back from the last stage."""
+        fragments = self._fragments
+        stages: list[Stage] = []
+        heights: dict[Fragment, int] = {}
+        for fragment in reversed(fragments.before([fragments.sender(fragments.root)])):
+            sent = (one for one in fragment.outgoing if one is not fragments.root)
+            height = max((heights[fragments.of[one]] + self._lead(one) for one in sent), default=0)
+            while True:
+                stages += (Stage() for _ in range(len(stages), height + 1))
+                if stages[height].take(fragment):
+                    break
+                height += 1
+            heights[fragment] = height
+        return stages[::-1], {one: len(stages) - 1 - height for one, height in heights.items()}
+
+    def _lead(self, exchange: Node) -> int:
+        """How many stages before its end an exchange begins."""
+        if not isinstance(exchange.step, SmallSide | Ranges):
+            return 1
+        # A stage in between partitions the rows, when all are measured. A side that will probably
+        # be broadcast comes before all the broadcast joins that lead to its own.
+        lead, large = 2, self._large_side(exchange)
+        while large is not None and _is_likely_broadcast(large):
+            large = next(filter(_is_likely_broadcast, self._large_sides_before(large)), None)
+            lead += large is not None
+        return lead
+
+    def _large_side(self, small: Node) -> Node | None:
+        sides = self._fragments.of[small].incoming if isinstance(small.step, SmallSide) else ()
+        return next((one for one in sides if self._small_side(one) is small), None)
+
+    def _small_side(self, large: Node) -> Node | None:
+        return (
+            self._small_sides[large.step.limits.name] if isinstance(large.step, LargeSide) else None
         )
+
+    def _large_sides_before(self, exchange: Node) -> list[Node]:
+        sender = self._fragments.sender(exchange)
+        given = sender.incoming if len(sender.outgoing) == 1 else ()
+        return [one for one in given if isinstance(one.step, LargeSide)]
+
+    def _operator(self, node: Node, number: int) -> Operator:
+        inputs = tuple(self._operators[one] for one in node.inputs)
+        operator = Operator(self._placed(node), inputs, wanted=node.wanted, number=number)
+        binding = bound_early(operator)
+        return replace(operator, binding=binding, schema=binding and binding.schema)
+
+    def _placed(self, node: Node) -> Step:
+        """The step of a node; for an exchange, with its stages."""
+        step, fragments = node.step, self._fragments
+        if not isinstance(step, Exchange):
+            return step
+        if isinstance(step, Result):
+            return replace(step, arrival=len(self._stages))
+        step = replace(step, arrival=self._stage_of[fragments.of[node]])
+        if fragments.of[node].keeps_partitions:
+            step = replace(step, sharing=Sharing.FIRST)
+        if isinstance(step, LargeSide):
+            small = self._small_sides[step.limits.name]
+            step = replace(step, measured=self._stage_of[fragments.sender(small)])
+        return step
+
+    def _listings(self, node: Node) -> Iterator[tuple[int, StageInput]]:
+        """The stages that may read the input of a node, with conditions of which one holds."""
+        step, name = self._operators[node].step, self._operators[node].name
+        if isinstance(step, SmallSide) and step.limits.rows is not None:
+            # One task shuffles what was contributed in vain.
+            yield step.arrival - 1, StageInput(name, beyond=(step.limits.rows_name,))
+        if isinstance(step, Read):
+            fragment, broadcast = self._fragments.of[node], ()
+            for large in self._joins_after(fragment):
+                decision = large.step.limits.rows_name
+                yield self._stage_of[fragment], StageInput(name, broadcast, beyond=(decision,))
+                fragment, broadcast = self._fragments.of[large], (*broadcast, decision)
+            yield self._stage_of[fragment], StageInput(name, broadcast)
+
+    def _joins_after(self, fragment: Fragment) -> Iterator[Node]:
+        """The exchanges that all rows of a reading fragment pass in turn, and may bypass."""
+        is_alone = not (fragment.incoming or fragment.resources)
+        while is_alone and len(fragment.outgoing) == 1 and self._may_bypass(fragment.outgoing[0]):
+            yield fragment.outgoing[0]
+            fragment = self._fragments.of[fragment.outgoing[0]]
+            is_alone = len(fragment.incoming) == 2 and not _sources(fragment)
+
+    def _may_bypass(self, exchange: Node) -> bool:
+        """Whether a broadcast lets the fragment after an exchange run in the tasks before it."""
+        step = exchange.step
+        if not isinstance(step, LargeSide) or step.limits.rows is None:
+            return False
+        # A union must wait until the types of all its inputs are certain.
+        after = self._fragments.of[exchange]
+        own = {*walk(exchange, self._small_sides[step.limits.name]), *after.nodes}
+        others = [*_sources(after), *(one for one in walk(*after.nodes) if one not in own)]
+        is_certain = not any(one.is_learning or one.is_guessed for one in others)
+        return is_certain and not exchange.inputs[0].is_learning
+
+    def _program(self, number: int, on_the_way: dict[Node, None]) -> Program:
+        """Follow the rows that may enter a stage, and note the exchanges by which they leave."""
+        stage, operators = self._stages[number], self._operators
+        listed = {one.name for one in stage.inputs}
+        inputs = [*on_the_way, *(one for one in self._nodes if operators[one].name in listed)]
+        live = {one for one in inputs if not isinstance(one.step, Exchange)}
+        running, bypassable = [], []
+        on_the_way.update(dict.fromkeys(one for one in inputs if one not in live))
+        for node in self._nodes:
+            step, is_fed = operators[node].step, not live.isdisjoint(node.inputs)
+            if is_fed or node in live:
+                running.append(node)
+            if not isinstance(step, Exchange):
+                live.update([node] if is_fed else ())
+            elif is_fed or node in on_the_way:
+                is_measured = isinstance(step, LargeSide) and step.measured < number
+                if is_measured and not stage.resources and self._may_bypass(node):
+                    bypassable.append(node)
+                    live.add(node)
+                if step.arrival == number:
+                    live.add(node)
+                on_the_way[node] = None
+                if step.arrival <= number:
+                    del on_the_way[node]
+        following = self._stages[number + 1 :]
+        return Program(
+            number,
+            walk(*(operators[one] for one in (*inputs, *running))),
+            {operators[one].name: operators[one] for one in inputs},
+            [operators[one] for one in running],
+            [operators[one] for one in bypassable],
+            shuffles=bool(following) and following[0].is_shuffled is not False,
+        )
+
+
+def _sources(fragment: Fragment) -> list[Node]:
+    return [node for node in fragment.nodes if node.source]
+
+
+def _is_likely_broadcast(large: Node) -> bool:
+    return isinstance(large.step, LargeSide) and large.step.limits.expects_broadcast

@@ -9,7 +9,6 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.dataflow.snapshot_records import copied
-from peerdisco.dataset.tables.rows import unpickled
 
 
 def as_read(entries: Iterator[Any]) -> Iterator[Any]:
@@ -30,11 +29,6 @@ def files(entries: Iterator[tuple[str, bytes]]) -> Iterator[dict[str, Any]]:
 def tables(entries: Iterator[pa.RecordBatch]) -> Iterator[pa.Table]:
     """The batches of Parquet, of CSV, or of another job's results."""
     return (pa.Table.from_batches([batch]) for batch in entries)
-
-
-def objects(entries: Iterator[pa.RecordBatch]) -> Iterator[Any]:
-    """What the functions of another job of the same query have made."""
-    return unpickled(tables(entries))
 
 
 def items(whole: Sequence[Any], entries: Iterator[str]) -> Iterator[Any]:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import io
-import math
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -17,11 +15,12 @@ from peerdisco.client.jobs.inputs import Input
 from peerdisco.dataflow.formats import text_of
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataset.plan.python_steps import Read
-from peerdisco.dataset.sources.files import File, files_of, of_each
+from peerdisco.dataset.sources.files import File, files_of
+from peerdisco.dataset.sources.statistics import Statistics, of_files, of_footers
 from peerdisco.dataset.tables.schemas import Wanted, is_wanted, names_of
 
-MEASURED_MAX = 256
-"""A source of more files is never taken for small."""
+LISTED_MAX = 4096
+"""A source with more files counts as large, without a look at them."""
 
 
 @dataclass(frozen=True)
@@ -34,6 +33,8 @@ class Source:
         selects: Whether the reader takes `columns`.
         spellings: The names that some files have for its columns, in another letter case.
         is_files: Whether `inputs` are the user's, and may be patterns, folders or tags.
+        statistics: None until a join needs them.
+        bounds: Comparisons that hold for all rows which the query uses.
     """
 
     name: str
@@ -46,7 +47,7 @@ class Source:
     selects: bool = False
     spellings: Sequence[str] = ()
     is_files: bool = True
-    size: float = math.inf
+    statistics: Statistics | None = None
     bounds: Sequence[tuple[str, str, Any]] = ()
 
     def reader_for(self, wanted: Wanted) -> Callable[..., Any] | None:
@@ -66,15 +67,18 @@ class Source:
         skipping = limited and f"; skip row groups by {limited}"
         return f"read {self.name}: {', '.join(self._columns(wanted)) or 'no column'}{skipping}"
 
-    def measured(self, cluster: Cluster) -> float:
-        """The bytes of its files; infinite if they are many, or cannot be seen from here."""
-        if not self.is_files:
-            return self.size
-        files = files_of(cluster, self.inputs, MEASURED_MAX + 1)
-        if len(files) > MEASURED_MAX:
-            return math.inf
-        sizes = of_each(cluster, files, lambda opened, _: opened.seek(0, io.SEEK_END))
-        return math.inf if isinstance(sizes, Exception) else sum(sizes)
+    def measured(self, cluster: Cluster, compared: Collection[str]) -> Source:
+        """The source with its statistics, which have the extremes of the `compared` columns."""
+        if self.statistics is not None:
+            return self
+        files = files_of(cluster, self.inputs, LISTED_MAX + 1)
+        if len(files) > LISTED_MAX:
+            found = Statistics()
+        elif self.stored is not None:
+            found = of_footers(cluster, files, self.schema, compared)
+        else:
+            found = of_files(cluster, files)
+        return replace(self, statistics=found)
 
     def may_lack_tasks(self, cluster: Cluster) -> bool:
         """Whether a job may make no task of it, as of a local text that is empty."""

@@ -8,22 +8,22 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any, NamedTuple
 
 import duckdb
-import pyarrow as pa
 
 from peerdisco.dataset.sql.engine import planning_engine, quoted
-from peerdisco.dataset.tables.schemas import field_of
 from peerdisco.errors import BadQuery
 
 Tree = dict[str, Any]
 
 ORDER, JOIN = "order by", "join on"
 """Stand in `Use.within` for an order, and for the keys of a join."""
+
+DIVISIONS_MAX = 64
+"""How many divisions are remembered between the call of `agg` and the planning of its query."""
 
 _ONE_PART = "would see only the rows of one task: use group_by and join, or map_groups"
 _REFUSED = {
@@ -41,14 +41,6 @@ _CLOCK_FUNCTIONS = (
 _RANDOM = ("random", "uuid", "uuidv4", "uuidv7", "gen_random_uuid")
 _BY_ORDER = ("arg_min", "arg_max", "min_by", "max_by")
 _DIVISIBLE = ("count_star", "count", "sum", "min", "max", "avg", "mean")
-_COMPARISONS = {
-    "COMPARE_EQUAL": ("=", "="),
-    "COMPARE_LESSTHAN": ("<", ">"),
-    "COMPARE_LESSTHANOREQUALTO": ("<=", ">="),
-    "COMPARE_GREATERTHAN": (">", "<"),
-    "COMPARE_GREATERTHANOREQUALTO": (">=", "<="),
-}
-"""The operator of each comparison, and that with its sides swapped."""
 
 
 @dataclass(frozen=True)
@@ -130,7 +122,7 @@ def column(name: str) -> Expression:
 def expression(given: str | Sql, *, aggregates: bool = False) -> Expression:
     """Parse and check an expression. Raises BadQuery and TypeError."""
     given = _as_sql(given)
-    return _checked(_parsed(given.text), given, aggregates=aggregates)
+    return _checked(parsed(given.text), given, aggregates=aggregates)
 
 
 def order_terms(given: str | Sql) -> list[Expression]:
@@ -158,7 +150,7 @@ def _as_sql(given: object) -> Sql:
 def _checked(tree: Tree, given: Sql, *, aggregates: bool = False, order: str = "") -> Expression:
     columns: dict[str, None] = {}
     unnests, is_random = False, _is_random(tree)
-    for node in _nodes(tree):
+    for node in nodes_of(tree):
         function = node.get("function_name", "").lower()
         path = node.get("column_names") or node.get("qualified_name", {}).get("path", [])[:-1]
         columns |= dict.fromkeys(path[:1])  # `name.lower()` refers to a column, too
@@ -180,16 +172,16 @@ def _checked(tree: Tree, given: Sql, *, aggregates: bool = False, order: str = "
         if problem:
             raise BadQuery(f"cannot use {given.text!r}: {problem}")
     whole = _replaced(tree, lambda node: _value(node, given))
-    text = _printed(_replaced(whole, _drawing_once) if is_random else whole)
+    text = printed(_replaced(whole, _drawing_once) if is_random else whole)
     shown = " ".join(given.text.split())
-    uses = tuple(_uses(tree, (ORDER,) if order else ()))
+    uses = tuple(uses_in(tree, (ORDER,) if order else ()))
     return Expression(
-        text, shown, tuple(columns), _is_column(tree), unnests, order, uses, is_random
+        text, shown, tuple(columns), names_a_column(tree), unnests, order, uses, is_random
     )
 
 
 def _is_random(tree: Tree) -> bool:
-    return any(node.get("function_name", "").lower() in _RANDOM for node in _nodes(tree))
+    return any(node.get("function_name", "").lower() in _RANDOM for node in nodes_of(tree))
 
 
 def _drawing_once(node: Tree) -> Tree | None:
@@ -203,19 +195,20 @@ def _drawing_once(node: Tree) -> Tree | None:
     if operand is None:
         return None
     name = quoted(f"peerdisco: drawn {operand['query_location']}")
-    body = _replaced(node, lambda one: _parsed(name) if one == operand else None)
-    own, rest = (_printed(_replaced(one, _drawing_once)) for one in (operand, body))
-    return _parsed(f"list_transform([{own}], lambda {name}: {rest})[1]")
+    body = _replaced(node, lambda one: parsed(name) if one == operand else None)
+    own, rest = (printed(_replaced(one, _drawing_once)) for one in (operand, body))
+    return parsed(f"list_transform([{own}], lambda {name}: {rest})[1]")
 
 
-def _uses(part: Any, within: tuple[str, ...]) -> Iterator[Use]:
+def uses_in(part: Any, within: tuple[str, ...]) -> Iterator[Use]:
+    """The places where an expression names a column."""
     if isinstance(part, list):
         for child in part:
-            yield from _uses(child, within)
+            yield from uses_in(child, within)
     elif isinstance(part, dict) and "class" in part:
         yield from _uses_in_node(part, within)
     elif isinstance(part, dict):
-        yield from _uses(list(part.values()), (ORDER, *within) if "orders" in part else within)
+        yield from uses_in(list(part.values()), (ORDER, *within) if "orders" in part else within)
 
 
 def _uses_in_node(node: Tree, within: tuple[str, ...]) -> Iterator[Use]:
@@ -226,22 +219,22 @@ def _uses_in_node(node: Tree, within: tuple[str, ...]) -> Iterator[Use]:
         inner, key = inner["children"]
         literal = key.get("literal", {})
         keys.insert(0, literal["text"] if literal.get("kind") == "STRING" else None)
-        yield from _uses(key, ("index", *within))
+        yield from uses_in(key, ("index", *within))
     if path := inner.get("column_names"):
         yield Use(path[0], (*path[1:], *keys), within)
     elif keys:
-        yield from _uses(inner, (word, *within))
+        yield from uses_in(inner, (word, *within))
     elif node.get("syntax_type") == "SINGLE_ARROW":
-        yield from _uses([node["lhs"], node["expr"]], ("->", *within))
+        yield from uses_in([node["lhs"], node["expr"]], ("->", *within))
     elif word == "lambda":
-        parameters = {use.column.lower() for use in _uses(node["lhs"], ())}
-        yield from (u for u in _uses(node["expr"], within) if u.column.lower() not in parameters)
+        parameters = {use.column.lower() for use in uses_in(node["lhs"], ())}
+        yield from (u for u in uses_in(node["expr"], within) if u.column.lower() not in parameters)
     else:
         if path := node.get("qualified_name", {}).get("path", [])[:-1]:  # as in `name.lower()`
             yield Use(path[0], tuple(path[1:]), (word, *within))
         if word in _BY_ORDER:
-            yield from _uses(node["arguments"][1:], (ORDER, *within))
-        yield from _uses(list(node.values()), (word, *within))
+            yield from uses_in(node["arguments"][1:], (ORDER, *within))
+        yield from uses_in(list(node.values()), (word, *within))
 
 
 def _value(node: Tree, given: Sql) -> Tree | None:
@@ -251,25 +244,26 @@ def _value(node: Tree, given: Sql) -> Tree | None:
         raise BadQuery(f"{given.text!r} needs a value for ${name}: pass sql(text, {name}=...)")
     value = given.values[name]
     if getattr(value, "nanosecond", 0):  # of pandas, which DuckDB would cut off
-        return _parsed(f"'{value.isoformat()}'::TIMESTAMP{'TZ' * bool(value.tzinfo)}_NS")
+        return parsed(f"'{value.isoformat()}'::TIMESTAMP{'TZ' * bool(value.tzinfo)}_NS")
     value = sorted(value, key=repr) if isinstance(value, set | frozenset) else value
     try:
-        return _parsed(str(duckdb.ConstantExpression(value)))
+        return parsed(str(duckdb.ConstantExpression(value)))
     except (duckdb.Error, BadQuery):
         raise BadQuery(f"SQL has no value for {name}={value!r:.100}") from None
 
 
-def divided(results: list[Expression]) -> Division | None:
+@lru_cache(DIVISIONS_MAX)
+def divided(results: tuple[Expression, ...]) -> Division | None:
     """Take the aggregates out of expressions; None unless all can be computed in parts."""
     calls: dict[str, Tree] = {}
 
     def reference(node: Tree) -> Tree | None:
         if node.get("function_name", "").lower() not in _functions("aggregate"):
             return None
-        calls[text := _printed(node)] = node
-        return _parsed(quoted(f"peerdisco: aggregate {list(calls).index(text)}"))
+        calls[text := printed(node)] = node
+        return parsed(quoted(f"peerdisco: aggregate {list(calls).index(text)}"))
 
-    texts = tuple(_printed(_replaced(_parsed(one.text), reference)) for one in results)
+    texts = tuple(printed(_replaced(parsed(one.text), reference)) for one in results)
     found, is_plain = [], True
     for text, node in calls.items():
         function = node["function_name"].lower().replace("mean", "avg")
@@ -283,52 +277,12 @@ def divided(results: list[Expression]) -> Division | None:
         ):
             return None
         found.append((function, text[text.index("(") :]))
-        is_plain &= function != "avg" and not node["filter"] and all(map(_is_column, arguments))
+        is_plain &= function != "avg" and not node["filter"] and all(map(names_a_column, arguments))
     return Division(tuple(found), texts, is_plain) if found else None
 
 
-def bounds(condition: Expression, schema: pa.Schema) -> Iterator[tuple[str, str, Any]]:
-    """Yield comparisons of a column with a value that hold wherever the condition does."""
-    for left, operator, right in _comparisons(_parsed(condition.text)):
-        if _is_column(left) and all(map(_is_constant, _nodes(right))):
-            with suppress(BadQuery):
-                field = field_of(schema, left["column_names"][0])
-                if (value := _exactly_as(_printed(right), field)) is not None:
-                    yield field.name, operator, value
-
-
-def _comparisons(node: Tree) -> Iterator[tuple[Tree, str, Tree]]:
-    if node["type"] == "CONJUNCTION_AND":
-        for child in node["children"]:
-            yield from _comparisons(child)
-    elif node["type"] == "COMPARE_BETWEEN":
-        yield from ((node["input"], ">=", node["lower"]), (node["input"], "<=", node["upper"]))
-    elif operators := _COMPARISONS.get(node["type"]):
-        yield node["left"], operators[0], node["right"]
-        yield node["right"], operators[1], node["left"]
-
-
-def _is_constant(node: Tree) -> bool:
-    is_arithmetic = re.fullmatch(r"[-+*]|trunc|to_\w+s", node.get("function_name", ""))
-    return node["class"] in ("CONSTANT", "CAST", "TYPE") or bool(
-        is_arithmetic and not node["schema"]
-    )
-
-
-def _exactly_as(constant: str, field: pa.Field) -> Any:
-    """A constant as a value of a column; None if the column would be converted to compare it."""
-    engine, view = planning_engine(), {"t": pa.schema([field.with_name("x")])}
-    kind, own = (str(one) for _, one in engine.columns(f"SELECT x, {constant} FROM t", view))
-    is_rounded = own in ("FLOAT", "DOUBLE") and kind not in (own, "DOUBLE")
-    is_parsed = kind == "VARCHAR" != own
-    if is_rounded or is_parsed or field.type.num_fields or kind.endswith(("_NS", "INTERVAL")):
-        return None
-    value = f"CAST({constant} AS {kind})"
-    is_finite = f"{value}::VARCHAR NOT SIMILAR TO '-?(nan|inf|infinity)'"
-    return engine.rows(f"SELECT if({value} = {constant} AND {is_finite}, {value}, NULL)")[0][0]
-
-
-def _is_column(node: Tree) -> bool:
+def names_a_column(node: Tree) -> bool:
+    """Whether an expression is only the name of a column."""
     return len(node.get("column_names", ())) == 1
 
 
@@ -347,7 +301,8 @@ def _frame() -> Tree:
     return _statement("SELECT 1", "")
 
 
-def _parsed(text: str) -> Tree:
+def parsed(text: str) -> Tree:
+    """The syntax tree of one expression. Raises BadQuery."""
     node = _statement(f"SELECT {text}", text)["statements"][0]["node"]
     frame, selected = _frame()["statements"][0]["node"], node.get("select_list", [])
     if node != frame | {"select_list": selected} or len(selected) != 1 or selected[0]["alias"]:
@@ -358,7 +313,8 @@ def _parsed(text: str) -> Tree:
     return dict(selected[0])
 
 
-def _printed(tree: Tree) -> str:
+def printed(tree: Tree) -> str:
+    """The SQL of a syntax tree."""
     statement = _frame()["statements"][0]
     statement = statement | {"node": statement["node"] | {"select_list": [tree | {"alias": ""}]}}
     whole = json.dumps(_frame() | {"statements": [statement]})
@@ -366,12 +322,13 @@ def _printed(tree: Tree) -> str:
     return text.removeprefix("SELECT ")
 
 
-def _nodes(part: Any) -> Iterator[Tree]:
+def nodes_of(part: Any) -> Iterator[Tree]:
+    """An expression and all those within it."""
     if isinstance(part, dict) and "class" in part:
         yield part
     if isinstance(part, dict | list):
         for child in part.values() if isinstance(part, dict) else part:
-            yield from _nodes(child)
+            yield from nodes_of(child)
 
 
 def _replaced(part: Any, replacement: Callable[[Tree], Tree | None]) -> Any:

@@ -28,7 +28,6 @@ from peerdisco import (
 )
 from peerdisco.dataflow.columns import parquet as reading
 from peerdisco.dataflow.columns.collect import TableCollector
-from peerdisco.dataset.execution import running
 
 HERE = {"runner": "inline"}
 
@@ -102,9 +101,9 @@ def test_joins_that_cannot_be_meant_are_refused_at_the_call():
 
 
 def test_a_table_with_keys_of_text_is_carried_past_a_join_of_numbers():
-    first = table(k=[1, 2]).join(table(k=[2, 3], name=["b", "c"]), "k", broadcast=False)
-    both = first.join(table(name=["b"], x=[9]), "name", broadcast=False)
-    assert "carry the rows that shuffle by name" in both.explain()
+    names = table(k=[2, 3], name=["b", "c"])
+    first = table(k=[1, 2]).join(names, "k", broadcast=False)
+    both = first.join(names.select("name", x="k + 7"), "name", broadcast=False)
     assert [(2, "b", 9)] == unordered(both)
 
 
@@ -354,26 +353,13 @@ def test_a_key_that_overflows_its_task_is_named():
         rows(table(user=["bot"] * 5000).group_by("user").map_groups(overflow))
 
 
-def test_a_side_is_broadcast_if_it_is_small_and_shuffled_if_it_turns_out_large(monkeypatch, moved):
-    monkeypatch.setattr(running, "SMALL_BYTES", 1000)
-    large, small = table(k=range(1000)), table(k=[1])
-    joins = [(large, small, "left"), (small, large, "inner"), (small, large, "left")]
-    joins += [(large, large, "inner"), (small, small, "full")]
-    is_broadcast = ["broadcast" in a.join(b, "k", how).explain() for a, b, how in joins]
-    assert [True, True, False, False, False] == is_broadcast
-    asked = small.join(large, "k", "left", broadcast=True)
-    assert ([(1,)], 0) == (unordered(asked), sum(moved))
-    monkeypatch.setattr(running, "BROADCAST_BYTES_MAX", 1000)
-    assert ([(1,)], 1001) == (unordered(asked), sum(moved))
-
-
 def test_a_shuffle_is_skipped_only_while_the_keys_are_unchanged():
     given = table(a=[1], b=[2])
     by_a = given.distinct("a")
     before = [by_a, by_a.with_columns(a="b"), by_a.map(dict), given.distinct("a", "b")]
     before.append(by_a.join(table(a=[1]), "a", "left"))
     plans = (one.group_by("a").agg(n="count(*)").explain() for one in before)
-    assert [1, 2, 2, 2, 2] == [plan.count("shuffle by") for plan in plans]
+    assert [1, 2, 2, 2, 3] == [plan.count("shuffle by") for plan in plans]
 
 
 @pytest.mark.parametrize(

@@ -91,8 +91,7 @@ def test_a_query_does_not_resume_with_other_items(cluster):
         counted([2], str, resume=failed.value.__cause__.job)
 
 
-def test_large_earlier_jobs_are_purged_unless_they_have_counted(cluster, tmp_path, monkeypatch):
-    monkeypatch.setattr("peerdisco.dataset.execution.running.KEPT_BYTES_MAX", 0)
+def test_a_query_with_a_broadcast_and_a_sort_is_one_job(cluster, tmp_path):
     (tmp_path / "t.csv").write_text("k;x\n" + "".join(f"{n};{n},5\n" for n in range(5000)))
     DDFS(cluster).chunk("datasets:chunks", [tmp_path / "t.csv"], chunk_size=20_000)
     small = from_items([7, 4999], tasks=1).map(lambda k: increment_counter("keys") or {"k": k})
@@ -100,7 +99,9 @@ def test_large_earlier_jobs_are_purged_unless_they_have_counted(cluster, tmp_pat
     rows = joined.collect(name="joined")
     assert [(4999, 4999.5), (7, 7.5)] == list(rows.rows())
     kept = {job.name.partition("@")[0]: job.counters() for job in rows.jobs}
-    assert {"joined-part1": {"keys": 2}, "joined": {}} == kept
+    assert {"joined": {"keys": 2}} == kept
+    decided = [line for stage in rows.jobs[0].status().stages for line in stage.decided]
+    assert ["the right side of the inner join on k has 16 B, and is broadcast"] == decided
 
 
 def test_a_pipeline_with_automatic_partitions_gets_each_range_in_one_call(cluster):

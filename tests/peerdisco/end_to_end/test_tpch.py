@@ -23,10 +23,10 @@ def check(tmp_path_factory):
         pytest.skip("needs tpchgen-cli")
     data.generate(folder := tmp_path_factory.mktemp("tpch"), SCALE)
 
-    def compare(number, **options):
+    def compare(number, written="QUERIES", **options):
         expected = answers[f"q{number}"]()
         assert any(expected)
-        rows = queries.QUERIES[f"q{number}"](queries.Database(folder, **options))
+        rows = getattr(queries, written)[f"q{number}"](queries.Database(folder, **options))
         about = [pytest.approx(x, rel=1e-13) if isinstance(x, float) else x for x in expected]
         assert about == data.cells(rows)
 
@@ -34,13 +34,16 @@ def check(tmp_path_factory):
         yield compare
 
 
-@pytest.mark.parametrize("hints", [True, False], ids=["broadcast", "shuffled"])
+@pytest.mark.parametrize("limit", [1 << 30, 2000], ids=["broadcast", "shuffled"])
 @pytest.mark.parametrize("number", range(1, 23))
-def test_a_query_equals_duckdb(check, monkeypatch, number, hints):
-    monkeypatch.setattr(
-        "peerdisco.dataset.execution.running.SMALL_BYTES", 0
-    )  # as if the files were large
-    check(number, hints=hints, runner="inline", partitions=3)
+def test_a_query_equals_duckdb(check, monkeypatch, number, limit):
+    monkeypatch.setattr("peerdisco.dataset.plan.joins.BROADCAST_BYTES", limit)
+    check(number, hints=False, runner="inline", partitions=3)
+
+
+@pytest.mark.parametrize("number", [5, 9])
+def test_a_query_in_the_worst_order_equals_duckdb(check, number):
+    check(number, "WORST_ORDER", runner="inline")
 
 
 @pytest.mark.parametrize(("number", "hints"), [(3, True), (15, True), (17, False)])
