@@ -65,6 +65,8 @@ def _state(job: JobView, stage: StageView) -> str:
     if stage.failed_tasks:
         return "failed"
     is_done = job.items_done == job.items if job.items else 0 < stage.total == stage.done
+    if not stage.total and stage in job.stages:  # it may have had nothing to do
+        is_done |= any(later.total for later in job.stages[job.stages.index(stage) :])
     if job.state is JobState.READY or (is_done and not stage.running):
         return "reused" if 0 < stage.reused == stage.total else "done"
     if job.state.is_final:

@@ -6,6 +6,7 @@ one with their number, so a frequent key takes few bytes.
 
 A stage with `tasks_min` gets more tasks than its data call for. One that `divides` gets several for
 a heavy label, each with a *share*: all read the whole label, and their function divides the work.
+With both, a label is also heavy in comparison with an even part of `tasks_min`.
 """
 
 from __future__ import annotations
@@ -39,6 +40,8 @@ def label_ranges(
     wanted = min(step.tasks_min, sum(map(bool, filled)))
     if sum(any(filled[place] for place in part) for part in parts) < wanted:
         parts = list(_evenly(filled, wanted))
+    if wanted:
+        target = min(target, sum(weights) / step.tasks_min)
     for part in parts:
         heaviest = max(weights[place] for place in part) / target
         is_divided = step.divides and heaviest > HEAVY_FACTOR

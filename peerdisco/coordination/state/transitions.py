@@ -307,7 +307,7 @@ def _add_complete(state: JobState, stage: int, at: float) -> None:
     for number in range(stage, len(state.stages)):
         state.history.add_event(at, "", "Stage %s finished", state.stage_name(number))
         if number + 1 == len(state.stages):
-            if state.ready_at and supports(state.wire, Feature.CHECKSUMS):
+            if state.ready_at and state.complete and supports(state.wire, Feature.CHECKSUMS):
                 state.results = state.final_results()  # temporary results were recomputed
             break
         following = state.stages[number + 1]

@@ -55,8 +55,12 @@ DIRTY_SHARE = 0.16
 """The share of the remaining seeds whose first workload becomes `dirty`."""
 SOURCE_LOST_EVERY_S = 6.0
 """The mean interval of the extra faults that take the inputs of running reduces of `dirty`."""
+SCANS_SHARE = 0.12
+"""The share of the seeds left after that whose first workload becomes `scans`."""
+DECISION_HIT_EVERY_S = 5.0
+"""The mean interval of the extra faults that follow decisions of `scans`."""
 SUBSTITUTES = (
-    *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty"),
+    *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
     *ITEM_JOBS,
 )
 """Workloads that are never drawn, and only replace others."""
@@ -278,10 +282,12 @@ def _permanent(
         ("reuses", REUSE_SHARE, ("reuse",)),
         ("libraries", LIBRARIES_SHARE, ("libraries",)),
         ("dirty", DIRTY_SHARE, ("dirty",)),
+        ("scans", SCANS_SHARE, ("scans",)),
     ):
         if stream(seed, "swarm", name).random() < share and all(one in workloads for one in kinds):
             schedule = _with_first(schedule, kinds)
-            return with_lost_sources(schedule) if name == "dirty" else schedule
+            with_faults = {"dirty": with_lost_sources, "scans": with_hit_decisions}.get(name)
+            return with_faults(schedule) if with_faults else schedule
     return schedule
 
 
@@ -293,6 +299,17 @@ def with_lost_sources(schedule: Schedule) -> Schedule:
         return Fault(at, "power_cut", "source", {"back_s": back_s, "after_s": after_s})
 
     return _with_recurring(schedule, "lost sources", SOURCE_LOST_EVERY_S, fault)
+
+
+def with_hit_decisions(schedule: Schedule) -> Schedule:
+    """The schedule with coordinators and contributing nodes that die just after a decision."""
+
+    def fault(at: float, draws: Stream) -> Fault:
+        target = draws.choice(("source:decided", "source:decided", "coordinator:decided"))
+        back_s, after_s = _seconds(draws, 0.2, 3.0), draws.choice((0.0, 0.0, 0.1, 0.4))
+        return Fault(at, "power_cut", target, {"back_s": back_s, "after_s": after_s})
+
+    return _with_recurring(schedule, "hit decisions", DECISION_HIT_EVERY_S, fault)
 
 
 def _with_full_disks(schedule: Schedule) -> Schedule:

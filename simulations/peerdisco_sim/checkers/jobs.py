@@ -17,6 +17,7 @@ from peerdisco.coordination.catalog.listing import JobList
 from peerdisco.coordination.errors import JobUnreachable
 from peerdisco.coordination.leader.coordinator import FIRST_TERM
 from peerdisco.coordination.replica import JobReplica
+from peerdisco.coordination.state.contributions import decisions_of
 from peerdisco.coordination.state.items import may_be_of_item
 from peerdisco.coordination.state.log_events import (
     Assigned,
@@ -95,6 +96,7 @@ class JobChecker:
         self._reported: dict[str, list[tuple[TaskKey, str]]] = {}
         """The output digests in the log entry that each job is applying."""
         self._digests: dict[tuple[str, TaskKey], str] = {}
+        self._decided: dict[tuple[str, int], tuple[str, ...]] = {}
         self._stored_at: dict[str, float] = {}
         """When each job's results were last stored; the job may appear active until then."""
         self._kept = KeptSegments()
@@ -197,6 +199,10 @@ class JobChecker:
 
     def _look_at(self, job: str, state: JobState) -> None:
         self._look_for_versions(job, state)
+        for stage, step in enumerate(state.steps[: len(state.stages)]):
+            if step.decisions and (texts := decisions_of(state, stage)):
+                self.marks["job.flipped"] += texts != self._decided.get((job, stage), texts)
+                self._decided[job, stage] = texts
         if state.phase is JobPhase.READY:
             tasks = (task for stage in state.stages for task in stage.tasks)
             self.marks["job.outran"] += any(task.lost_bytes for task in tasks)
@@ -301,7 +307,8 @@ class JobChecker:
                 self.marks["items.shared"] += bool(batch.block.values)
             elif batch is not None and isinstance(outcome, Failed):
                 self.marks["items.split"] += batch.count > 1 and may_be_of_item(outcome.error)
-            if isinstance(outcome, Finished) and assignment.stage > 0:
+            if isinstance(outcome, Finished) and not assignment.reads_job_inputs:
+                self.marks["job.divided"] += assignment.share[1] > 1
                 written = sum(each.records for each in assignment.inputs)
                 written += assignment.bundled.records if assignment.bundled else 0
                 written += self._followed[job, attempt]

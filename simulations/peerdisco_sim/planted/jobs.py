@@ -11,7 +11,8 @@ from peerdisco.coordination.agent.headroom import Devices, Headroom
 from peerdisco.coordination.leader.coordinator import Coordinator
 from peerdisco.coordination.leader.finalizer import Finalizer
 from peerdisco.coordination.scheduling.turn import Turn
-from peerdisco.coordination.state import revising, transitions
+from peerdisco.coordination.state import contributions, revising, task_keys, transitions
+from peerdisco.coordination.state.grouping import InputGroup
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Attempt, JobTask, TaskKey
@@ -28,7 +29,7 @@ from peerdisco_dht.calls import NOTHING, Nothing
 from peerdisco_gossip.ledger import Ledger
 from peerdisco_gossip.members import MemberState
 from peerdisco_gossip.messages import Alive, Claim
-from peerdisco_sim.campaign.swarm import with_lost_sources
+from peerdisco_sim.campaign.swarm import with_hit_decisions, with_lost_sources
 from peerdisco_sim.planted.bug import DURATION_S, NO_FAULTS, bug, focused, put, with_work
 from peerdisco_sim.run.schedule import Fault, Place, Schedule, WorkloadSpec
 from peerdisco_sim.streams import stream
@@ -188,6 +189,31 @@ def stale_consumer() -> None:
     voiding = revising._make_void
     put(revising, "_undo", undo)
     put(revising, "_make_void", make_void)
+
+
+def _hit_decisions(seed: int) -> Schedule:
+    """Only the faults that follow decisions."""
+    work = {"scans": {"pause_s": 0.1}}
+    knobs = {"coordination.wire": WIRE}
+    return with_hit_decisions(focused(seed, work=work, kinds=NO_FAULTS, knobs=knobs))
+
+
+@bug("J1 wrong result", schedule=_hit_decisions)
+def stale_decision() -> None:
+    """A revised stage keeps its scan tasks, although the decision for them has flipped."""
+    original = contributions.scan_groups
+
+    def scan_groups(state: JobState, stage: int) -> list[InputGroup]:
+        kept = (task.scanned for task in state.stages[stage].tasks if task.is_scan)
+        return original(state, stage) or [InputGroup(0, "", (), scanned=one) for one in kept]
+
+    put(revising, "scan_groups", scan_groups)
+
+
+@bug("J1 wrong result", schedule=_hit_decisions)
+def key_without_contributions() -> None:
+    """A scan task is reused although earlier stages have contributed something else."""
+    put(task_keys, "contributions_before", lambda _state, _stage: {})
 
 
 def _slow_reduces(seed: int) -> Schedule:

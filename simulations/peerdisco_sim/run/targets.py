@@ -12,6 +12,9 @@ found is recorded, so that a schedule can be written down again with node names 
     worker        runs an attempt        holder:last    hold the rarest blob
     writer        is being written to    joined:new     has just joined
     all           all nodes              source         is idle, and others read its outputs
+
+With `:decided`, `coordinator` and `source` wait until an attempt runs that knows of a decision, and
+name the coordinator of its job, or a node with outputs of the job's earlier stages.
 """
 
 from __future__ import annotations
@@ -26,6 +29,7 @@ from peerdisco_sim.run.schedule import BadSchedule
 from peerdisco_sim.streams import Stream
 
 if TYPE_CHECKING:
+    from peerdisco.messages import Assignment
     from peerdisco.node import Node
     from peerdisco_sim.run.arena import Arena
 
@@ -85,9 +89,15 @@ class TargetResolver:
         names = self._arena.cluster.names
         return self._sample(names, self.draws.randint(1, max(1, (len(names) - 1) // 2)))
 
-    def coordinator(self, _: str) -> list[str]:
+    def coordinator(self, argument: str) -> list[str]:
         """A node that leads a job's group."""
-        return self._one([name for name, node in self._nodes() if self._led(node, JOB_PREFIX)])
+        jobs = [one.job for one in self._after_decisions()] if argument else [""]
+        led = (
+            (name, self._led(node, JOB_PREFIX + job))
+            for name, node in self._nodes()
+            for job in jobs
+        )
+        return self._one([name for name, groups in led if groups])
 
     def leader(self, argument: str) -> list[str]:
         """A node that leads any group, or the layout's group if the argument is `layout`."""
@@ -107,8 +117,10 @@ class TargetResolver:
         """A node that runs an attempt."""
         return self._one([name for name, node in self._nodes() if node.runner.running()])
 
-    def source(self, _: str) -> list[str]:
+    def source(self, argument: str) -> list[str]:
         """A node that runs no attempt, and holds outputs that a running one was given."""
+        if argument:
+            return self._one(self._contributors())
         running = {name: node.runner.running() for name, node in self._nodes()}
         inputs = (one for some in running.values() for of in some for one in of.assignment.inputs)
         urls = (url for one in inputs for url in one.urls if url.startswith(SEGMENT))
@@ -136,6 +148,18 @@ class TargetResolver:
         return self._one([name for name, at in born.items() if now - NEW_S < at and at > 0])
 
     # -- helpers -----------------------------------------------------------------------------
+
+    def _after_decisions(self) -> list[Assignment]:
+        running = (one.assignment for _, node in self._nodes() for one in node.runner.running())
+        return [one for one in running if any(given.count for given in one.contributed)]
+
+    def _contributors(self) -> list[str]:
+        return [
+            name
+            for one in self._after_decisions()
+            for name, node in self._nodes()
+            if any(stage < one.stage for stage in node.runner._kept.get(one.job, ()))
+        ]
 
     def _newly_elected(self, armed: Terms) -> list[str]:
         found = []
@@ -193,6 +217,7 @@ SELECTORS: Mapping[str, Callable[[TargetResolver, str], list[str]]] = {
 
 _NAMES_AND_ARGUMENTS = re.compile(
     r"n\d+(,n\d+)*|any:[1-9]\d*|leader:(new|layout)|holder:last|joined:new"
+    r"|(coordinator|source):decided"
 )
 
 

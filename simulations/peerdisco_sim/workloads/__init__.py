@@ -10,6 +10,7 @@ written      such pipelines, whose tasks write a tag; some are killed
 total_order  sorts by sampled ranges
 reuse        pipelines that are cached or resumed, while their inputs and their code change
 dirty        jobs with counters and bad records, also cached and resumed
+scans        pipelines whose later stages read inputs, by decisions that may flip
 resources    jobs at the same time, whose stages ask for slots, memory, GPUs and labels
 libraries    jobs whose libraries or environments some nodes cannot have
 foreign      jobs of a worker in another language
@@ -44,6 +45,7 @@ from peerdisco_sim.workloads.pauses import PausedWork
 from peerdisco_sim.workloads.programs import PROGRAMS, pipeline
 from peerdisco_sim.workloads.resources import ResourcesWork
 from peerdisco_sim.workloads.reuse import ReuseWork
+from peerdisco_sim.workloads.scans import ScansWork
 from peerdisco_sim.workloads.scattering import scattered
 from peerdisco_sim.workloads.tags import TagsWork
 from peerdisco_sim.workloads.total_order import total_order
@@ -65,6 +67,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "resources": ResourcesWork,
     "reuse": ReuseWork,
     "dirty": DirtyWork,
+    "scans": ScansWork,
     "libraries": LibrariesWork,
     "pagerank": PageRankWork,
     "paused": PausedWork,

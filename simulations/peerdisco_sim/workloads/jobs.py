@@ -344,6 +344,7 @@ def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]
         owner=OWNER,
         stages=tuple(stages),
         inputs=inputs or tuple((raw_url(text),) for text in program.texts),
+        input_names=program.input_names,
         partitions=program.partitions,
         python=PYTHON,
         wire=WIRE

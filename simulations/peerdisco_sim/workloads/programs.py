@@ -37,6 +37,7 @@ class SampleProgram:
     Attributes:
         functions: By Disco's names; see `peerdisco.jobpack.build`.
         texts: One input each.
+        input_names: The name of each input, if they have any.
         partitions: How many labels the map writes.
         has_reduce: Whether there is a second stage.
         truth: All records of the result, in any order.
@@ -70,6 +71,7 @@ class SampleProgram:
     libraries: tuple[messages.Library, ...] = ()
     environment: messages.Environment | None = None
     unable: str = ""
+    input_names: tuple[str, ...] = ()
 
 
 # -- word count -----------------------------------------------------------------------------

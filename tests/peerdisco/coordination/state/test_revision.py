@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from peerdisco.coordination.state.contributions import contributed_for
 from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -28,10 +29,12 @@ from peerdisco.coordination.state.messages import InputsRequest
 from peerdisco.coordination.state.repetition import stage_to_repeat
 from peerdisco.coordination.state.side_results import look_up, urls_among
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.task_keys import key_of
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import (
     YIELDED,
+    Decision,
     ErrorKind,
     Failed,
     Finished,
@@ -42,6 +45,7 @@ from peerdisco.messages import (
     Output,
     RunOptions,
     SideResults,
+    StageInput,
     StageSpec,
     TaskError,
 )
@@ -99,7 +103,8 @@ class Job:
             auto_partitions=auto,
         )
         self.tell(JobSubmitted(spec, "pack", 1.0, wire=wire))
-        self.tell(InputsResolved(tuple(map(Input, urls)), ("",) * INPUTS, 1.0))
+        inputs = tuple(Input(one, name=name) for one, name in zip(urls, "abc", strict=True))
+        self.tell(InputsResolved(inputs, ("",) * INPUTS, 1.0))
 
     def tell(self, event):
         self.log.append(event)
@@ -238,12 +243,13 @@ def assert_counted_once(status):
         assert (len(RECORDS), (("records", len(RECORDS)),)) == (stage.records_in, stage.counters)
 
 
-def storm(job, rng, steps):
+def storm(job, rng, steps, *, scans=False):
+    """With `scans`, only the last stage has all records."""
     for _ in range(steps):
         shown = job.status()  # so that the totals are kept up to date, and not counted afresh
         for number, key in product(range(len(job.state.stages)), "ab"):
             assert urls_among(shown.side_results, number, key) == look_up(job.state, number, key)
-        if job.state.complete:
+        if job.state.complete and not scans:
             assert_counted_once(shown)
         state, ready, move = job.state, job.ready(), rng.random()
         running, stage = list(state.attempts), rng.randrange(len(state.stages))
@@ -265,12 +271,14 @@ def storm(job, rng, steps):
             job.tell(OutputsLost(stage, (rng.randrange(LABELS),), 5.0))
         elif move >= 0.96 and running and state.attempts[number := rng.choice(running)].stage:
             lost = YIELDED if job.missing[number] else InputsLost((rng.randrange(INPUTS),))
-            job.tell(AttemptEnded(number, lost, 5.0))
+            if not state.reads_job_inputs((job.attempts[number].stage, job.attempts[number].task)):
+                job.tell(AttemptEnded(number, lost, 5.0))
         for number, known in enumerate(state.stages):
             assert known.done == sum(task.done for task in known.tasks)
             idle = {n for n, task in enumerate(known.tasks) if not task.done and not task.running}
             assert idle == set(state.idle[number])
-            (assert_exact if job.is_whole(number) else assert_one_version)(job.records(number))
+            has_all = job.is_whole(number) and not (scans and number < len(state.steps) - 1)
+            (assert_exact if has_all else assert_one_version)(job.records(number))
 
 
 def scattering(seed, stages, temporary):
@@ -470,3 +478,129 @@ def test_no_attempt_of_a_round_with_findings_counts(seed, stages, cut):
     first_round = {one.attempt for one in job.log[:repeated] if isinstance(one, Assigned)}
     tasks = (task for stage in job.state.stages for task in stage.tasks)
     assert not first_round & {attempt.number for task in tasks for attempt in task.past}
+
+
+SIZE = Decision("size", 1, "within", "beyond")
+
+
+def deciding(first=Grouping.GROUP_LABEL, second=Grouping.SPLIT, **fields):
+    """Stages of which the second reads the input b if the size is small, and else the third."""
+    return (
+        StageSpec("build", Grouping.SPLIT, decisions=(SIZE,)),
+        StageSpec("early", first, inputs=(StageInput("b", within=("size",)),), **fields),
+        StageSpec("late", second, inputs=(StageInput("b", beyond=("size",)), StageInput("c"))),
+    )
+
+
+def contributing(job, size_of):
+    def put(attempt):
+        if not job.attempts[attempt].stage:
+            return SideResults("blob:same", 1, (), contributed=(("size", size_of(attempt)),))
+        return None
+
+    job.put = put
+    return job
+
+
+def scanned(job):
+    stages = ([one.tasks[number] for number in one.numbers] for one in job.state.stages[1:])
+    return [[task.scanned for task in some if task.is_scan and not task.is_void] for some in stages]
+
+
+scanning = st.sampled_from((Grouping.SPLIT, Grouping.GROUP_LABEL))
+
+
+@settings(max_examples=150)
+@given(st.integers(0, 2**32), scanning, scanning, st.booleans(), st.booleans(), st.booleans())
+def test_each_input_is_read_once_however_decisions_flip(
+    seed, first, second, auto, finds, temporary
+):
+    def choose(attempt, record):
+        return random.Random(f"{seed} {attempt} {record}").randrange(LABELS)
+
+    job = Job(deciding(first, second), choose, width=1, auto=auto, wire=5, temporary=temporary)
+    contributing(job, lambda attempt: random.Random(seed + attempt).randrange(4))
+
+    def findings(attempt):
+        is_there = finds and job.state.has_task(attempt.stage, attempt.task)
+        reads_b = is_there and job.state.task((attempt.stage, attempt.task)).scanned == 1
+        return (("b", b""),) if reads_b and not job.state.stages[attempt.stage].findings else ()
+
+    job.finds = findings
+    storm(job, random.Random(seed), 200, scans=True)
+    before, job.state = job.status(), JobState.restored(job.state.snapshot())
+    assert before == job.status()
+    job.run_out()
+    assert_exact(job.records())
+    stages = job.status().stages
+    is_within = stages[0].decided == ("within",)
+    assert ([[1], [2]] if is_within else [[], [1, 2]]) == scanned(job)
+    assert [False, finds and is_within, finds and not is_within] == [s.is_repeated for s in stages]
+    assert len(RECORDS) == job.status().records
+
+
+def test_a_flipped_decision_stops_later_attempts_and_moves_the_scan():
+    job = contributing(Job(deciding(), lambda attempt, record: attempt, wire=5), lambda n: n)
+    job.run((0, 0))
+    assert ([("within",), (), ()], [[1]]) == (
+        [s.decided for s in job.status().stages],
+        scanned(job),
+    )
+    scan = job.assign((1, 1), "n1")
+    job.tell(NodeLost("n0", 5.0))
+    job.run((0, 0), "n1")
+    assert scan not in job.state.attempts
+    job.finish(scan)
+    job.run_out()
+    assert (("beyond",), [[], [1, 2]]) == (job.status().stages[0].decided, scanned(job))
+    assert_exact(job.records())
+
+
+@pytest.mark.parametrize("width", [0, LABELS])
+def test_a_scan_task_needs_no_outputs_of_the_stage_before(width):
+    job = Job(deciding(), lambda attempt, record: 0, width=width, wire=5)
+    job.run((0, 0))
+    job.ask_for_sums()
+    while job.sums:
+        job.tell(job.sums.pop())
+    job.run((1, 0), "n1")
+    job.tell(NodeLost("n0", 5.0))
+    assert [(1, 1)] == job.ready()
+
+
+def test_a_skipped_input_counts_once_when_its_scan_moves():
+    job = Job(deciding(), lambda attempt, record: attempt, wire=5, max_failed_inputs=0.4)
+    contributing(job, lambda attempt: attempt).run((0, 0))
+    failed = Failed(TaskError(ErrorKind.USER, "gone"))
+    job.tell(AttemptEnded(job.assign((1, 1)), failed, 5.0))
+    assert [0, 1, 0] == [one.skipped for one in job.status().stages]
+    job.tell(NodeLost("n0", 5.0))
+    job.run((0, 0))
+    job.run(job.ready()[0])
+    job.tell(AttemptEnded(job.assign((2, 1)), failed, 5.0))
+    assert [0, 0, 1] == [one.skipped for one in job.status().stages]
+    assert job.state.fatal_error is None
+
+
+def test_a_task_is_told_the_total_of_its_own_stage_so_far_which_is_not_in_its_key():
+    job = contributing(Job(MAP_REDUCE, lambda attempt, record: 0, wire=5), lambda attempt: 5)
+    key = key_of(job.state, (0, 2))
+    job.run((0, 0))
+    job.run((0, 1))
+    assert [(10, 0)] == [(one.total, one.count) for one in contributed_for(job.state, 0)]
+    assert key == key_of(job.state.draft(), (0, 2))
+    job.run((0, 2))
+    assert [(15, 3)] == [(one.total, one.count) for one in contributed_for(job.state, 1)]
+    assert ("blob:same",) * 3 == look_up(job.state, 1, "+size")
+
+
+def test_the_shares_of_a_label_have_keys_of_their_own_and_one_place_in_bundles():
+    stages = deciding(tasks_min=4, divides=True)
+    job = Job(stages, lambda attempt, record: 0, auto=True, wire=5)
+    job.run((0, 0))
+    job.ask_for_sums()
+    job.tell(job.sums.pop())
+    assert [(0, 4), (1, 4), (2, 4), (3, 4), (0, 1)] == [t.share for t in job.state.stages[1].tasks]
+    assert 5 == len({key_of(job.state, (1, number)) for number in range(5)})
+    [bundle] = decode(job.state.bundled((1, 0)).bundles, tuple[Bundle, ...])
+    assert (0,) == job.state.bundles(1).contents(bundle.id).starts

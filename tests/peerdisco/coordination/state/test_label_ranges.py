@@ -1,0 +1,35 @@
+"""How `tasks_min` and `divides` cut a stage's labels into tasks."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from peerdisco.coordination.state.partitions import SHARES_MAX, TASK_RECORDS, label_ranges
+from peerdisco.messages import Grouping, StageSpec
+from peerdisco.spec.bundle_messages import Sums
+
+
+def cut(records, **fields):
+    sums = Sums.of({label: (1, count) for label, count in enumerate(records)})
+    return list(label_ranges(sums, 1000, StageSpec("s", Grouping.GROUP_LABEL, **fields)))
+
+
+@given(st.lists(st.sampled_from([0, 1, 7, 1000, TASK_RECORDS]), max_size=40), st.integers(0, 50))
+def test_each_label_has_one_task_and_enough_tasks_have_records(records, least):
+    ranges = [range(first, last + 1) for first, last, _ in cut(records, tasks_min=least)]
+    assert list(range(len(records))) == [label for one in ranges for label in one]
+    filled = sum(any(records[label] for label in one) for one in ranges)
+    assert filled >= min(least, sum(map(bool, records)))
+
+
+def test_a_large_label_leaves_the_others_evenly_cut():
+    ranges = [one[:2] for one in cut([1] * 9 + [100], tasks_min=4)]
+    assert [(0, 2), (3, 5), (6, 8), (9, 9)] == ranges
+
+
+def test_only_a_heavy_label_is_divided_by_its_weight():
+    target = TASK_RECORDS // 16
+    assert [(0, 0, (0, 1)), (1, 1, (0, 1))] == cut([target, 2 * target], divides=True)
+    shared = [(1, 1, (share, 3)) for share in range(3)]
+    assert [(0, 0, (0, 1)), *shared, (2, 2, (0, 1))] == cut([5, 3 * target, 5], divides=True)
+    assert SHARES_MAX == len(cut([100 * target], divides=True))
+    assert 1 == len(cut([100 * target]))
