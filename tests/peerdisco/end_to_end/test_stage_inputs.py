@@ -4,7 +4,14 @@ import pytest
 
 from peerdisco import BadJob, Columns, Job, JobError, Stage
 from peerdisco.client.jobs.side_results import findings_of
-from peerdisco.functions import Task, csv_reader, increment_counter, parquet_reader, put
+from peerdisco.functions import (
+    Task,
+    csv_reader,
+    increment_counter,
+    json_reader,
+    parquet_reader,
+    put,
+)
 from peerdisco.functions.contributions import (
     contribute,
     contributions,
@@ -97,6 +104,26 @@ def test_a_later_stage_splits_parquet(run, tmp_path):
     job = run(inputs={"b": tmp_path / "b.parquet"}, pipeline=pipeline, split_size=60_000)
     counts = [rows for _, rows in job.result()]
     assert (40_000, True) == (sum(counts), len(counts) > 1)
+
+
+def test_a_scan_task_skips_bad_records_and_names_their_lines(run, tmp_path):
+    (tmp_path / "b.jsonl").write_text('{"n": 1}\n{"n"\n{"n": 3}\n')
+    first = Stage("one", process=trace, input_chain={"b": [json_reader]})
+    job = run(
+        inputs={"b": tmp_path / "b.jsonl"},
+        pipeline=[("split", first), ("group_label", stage("two", trace, "b"))],
+        max_bad_records=1,
+    )
+    assert 2 == len(list(job.result()))
+    assert [("two", 2)] == [(one.stage, one.line) for one in job.bad_records()]
+
+
+def test_the_last_stage_scans_and_writes_the_output(run, tmp_path):
+    pipeline = [("split", stage("one", trace)), ("group_label", stage("two", trace, "b"))]
+    output = {"output": f"file://{tmp_path}/out", "output_format": "text"}
+    run(inputs={"a": raw(1), "b": raw(2)}, pipeline=pipeline, partitions="auto", **output)
+    lines = [line for part in tmp_path.glob("out/part-*") for line in part.read_text().splitlines()]
+    assert ["'1'\ta in one", "'2'\tb in two"] == sorted(lines)
 
 
 def picky(interface, state, label, records):
