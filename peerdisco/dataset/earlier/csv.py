@@ -1,7 +1,6 @@
 """Reads CSV for the jobs of programs with 0.4.0, which name these functions in their packs.
 
-Such a program has chosen each column's parser itself, and knows of no widening. `csv_types.py` and
-`csv_tables.py`, where it looks for them, lead here.
+Such a program has chosen each column's parser itself, and knows of no widening.
 """
 
 from __future__ import annotations
@@ -15,6 +14,7 @@ import pyarrow as pa
 
 from peerdisco.dataflow.columns.conversion import array_as
 from peerdisco.dataflow.errors import BadRow
+from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.row_watcher import at_lines
 from peerdisco.dataflow.texts.csv_rows import TableParser, opened_table
 from peerdisco.dataflow.texts.decoding import origin_of
@@ -31,9 +31,13 @@ _CODE = re.compile(r"0\d+|\+\d{7,}|-?\d{19,}")
 _ISO = re.compile(r"\d{4}-\d\d-\d\d")
 
 
-def tables(
+@reads(ReaderKind.ROWS)
+def csv_tables(
     fd: BinaryIO,
+    _size: int,
     url: str,
+    _params: object,
+    *,
     columns: Sequence[str] | None,
     spellings: Mapping[str, Spelling],
     **dialect: Any,

@@ -117,7 +117,7 @@ class Run:
         if isinstance(packages := self._options.get("packages"), list | tuple | set):
             self._options["packages"] = [*packages, *_lacking(packages)]
 
-    def result(self, query: Node, **output: str) -> Result:
+    def result(self, query: Node, **output: Any) -> Result:
         """Run a query, perhaps to an `output`. Raises as `Job.result` does, and BadQuery."""
         plan = planned(query, self.cluster)
         job = Job(self._name, self._peer).run(**self._arguments(plan, bool(output)), **output)

@@ -57,6 +57,7 @@ class Sender:
             elif thins(step.limits):
                 keys = self._session.of_contributions(step.name, partial(KeyFilter, step))
                 tables = keys.thinned(tables)
+        pieces: Iterable[tuple[int | None, pa.Table]]
         if isinstance(step, Ranges) and is_partitioned:
             find = partial(ranges.bounds_of, step, self._interface.partitions)
             pieces = ranges.cut(tables, self._session.of_contributions(step.name, find))

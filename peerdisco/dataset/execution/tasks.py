@@ -93,7 +93,7 @@ class DatasetTask:
         rows = evaluation(running, sent, entries, self._records.point_at, self._spools)
         try:
             for node in sent:
-                self._sender.send(node.step, rows.sent(node), partial(rows.without_rows, node))
+                self._sender.send(node.exchange, rows.sent(node), partial(rows.without_rows, node))
         except BadQuery:
             if not self._awaits_types():
                 raise
@@ -115,8 +115,7 @@ class DatasetTask:
         number, count = share
         for name, some in groupby(self._records.arriving(), attrgetter("name")):
             node, tables = self._program.inputs[name], (one.table for one in some)
-            step = node.step
-            assert isinstance(step, Exchange)
+            step = node.exchange
             ends_here = step.arrival == self._program.number
             if number and not (ends_here and step.sharing is not Sharing.FIRST):
                 continue

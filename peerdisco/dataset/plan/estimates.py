@@ -51,8 +51,9 @@ class Estimate:
     def values(self, name: str) -> float:
         """How many different values a column had before any filter, at most."""
         _, least, most, is_discrete = self.columns.get(name.lower(), COMPUTED)
-        is_known = is_discrete and least is not None and most is not None
-        return max(1, min(self.table_rows, most - least + 1) if is_known else self.table_rows)
+        if is_discrete and least is not None and most is not None:
+            return max(1, min(self.table_rows, most - least + 1))
+        return max(1, self.table_rows)
 
     def reduced(self, rows: float) -> Estimate:
         return replace(self, rows=min(rows, self.rows), is_whole=False)

@@ -83,7 +83,7 @@ def _filtered(node: Node, condition: Expression, shared: Container[Node]) -> Nod
 def _open_sides(node: Node, condition: Expression, shared: Container[Node]) -> Sequence[int]:
     """The inputs of a node on which a filter does the same as after it."""
     step, names = node.step, lowered(condition.columns)
-    having = [side for side, one in enumerate(node.inputs) if _has_columns(one, names)]
+    having = [side for side, one in enumerate(node.inputs) if names <= one.names]
     is_random = isinstance(step, SqlStep) and any(one.is_random for one in step.expressions)
     if node in shared or is_random or not names:
         return ()
@@ -105,10 +105,6 @@ def _open_sides(node: Node, condition: Expression, shared: Container[Node]) -> S
         case _:
             is_open = False
     return having if is_open else ()
-
-
-def _has_columns(node: Node, names: frozenset[str]) -> bool:
-    return node.schema is not None and names <= lowered(node.schema.names)
 
 
 def _keeps_types(union: Node, names: frozenset[str]) -> bool:

@@ -45,7 +45,7 @@ class Fragment:
 
     @property
     def is_shuffled(self) -> bool:
-        return any(one.step.keys is not None for one in self.incoming)
+        return any(one.exchange.keys is not None for one in self.incoming)
 
 
 class Fragments:

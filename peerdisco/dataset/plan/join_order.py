@@ -16,7 +16,7 @@ from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.estimates import Estimate, Estimates, joined
 from peerdisco.dataset.plan.nodes import Node, readers_in, rewritten
 from peerdisco.dataset.plan.sql_steps import Arrange, Join
-from peerdisco.dataset.tables.schemas import UNKNOWN, field_of, lowered
+from peerdisco.dataset.tables.schemas import UNKNOWN, field_of, lowered, names_of
 
 TABLES_MAX = 9
 """More tables stay in the user's order; the work triples with each."""
@@ -62,7 +62,7 @@ def order_joins(root: Node) -> Node:
 
 def _is_free(node: Node) -> bool:
     """Whether a node is an inner join with known columns, of which the user has said nothing."""
-    is_known = node.schema is not None and UNKNOWN not in node.schema.names
+    is_known = node.schema is not None and UNKNOWN not in node.names
     step = node.step
     return is_known and isinstance(step, Join) and step.how == "inner" and step.broadcast is None
 
@@ -77,11 +77,11 @@ def _reordered(top: Node, inner: Container[Node], estimates: Estimates) -> Node:
     if len(tables) > TABLES_MAX or not all(_is_transitive(one, tables) for one in classes):
         return top
     keys = frozenset().union(*classes)
-    leaves = [_Tree(0, estimates.of(one), keys & lowered(one.schema.names), one) for one in tables]
+    leaves = [_Tree(0, estimates.of(one), keys & one.names, one) for one in tables]
     best = _cheapest(leaves, classes)
     if written.cost < max(best.cost * GAIN_MIN, best.cost + SAVED_ROWS_MIN):
         return top
-    return Node(Arrange(tuple(top.schema.names)), (best.node(),), top.schema)
+    return Node(Arrange(tuple(names_of(top.schema))), (best.node(),), top.schema)
 
 
 def _as_written(join: Node, inner: Container[Node], estimates: Estimates) -> _Tree:
@@ -113,7 +113,7 @@ def _classes(joins: Sequence[Join]) -> list[Class]:
 
 def _is_transitive(names: Class, tables: Sequence[Node]) -> bool:
     """Whether any key of a class may stand for any other, in a comparison and in the result."""
-    owned = [names & lowered(table.schema.names) for table in tables]
+    owned = [names & table.names for table in tables]
     kinds = [field_of(t.schema, n).type for t, own in zip(tables, owned, strict=True) for n in own]
     if any(len(own) > 1 for own in owned):
         return False

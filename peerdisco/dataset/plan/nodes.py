@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import pyarrow as pa
 
 from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.python_steps import Function, Limit, Read, RowFunction, Tabulate
 from peerdisco.dataset.plan.sql_steps import PartialAggregate, Step
-from peerdisco.dataset.tables.schemas import Wanted
+from peerdisco.dataset.tables.schemas import Wanted, lowered
 
 if TYPE_CHECKING:
     from peerdisco.dataset.sources.source import Source
@@ -34,12 +34,23 @@ class Node:
     """
 
     step: Step
-    inputs: tuple[Self, ...] = ()
+    inputs: tuple[Node, ...] = ()
     schema: pa.Schema | None = None
     wanted: Wanted = None
     depth: int = 0
     source: Source | None = None
     resources: Mapping[str, Any] = field(default_factory=dict)
+
+    @property
+    def exchange(self) -> Exchange:
+        """The step of a node that is known to be an exchange."""
+        assert isinstance(self.step, Exchange)
+        return self.step
+
+    @property
+    def names(self) -> frozenset[str]:
+        """Those of its columns, in lower case; none while they are unknown."""
+        return lowered(self.schema.names if self.schema is not None else ())
 
     @property
     def gives_rows(self) -> bool:
@@ -76,7 +87,7 @@ class Node:
         is_filter = isinstance(self.step, RowFunction) and self.step.method == "filter"
         return is_filter or isinstance(self.step, Exchange | Limit)
 
-    def over(self, *inputs: Self) -> Self:
+    def over(self, *inputs: Node) -> Node:
         """The same step over other inputs, which have the same columns."""
         return self if inputs == self.inputs else replace(self, inputs=inputs)
 
@@ -98,7 +109,7 @@ def walk(*roots: N) -> list[N]:
         if has_inputs:
             found[node] = None
         elif node not in found:
-            path += [(node, True), *((one, False) for one in reversed(node.inputs))]
+            path += [(node, True), *((cast("N", one), False) for one in reversed(node.inputs))]
     return list(found)
 
 

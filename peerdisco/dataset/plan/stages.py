@@ -40,6 +40,7 @@ class Operator(Node):
         binding: None while the schema is unknown, and for Python objects.
     """
 
+    inputs: tuple[Operator, ...] = ()
     number: int = 0
     binding: Binding | None = None
 
@@ -206,8 +207,10 @@ class _Lowering:
             # One task shuffles what was contributed in vain.
             yield step.arrival - 1, StageInput(name, beyond=(step.limits.rows_name,))
         if isinstance(step, Read):
-            fragment, broadcast = self._fragments.of[node], ()
+            fragment = self._fragments.of[node]
+            broadcast: tuple[str, ...] = ()
             for large in self._joins_after(fragment):
+                assert isinstance(large.step, LargeSide)
                 decision = large.step.limits.rows_name
                 yield self._stage_of[fragment], StageInput(name, broadcast, beyond=(decision,))
                 fragment, broadcast = self._fragments.of[large], (*broadcast, decision)

@@ -16,7 +16,6 @@ from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.row_watcher import RowWatcher, at_lines
 from peerdisco.dataflow.texts.csv_rows import opened_table
 from peerdisco.dataflow.texts.decoding import origin_of
-from peerdisco.dataset.earlier import csv as earlier_csv
 from peerdisco.dataset.sources.csv.columns import Column
 from peerdisco.dataset.sources.csv.doubts import Watch
 from peerdisco.dataset.sources.csv.spellings import Misfits
@@ -34,14 +33,11 @@ def csv_tables(
     url: str,
     _params: object,
     *,
-    guess: Guess | None = None,
+    guess: Guess,
     columns: Sequence[str] | None,
     **dialect: Any,
 ) -> Iterator[pa.RecordBatch]:
     """Yield these columns, or all; `dialect` has options of `csv_reader`. Raises BadRow."""
-    if guess is None:
-        yield from earlier_csv.tables(fd, url, columns, **dialect)
-        return
     parser, fields = opened_table(BlockParser, fd, url, **dialect)
     if not fields:
         return

@@ -15,7 +15,6 @@ from itertools import accumulate
 import pyarrow as pa
 from pyarrow import compute, types
 
-from peerdisco.dataset.earlier.csv import PARSERS
 from peerdisco.dataset.sources.csv.columns import (
     CODES,
     EMPTY,
@@ -61,13 +60,6 @@ CAUSES_BYTES, CAUSES_TASKS = 300, 1000
 
 _WITH_POINT = {FLOATS[""]: FLOATS[POINT], DIGITS[""]: DIGITS[POINT]}
 """Where a point is usual, a first one is no reason to read all files again."""
-
-
-def __getattr__(name: str) -> object:
-    """The parsers that the packs of 0.4.0 look for here."""
-    if name not in PARSERS:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return PARSERS[name]
 
 
 @dataclass(frozen=True)
