@@ -100,6 +100,7 @@ def parquet_reader(
     split: tuple[int, int] = (0, 1),
     skip_unless: Sequence[tuple[str, str, Any]] = (),
     allow_missing_columns: bool = False,
+    compact: bool = False,
 ) -> Generator[pa.RecordBatch, None, Any]:
     """A `map_reader` for Parquet: each entry is a `pyarrow.RecordBatch` of up to `batch_rows` rows.
 
@@ -115,6 +116,9 @@ def parquet_reader(
 
     `skip_unless=[("year", ">=", 2026)]` leaves out the row groups whose statistics show that no row
     meets all these comparisons (`=`, `<`, `<=`, `>`, `>=`). The others come whole: filter them.
+
+    With `compact`, texts that the file stores in a small dictionary may come as a dictionary array,
+    and decimals in 32 or 64 bits. That is faster, but the types may differ from task to task.
     """
     from peerdisco.dataflow.columns.parquet import read_parquet
 
@@ -124,9 +128,8 @@ def parquet_reader(
         name, warn = url or "a file", Task.unasked.warn if Task.unasked else None
         warn = (lambda _: None) if allow_missing_columns else warn
         needed = partial(may_hold, skip_unless, constants) if skip_unless else None
-        return (
-            yield from read_parquet(fd, name, wanted, constants, batch_rows, split, warn, needed)
-        )
+        read = partial(read_parquet, is_compact=compact)
+        return (yield from read(fd, name, wanted, constants, batch_rows, split, warn, needed))
     return None
 
 

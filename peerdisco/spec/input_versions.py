@@ -68,21 +68,25 @@ class FileChanged(OSError):
 
 
 class Checksums:
-    """The checksums of the ranges of a file that one reader has read."""
+    """The checksums of the ranges of a file that one reader has read.
 
-    def __init__(self) -> None:
+    Those that are not kept match no file.
+    """
+
+    def __init__(self, *, is_kept: bool = True) -> None:
         self._ranges: list[tuple[int, int, int]] = []
+        self._ranges_max = RANGES_MAX if is_kept else -1
 
     def add(self, start: int, data: bytes | memoryview) -> None:
         """Note bytes that were read at an offset."""
-        if data and len(self._ranges) <= RANGES_MAX:
+        if data and len(self._ranges) <= self._ranges_max:
             continues = self._ranges and self._ranges[-1][1] == start
             first, _, checksum = self._ranges.pop() if continues else (start, start, 0)
             self._ranges.append((first, start + len(data), crc32(data, checksum)))
 
     def match(self, descriptor: int) -> bool:
         """Whether an open file still has these bytes."""
-        return len(self._ranges) <= RANGES_MAX and all(
+        return len(self._ranges) <= self._ranges_max and all(
             checksum == _checksum(descriptor, start, stop) for start, stop, checksum in self._ranges
         )
 
@@ -118,10 +122,11 @@ class FileVersion:
 
 
 @contextmanager
-def unchanged(file: BinaryIO, name: str) -> Iterator[BinaryIO]:
+def unchanged(file: BinaryIO, name: str, *, may_grow: bool = True) -> Iterator[BinaryIO]:
     """Yield a reader for a newly opened file; the block may close the reader.
 
-    Raises FileChanged after the block if a local file has changed.
+    Raises FileChanged after the block if a local file has changed. One that may not grow, such as
+    Parquet, which ends with its footer, needs no checksums of all that is read.
     """
     is_stored = False
     with suppress(io.UnsupportedOperation):  # it has no descriptor
@@ -130,7 +135,7 @@ def unchanged(file: BinaryIO, name: str) -> Iterator[BinaryIO]:
         yield file
         return
     version = FileVersion.of(file.fileno())
-    raw = _Checksummed(file)
+    raw = _Checksummed(file, is_summed=may_grow)
     with io.BufferedReader(raw, BLOCK_BYTES) as reader:
         yield reader
     version.check(file.fileno(), name, [raw.checksums])
@@ -139,10 +144,10 @@ def unchanged(file: BinaryIO, name: str) -> Iterator[BinaryIO]:
 class _Checksummed(io.FileIO):
     """Reads an open file, which it does not close."""
 
-    def __init__(self, file: BinaryIO) -> None:
+    def __init__(self, file: BinaryIO, *, is_summed: bool) -> None:
         super().__init__(file.fileno(), closefd=False)
         self.name = file.name
-        self.checksums = Checksums()
+        self.checksums = Checksums(is_kept=is_summed)
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
         start, count = self.tell(), super().readinto(buffer) or 0

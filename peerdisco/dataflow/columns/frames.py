@@ -79,8 +79,12 @@ def with_pandas_types(table: Any) -> Any:
 
 def typed_batches(batches: Iterable[Any]) -> Iterator[Any]:
     """The batches of a file with their periods and intervals, if pandas is installed."""
+    known, is_lacking = None, False
     for batch in batches:
-        if _lacks_pandas_types(batch.schema) and find_spec("pandas"):
+        if known is None or not batch.schema.equals(known, check_metadata=True):
+            known = batch.schema
+            is_lacking = _lacks_pandas_types(known) and find_spec("pandas") is not None
+        if is_lacking:
             yield from batches_of(with_pandas_types(pa.Table.from_batches([batch])))
         else:
             yield batch

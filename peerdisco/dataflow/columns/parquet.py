@@ -5,12 +5,14 @@ Of its file it reads the footer, and the wanted columns of the row groups in its
 
 from __future__ import annotations
 
-import io
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from functools import partial
 from importlib import import_module
 from itertools import accumulate
 from typing import Any, BinaryIO
 
+from peerdisco.dataflow.columns.compact import CompactFile
+from peerdisco.dataflow.columns.footers import footer_of, is_local, metadata_of, parsed
 from peerdisco.dataflow.columns.frames import typed_batches
 from peerdisco.dataflow.columns.parquet_file import ParquetFile
 from peerdisco.dataflow.columns.range_index import range_index, with_index
@@ -18,7 +20,6 @@ from peerdisco.dataflow.errors import BadRow
 from peerdisco.messages import COLUMN_LEFT_OUT
 
 pa: Any = import_module("pyarrow")
-parquet: Any = import_module("pyarrow.parquet")
 
 BUFFERED_BYTES_MAX = 64 << 20
 """Row groups are read together up to this size, so that small ones need few requests."""
@@ -33,17 +34,20 @@ def read_parquet(
     split: tuple[int, int] = (0, 1),
     warn: Callable[[str], None] | None = None,
     is_needed: Callable[[Any], bool] | None = None,
+    *,
+    is_compact: bool = False,
 ) -> Generator[Any, None, Any]:
     """The batches of a split, with these columns or all. Raises BadRow.
 
     With `warn`, columns that the file lacks are left out: other files of the job may have them.
     The first split has at least one batch; a later one without rows returns its empty batch.
     `constants` are further columns with one value each; those that the file has too are ignored.
-    A row group may be left out if `is_needed` is false for its metadata.
+    A row group may be left out if `is_needed` is false for its metadata. `is_compact` asks for
+    the types of `compact.py`.
     """
+    opened = partial(ParquetFile, fd, pre_buffer=not is_local(fd))  # there, small reads cost less
     try:
-        is_local = isinstance(getattr(fd, "raw", fd), io.FileIO)  # there, small reads cost less
-        file = ParquetFile(fd, pre_buffer=not is_local)
+        file: Any = opened(metadata=parsed(footer) if (footer := footer_of(fd)) else None)
     except pa.ArrowInvalid as error:
         raise BadRow(f"{name} is not a whole Parquet file: {error}") from None
     index = range_index(file.schema_arrow, lambda: file.metadata.num_rows)
@@ -67,6 +71,8 @@ def read_parquet(
     if is_needed is not None:
         needed = [group for group in groups if is_needed(file.metadata.row_group(group))]
         groups = groups if has_index and needed else needed  # an index counts the rows in between
+    if is_compact and groups:
+        file = CompactFile(file, opened, footer, groups, stored)
     if index and has_index:
         stored = stored and [column for column in stored if column != index.name]
         index = index._replace(values=index.values[first:])
@@ -83,13 +89,13 @@ def read_parquet(
 
 def first_row(fd: Any, number: int, count: int) -> int:
     """The number of rows before a split."""
-    return _row_groups(parquet.read_metadata(fd), number, count)[0]
+    return _row_groups(metadata_of(fd), number, count)[0]
 
 
 def row_count(fd: BinaryIO) -> int:
     """The number of rows in a file; 0 if it is no Parquet."""
     try:
-        return int(parquet.read_metadata(fd).num_rows)
+        return int(metadata_of(fd).num_rows)
     except pa.ArrowInvalid:
         return 0
 
@@ -136,7 +142,7 @@ def _batches(
 ) -> Iterator[Any]:
     if groups:
         for run in _runs(file.metadata, groups):
-            yield from file.iter_batches(batch_rows, run, columns)
+            yield from file.iter_batches(batch_rows, run, columns, use_threads=pa.cpu_count() > 1)
     else:
         schema = file.read_row_groups([], columns).schema
         yield pa.record_batch([pa.nulls(0, kind) for kind in schema.types], schema=schema)

@@ -23,8 +23,9 @@ class ParquetFile(parquet.ParquetFile):  # type: ignore[misc]  # pyarrow has no 
     def __init__(self, fd: BinaryIO, **options: Any) -> None:
         super().__init__(fd, **options)
         self._paths = [one.path for one in self.schema if one.physical_type == "INT96"]
+        options["metadata"] = self.metadata
         self._coarse: Any = self._paths and parquet.ParquetFile(
-            fd, metadata=self.metadata, coerce_int96_timestamp_unit="us", **options
+            fd, coerce_int96_timestamp_unit="us", **options
         )
 
     def iter_batches(

@@ -235,12 +235,21 @@ class Evaluation:
             binding = self._binding(node)
             if binding.is_fusible and binding.schema.equals(schema):
                 return self._query(node)
-        name, stream = f"t{next(self._views)}", Stream(schema, iter(self._read(node)))
+        name, stream = f"t{next(self._views)}", Stream(schema, iter(self._for_sql(node, schema)))
         if (table := self._broadcast(node)) is not None:
             stream = stream._replace(size=table.nbytes)
         elif node in self._spools.sizes:
             stream = stream._replace(size=self._spools.sizes[node])
         return Query(schema, f"FROM {name}", {name: stream})
+
+    def _for_sql(self, node: Operator, schema: pa.Schema) -> Iterable[pa.Table]:
+        """The tables of a node; those of a source stay encoded, if only SQL reads them."""
+        step, is_only_reader = node.step, node in self._running and self._readers[node] == 1
+        is_as_stored = isinstance(step, Read) and node.is_typed and not step.declared
+        if is_only_reader and is_as_stored and self._schema(node).equals(schema):
+            assert isinstance(step, Read)
+            return step.decode(iter(self._entries))
+        return self._read(node)
 
     def _by_types(self, node: Operator) -> Iterator[pa.Table]:
         """Aggregate rows whose types are still being learnt, and begin anew when these widen."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Hashable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import lru_cache
 from itertools import chain, islice
@@ -14,12 +14,26 @@ import duckdb
 import pyarrow as pa
 from duckdb.sqltypes import DuckDBPyType
 
-from peerdisco.dataset.sql.types import fed, fed_name, fed_schema, fed_type, own_name, restored
+from peerdisco.dataset.sql.types import (
+    CODED_TEXT,
+    fed,
+    fed_name,
+    fed_schema,
+    fed_type,
+    own_name,
+    restored,
+    with_encodings,
+)
 from peerdisco.dataset.tables.schemas import conformed, empty, fitting
 from peerdisco.errors import BadQuery
+from peerdisco_common.bounded import BoundedDict
 
 BATCH_ROWS, BATCH_BYTES = 1 << 16, 8 << 20
 """The size of the tables that pass from step to step."""
+STATEMENTS_MAX = 1024
+"""Of how many statements an engine remembers the columns, which take milliseconds to find."""
+
+_Columns = list[tuple[pa.Field, DuckDBPyType]]
 
 _OPTIMIZERS = "expression_rewriter unused_columns column_lifetime common_subexpressions top_n"
 """The others would reorder the user's steps, or scan a stream twice."""
@@ -32,7 +46,11 @@ CREATE MACRO in_days(x) AS if(year(x) = 0 AND month(x) = 0,
 
 
 class Stream(NamedTuple):
-    """Tables of one schema, which can be read once, and their bytes if those are known."""
+    """Tables that can be read once, and their bytes if those are known.
+
+    The engine gives them the `schema`, so they need not have it. That is faster for a source, whose
+    texts and decimals then reach DuckDB as they are encoded (`types.with_encodings`).
+    """
 
     schema: pa.Schema
     tables: Iterable[pa.Table]
@@ -67,6 +85,11 @@ def batch_rows(sample: pa.Table) -> int:
     """How many rows like these make a batch."""
     if not (size := sample.nbytes) or not len(sample):
         return BATCH_ROWS
+    for column in sample.columns:
+        if column.type == CODED_TEXT:  # a result has the texts themselves
+            size += sum(
+                len(c) * c.dictionary.nbytes // (len(c.dictionary) or 1) for c in column.chunks
+            )
     return int(max(1, min(BATCH_ROWS, BATCH_BYTES * len(sample) // size)))
 
 
@@ -83,6 +106,7 @@ class Engine:
             "autoinstall_known_extensions": False,
             "python_enable_replacements": False,
         }
+        self._known_columns: BoundedDict[Hashable, _Columns] = BoundedDict(STATEMENTS_MAX)
         self._database = duckdb.connect(config=settings)
         known = (name for (name,) in self._database.execute("FROM duckdb_optimizers()").fetchall())
         others = ",".join(name for name in known if name not in _OPTIMIZERS.split())
@@ -100,10 +124,19 @@ class Engine:
         with self._cursor() as cursor:
             return list(cursor.execute(text, parameters).fetchall())
 
-    def columns(
-        self, text: str, schemas: Mapping[str, pa.Schema]
-    ) -> list[tuple[pa.Field, DuckDBPyType]]:
+    def columns(self, text: str, schemas: Mapping[str, pa.Schema]) -> _Columns:
         """The columns of a statement over tables of these schemas, with their types in SQL."""
+        key = (
+            text,
+            tuple(
+                (name, fed_schema(one).serialize().to_pybytes()) for name, one in schemas.items()
+            ),
+        )
+        if (found := self._known_columns.get(key)) is None:
+            self._known_columns.put(key, found := self._columns(text, schemas))
+        return list(found)
+
+    def _columns(self, text: str, schemas: Mapping[str, pa.Schema]) -> _Columns:
         with self._cursor() as cursor:
             for name, schema in schemas.items():
                 cursor.register(name, empty(fed_schema(schema)).to_reader())
@@ -121,7 +154,8 @@ class Engine:
             tables = iter(stream.tables)
             first = list(islice(tables, 1))
             rows = min([rows, *map(batch_rows, first)])
-            readers[name] = _reader(stream.schema, chain(first, tables), failures)
+            schema = with_encodings(stream.schema, first[0].schema) if first else stream.schema
+            readers[name] = _reader(schema, chain(first, tables), failures)
         try:
             with self._cursor() as cursor:
                 for name, reader in readers.items():

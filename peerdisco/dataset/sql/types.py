@@ -35,7 +35,10 @@ TYPES_MAX = 1024
 """For how many types a process remembers what DuckDB gets."""
 AS_TEXT = ("UUID", "JSON", "ENUM(", "BIT", "BIGNUM", "VARIANT", "TIME WITH")
 """Types of SQL that would not come back from Arrow as they went."""
+CODED_TEXT = pa.dictionary(pa.int32(), pa.string())
+"""Texts as Parquet's reader gives its dictionaries."""
 
+_TEXT_ENCODINGS = (CODED_TEXT, pa.string_view(), pa.large_string())
 _GARBLED = ("BIT", "BIGNUM", "VARIANT", "TIME WITH")
 _HIDDEN, _RENAMED = "peerdisco: hidden ", "peerdisco: field "
 
@@ -82,6 +85,23 @@ def _carrier(kind: pa.DataType) -> pa.DataType:
 def fed_schema(schema: pa.Schema) -> pa.Schema:
     """The schema in which DuckDB gets tables."""
     return pa.schema((fed_name(field.name), fed_type(field.type)) for field in schema)
+
+
+def with_encodings(schema: pa.Schema, given: pa.Schema) -> pa.Schema:
+    """A schema with those types of another that are the same to SQL, and need no conversion."""
+    if schema == given:
+        return schema
+    kinds = {field.name: field.type for field in given}
+    return pa.schema(
+        field.with_type(kind) if _encodes(kind := kinds.get(field.name), field.type) else field
+        for field in schema
+    )
+
+
+def _encodes(given: pa.DataType | None, kind: pa.DataType) -> bool:
+    if given is not None and (types.is_decimal32(given) or types.is_decimal64(given)):
+        return bool(kind == pa.decimal128(given.precision, given.scale) and not is_hidden(kind))
+    return kind == pa.string() and given in _TEXT_ENCODINGS
 
 
 def fed(array: Any) -> Any:

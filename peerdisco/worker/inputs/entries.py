@@ -302,7 +302,7 @@ class Entries:
                 continue  # a reader that cannot split reads the whole file in split 0
             with (
                 open_input(self._files, local, self._remote) as raw,
-                _one_version(local, raw, self._remote.versions) as file,
+                _one_version(local, raw, self._remote.versions, not self._reads_row_groups) as file,
             ):
                 self.bytes_in += _size(local, file) // (local.split.count if local.split else 1)
                 if self.gauge is not None:
@@ -462,12 +462,15 @@ def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = No
 
 
 @contextmanager
-def _one_version(local: LocalInput, file: BinaryIO, versions: InputVersions) -> Iterator[BinaryIO]:
+def _one_version(
+    local: LocalInput, file: BinaryIO, versions: InputVersions, may_grow: bool
+) -> Iterator[BinaryIO]:
     """Give the file to read. Raises InputError if it has changed, before or during the block."""
     try:
         if is_local := local.url.startswith(FILE):
             versions.note_file(local.url, file)
-        with unchanged(file, _name(local)) if is_local else nullcontext(file) as checked:
+        watched_file = unchanged(file, _name(local), may_grow=may_grow)
+        with watched_file if is_local else nullcontext(file) as checked:
             if local.split and local.split.checksum:
                 found = checksum(reading_at(checked), _length(checked), local.split.validator)
                 if found != local.split.checksum:
