@@ -37,14 +37,16 @@ def show_insight(view: JobView, diagnosis: Diagnosis | None, output: Printer) ->
     from peerdisco_common.rest.tasks import PHASES
 
     for stage in view.stages:
-        lines = stage.description.splitlines()
-        if (lines or stage.decided) and stage.records_out:
-            lines.append(f"made: {plural(stage.records_out, 'record')}")
-        if lines := [*lines, *(f"decided: {one}" for one in stage.decided)]:
+        lines = [*stage.description.splitlines(), *(f"decided: {one}" for one in stage.decided)]
+        if lines:
             output.value(None, "\n  ".join([f"stage {stage.name}:", *map(escape_line, lines)]))
     for name, count in view.counters.items():
         output.value(None, f"counter {name}: {count:{',' if output.fancy else ''}}")
     is_piped = not sys.stdout.isatty()  # scripts read the lines that earlier releases printed
+    for stage in view.stages:
+        if (stage.description or stage.decided) and stage.done:
+            made = f"{stage.name} made {plural(stage.records_out, 'record')}"
+            click.echo(for_stream(escape_line(made), sys.stdout), err=is_piped)
     if diagnosis is not None:
         click.echo(for_stream(escape_line(diagnosis.text), sys.stdout), err=is_piped)
     headers = (*PHASES, "CPU", "peak memory")

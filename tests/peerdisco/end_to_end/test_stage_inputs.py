@@ -273,8 +273,9 @@ def test_a_failed_job_is_debugged_and_resumed(cluster):
 def test_the_command_line_shows_decisions(cluster, three, peerdisco):
     job = Job("shown-scans", cluster).run(**joining("a"))
     job.wait()
-    shown = peerdisco("job", "show", job.name, peer=three[0].http).stdout
-    assert "stage build:\n  made: 1 record\n  decided: broadcast " in shown
+    shown = peerdisco("job", "show", job.name, peer=three[0].http)
+    assert "stage build:\n  decided: broadcast " in shown.stdout
+    assert "build made 1 record\n" in shown.stderr
 
 
 @pytest.mark.parametrize(
