@@ -122,6 +122,7 @@ class StageSpec(Message, frozen=True, array_like=True):
         inputs: It has a *scan task* for each part of these; see `spec/stage_inputs.py`.
         decisions: They are made when the stage is complete.
         tasks_min, divides: How its labels become tasks; see `coordination/state/partitions.py`.
+        subject: Of a first stage: what its job reads or writes, shown beside the name in lists.
     """
 
     name: str
@@ -136,6 +137,7 @@ class StageSpec(Message, frozen=True, array_like=True):
     decisions: tuple[Decision, ...] = ()
     tasks_min: int = 0
     divides: bool = False
+    subject: str = ""
 
 
 class RunOptions(Message, frozen=True, array_like=True):

@@ -61,8 +61,9 @@ def resume_hint(job: JobView, now: float, *, in_shell: bool = False) -> str:
 
 
 def listed_name(job: JobSummary) -> str:
-    """The name of a job, with the name of its function if the job is a map."""
-    return f"{job.name} ({job.function})" if job.function else job.name
+    """The name of a job, with the function of a map, or the target or sources of a query."""
+    about = job.function or job.subject
+    return f"{job.name} ({about})" if about else job.name
 
 
 def failed_items(job: JobSummary) -> int:

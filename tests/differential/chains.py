@@ -98,9 +98,7 @@ class Chain:
 
     def grown(self, link, steps):
         """A link after so many more steps; few of them leave no row."""
-        moves = [self.filter, self.project, self.aggregate, self.join, self.function] * 3
-        moves += [self.join, self.unnest, self.persist]
-        moves += [self.union, self.distinct, self.sort, self.map_groups] * 2
+        moves = self._moves()
         while steps:
             try:
                 made = self.random.choice(moves)(link)
@@ -266,7 +264,7 @@ class Chain:
             f"SELECT {listed(added, *selected)}, 0 {RANK} "
             f"FROM {link} l {how} JOIN {other} r ON {equal}"
         )
-        sent = self.random.choice([None, False, False, how != "full"])
+        sent = self._hint(how)
         return self.then(link, query, link.columns | added, "join", other, on, how, broadcast=sent)
 
     def union(self, link):
@@ -291,6 +289,14 @@ class Chain:
         self._tables.append(f"{name} AS ({query})")
         arguments = [one.dataset if isinstance(one, Link) else one for one in arguments]
         return Link(getattr(link.dataset, method)(*arguments, **options), name, columns)
+
+    def _moves(self):
+        moves = [self.filter, self.project, self.aggregate, self.join, self.function] * 3
+        moves += [self.join, self.unnest, self.persist]
+        return moves + [self.union, self.distinct, self.sort, self.map_groups] * 2
+
+    def _hint(self, how):
+        return self.random.choice([None, False, False, how != "full"])
 
     def _query(self, text):
         tables = f"WITH {', '.join(self._tables)} " if self._tables else ""

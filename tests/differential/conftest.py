@@ -12,6 +12,12 @@ def site(whole_node, tmp_path_factory):
         yield made
 
 
+@pytest.fixture(scope="module")
+def database():
+    with pytest.importorskip("duckdb").connect(config={"threads": 1}) as connection:
+        yield connection.execute("SET TimeZone = 'UTC'")
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items):
     for item in items:

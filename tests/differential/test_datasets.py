@@ -14,7 +14,7 @@ from tests.differential.dataset_functions import at_gate
 from tests.differential.examples import MINUTES, SEED, differential
 from tests.peerdisco.end_to_end.conftest import client, forked_daemons, wait_until
 
-duckdb = pytest.importorskip("duckdb")
+pytest.importorskip("duckdb")
 parquet = pytest.importorskip("pyarrow.parquet")
 
 from tests.differential.chains import ORDERS, RANK, Chain, schema_of  # noqa: E402 - needs both
@@ -23,18 +23,13 @@ from tests.differential.dataset_columns import KINDS, aggregates  # noqa: E402
 PARTITIONS = ["auto", "auto", 1, 2, 3, 7, 300]
 SMALL_LIMITS = {
     "plan.joins.BROADCAST_BYTES": 20,
+    "plan.joins.ASKED_BROADCAST_BYTES": 20,
     "sql.engine.BATCH_ROWS": 7,
     "execution.tasks.HELD_SHARE": 0,
 }
 """With these, a few rows are shuffled after all, come in several batches, and are spilled."""
 seeds = st.integers(0, 1 << 32 if MINUTES else 13)
 """A usual run takes all of a few, so that its cost is known."""
-
-
-@pytest.fixture(scope="module")
-def database():
-    with duckdb.connect(config={"threads": 1}) as connection:
-        yield connection.execute("SET TimeZone = 'UTC'")
 
 
 @contextmanager

@@ -160,6 +160,7 @@ class JobSummary(View, frozen=True, kw_only=True):
         bytes: In lists, what an ended job holds in DDFS, without copies: results, uploaded inputs,
             functions and its record. -1 if that is unknown, or not counted yet.
         function: The name of a map's function, or of the function of an Executor's first call.
+        subject: For the query of a dataset, its target, or else its sources.
         commands_failed: Items of `peerdisco map` that have exited with a code other than 0. They
             have a result, and so are not among `items_failed`.
         bad_records: How many records the job has skipped, as `max_bad_records` allows.
@@ -183,6 +184,7 @@ class JobSummary(View, frozen=True, kw_only=True):
     function: str = ""
     commands_failed: int = 0
     bad_records: int = 0
+    subject: str = ""
 
 
 class JobView(JobSummary, frozen=True, kw_only=True):

@@ -345,6 +345,7 @@ class JobsApi:
             bad_records=sum(bad_records_in(one.counters) for one in job.stages),
             commands_failed=job.commands_failed,
             function=job.function,
+            subject=job.subject,
             outcome=OUTCOMES[job.status],
             reason=masked(job.reason),
             bytes=size,
@@ -397,6 +398,7 @@ class JobsApi:
             bad_records=sum(bad_records_in(one.counters) for one in job.stages),
             commands_failed=job.commands_failed,
             function=job.function,
+            subject=job.subject,
             outcome=OUTCOMES[job.status],
             reason=mask(summary.reason),
         )

@@ -17,7 +17,7 @@ from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.jobs.plain_names import ask_for_full_name, instead_of_shorthand
-from peerdisco.client.jobs.traits import OF_COLUMNS
+from peerdisco.client.jobs.traits import DATASET, OF_COLUMNS
 from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
 from peerdisco.messages import EARLIER_MAX, WIRE, ErrorKind, JobSpec, Reuse, StageSpec
@@ -55,6 +55,9 @@ class ResumedJob:
         count = None if recompute_from is None else names.index(recompute_from)
         taken = [n for n, one in enumerate(self.spec.stages[:count]) if one.name in self._finished]
         if not taken:
+            return spec
+        if self.spec.wire < Feature.STAGE_INPUTS.since and DATASET in _traits(self.spec, 0):
+            warn(f"job {self.spec.name} was planned by 0.4.0, so all tasks of this query run again")
             return spec
         if misfit := next(_misfits(self.spec, spec, count, taken), ""):
             raise _refusal(self.spec.name, misfit)

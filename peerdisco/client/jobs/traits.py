@@ -24,6 +24,7 @@ from peerdisco.spec.written_output import is_tag
 HELPERS_MAX = 50
 """How many of a map's functions are searched for `Columns`, which must not be mixed with pairs."""
 HASH_BYTES = 8
+DATASET = "a dataset's SQL, types and tables"
 OF_COLUMNS = -1
 """The stage number of the traits, named `INPUT=COLUMN`, that give a partition column's type.
 
@@ -48,9 +49,7 @@ def traits_of(
         if (stages := plan.functions.get(STAGES)) is not None:
             found = _of_pipeline(stages[stage.name])
             if hasattr(type(process := stages[stage.name]["process"]), "peerdisco_trait"):
-                found["a dataset's SQL, types and tables"] = (
-                    _hash(process.peerdisco_trait) or spec.name
-                )
+                found[DATASET] = _hash(process.peerdisco_trait) or spec.name
         else:
             found = _of_map(spec, plan) if stage.name == "map" else _of_reduce(plan.functions)
         found["encoding='bytes'"] = _raw_inputs(spec, plan, number)

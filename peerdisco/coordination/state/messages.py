@@ -215,6 +215,7 @@ class JobStatus(Message, frozen=True, array_like=True):
     function: str = ""
     commands_failed: int = 0
     findings: Findings = ()
+    subject: str = ""
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):
@@ -630,6 +631,7 @@ class JobSummary(Message, frozen=True, array_like=True, gc=False):
     stages: tuple[StageStatus, ...] = ()
     function: str = ""
     commands_failed: int = 0
+    subject: str = ""
 
 
 class JobChange(Message, frozen=True, array_like=True):

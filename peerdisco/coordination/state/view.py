@@ -73,6 +73,7 @@ def job_status(
         function=state.spec.function if state.spec and state.items is not None else "",
         commands_failed=commands_failed(state.history.errors),
         findings=state.findings_for(len(state.stages)),
+        subject=state.spec.stages[0].subject if state.spec and state.spec.stages else "",
     )
     return _active(status) if state.is_withheld else status
 
@@ -128,6 +129,7 @@ def job_summary(status: JobStatus) -> JobSummary:
         reason=status.error.message[:REASON_CHARACTERS_MAX] if status.error else "",
         stages=tuple(map(_brief, status.stages)),
         function=status.function,
+        subject=status.subject,
         commands_failed=status.commands_failed,
     )
 

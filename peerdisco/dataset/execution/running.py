@@ -38,6 +38,7 @@ from peerdisco.dataset.tables.schemas import lowered
 from peerdisco.functions.readers import arrow_reader
 from peerdisco.messages import StageInput
 from peerdisco.program.per_process import per_process
+from peerdisco.spec.written_output import shown
 
 LIBRARIES = ("duckdb", "numpy", "pyarrow")
 OPTIONS = (
@@ -50,6 +51,7 @@ OPTIONS = (
 """The options of actions; a job's others are the query's to set."""
 GROUP_TASKS_PER_SLOT = 2
 """The tasks of a stage that calls a function for each group, so that uneven ones even out."""
+SUBJECT_CHARACTERS_MAX = 60
 NO_INPUT = ("raw://nothing",)
 """Gives a stage a task that reads no file."""
 
@@ -120,7 +122,9 @@ class Run:
     def result(self, query: Node, **output: Any) -> Result:
         """Run a query, perhaps to an `output`. Raises as `Job.result` does, and BadQuery."""
         plan = planned(query, self.cluster)
-        job = Job(self._name, self._peer).run(**self._arguments(plan, bool(output)), **output)
+        job = Job(self._name, self._peer).run(
+            **self._arguments(plan, output.get("output", "")), **output
+        )
         job.result(show=self._show)
         if not self._is_inline:
             show_warnings(job.cluster.events(job.name))
@@ -128,7 +132,7 @@ class Run:
         schema = Bindings(planning_engine(), [plan.root], notes, found).schema(plan.root)
         return Result(job, job.results()[1], schema)
 
-    def _arguments(self, plan: PhysicalPlan, is_written: bool) -> dict[str, Any]:
+    def _arguments(self, plan: PhysicalPlan, target: str) -> dict[str, Any]:
         inputs = dict(self._inputs(plan))
         readers = {name: one.reader for name, one in inputs.items()}
         description, pipeline = Description(plan), []
@@ -137,7 +141,7 @@ class Run:
             made = pipelines.Stage(
                 name,
                 process=Process(
-                    stage.program, stage is plan.stages[-1], is_written, per_process(Session)
+                    stage.program, stage is plan.stages[-1], bool(target), per_process(Session)
                 ),
                 input_chain=readers if is_first else (),
                 combine=True,
@@ -148,6 +152,7 @@ class Run:
                     "decisions": tuple(description.decisions(stage)),
                     "tasks_min": self._tasks_min(stage),
                     "divides": _may_divide(stage),
+                    "subject": _subject(plan, target) if is_first else "",
                 },
             )
             pipeline.append(
@@ -183,6 +188,17 @@ class Run:
         if self._is_inline or self._options["partitions"] != "auto" or not has_groups:
             return 0
         return GROUP_TASKS_PER_SLOT * self.cluster.slots()
+
+
+def _subject(plan: PhysicalPlan, target: str) -> str:
+    """What tells a query from others of the same name in a list of jobs."""
+    names = (node.source.name for node in plan.reads.values() if node.source)
+    short = dict.fromkeys(name.rstrip("/").rpartition("/")[2] for name in names)
+    text = f"to {shown(target).partition('?')[0]}" if target else f"of {', '.join(short)}"
+    text = text.encode(errors="backslashreplace").decode()
+    return (
+        text if len(text) <= SUBJECT_CHARACTERS_MAX else f"{text[: SUBJECT_CHARACTERS_MAX - 3]}..."
+    )
 
 
 def _listed(stage: Stage, inputs: Mapping[str, Source]) -> Iterator[StageInput]:

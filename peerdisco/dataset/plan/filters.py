@@ -10,7 +10,7 @@ from collections.abc import Container, Sequence
 from dataclasses import replace
 
 from peerdisco.dataset.plan.nodes import Node, readers_in, rewritten, walk
-from peerdisco.dataset.plan.python_steps import Union
+from peerdisco.dataset.plan.python_steps import Read, Union
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     Aggregate,
@@ -63,11 +63,12 @@ def _past_filters(node: Node) -> Node:
 
 
 def _may_raise(condition: Expression, given: Node) -> bool:
-    return may_raise(condition, given.schema, may_be_text=_has_guesses(given))
-
-
-def _has_guesses(node: Node) -> bool:
-    return any(one.is_guessed for one in walk(node))
+    """A column of which the sample had no value may get any type, as may those made of it."""
+    before = walk(given)
+    unseen = (name for one in before if isinstance(one.step, Read) for name in one.step.unseen)
+    read = (name for one in before if isinstance(one.step, SqlStep) for name in one.step.reads(0))
+    is_certain = lowered(unseen).isdisjoint(lowered([*condition.columns, *read]))
+    return not is_certain or may_raise(condition, given.schema)
 
 
 def _filtered(node: Node, condition: Expression, shared: Container[Node]) -> Node:
@@ -108,7 +109,7 @@ def _open_sides(node: Node, condition: Expression, shared: Container[Node]) -> S
 
 
 def _keeps_types(union: Node, names: frozenset[str]) -> bool:
-    return not _has_guesses(union) and all(
+    return not any(one.is_guessed for one in walk(union)) and all(
         field_of(one.schema, name).type == field_of(union.schema, name).type
         for one in union.inputs
         for name in names

@@ -86,12 +86,11 @@ def _joined(node: Tree, *operators: str) -> Iterator[Tree]:
         yield node
 
 
-def may_raise(condition: Expression, schema: pa.Schema, *, may_be_text: bool) -> bool:
+def may_raise(condition: Expression, schema: pa.Schema) -> bool:
     """Whether some row of a schema might make a condition raise; True if in doubt.
 
     Comparisons raise only where SQL converts an operand, and a conversion that can fail at all
-    fails for the extremes of a type. So each comparison is tried on these. With `may_be_text`, the
-    columns may also turn out to be texts.
+    fails for the extremes of a type. So each comparison is tried on these.
     """
     tests = list(_joined(parsed(condition.text), *_LOGIC))
     fields = {one.name: one for one in (field_of(schema, name) for name in condition.columns)}
@@ -99,11 +98,7 @@ def may_raise(condition: Expression, schema: pa.Schema, *, may_be_text: bool) ->
     is_known = all(one is not None for one in extremes.values())
     if not (is_known and all(map(_only_compares, tests)) and len(fields) <= COMPARED_COLUMNS_MAX):
         return True
-    if _error_of(tests, extremes):
-        return True
-    if may_be_text and (error := _error_of(tests, dict.fromkeys(fields, _extremes(pa.string())))):
-        return not error.startswith("Binder Error")  # that ends the query wherever the filter is
-    return False
+    return _raises(tests, extremes)
 
 
 def _only_compares(node: Tree) -> bool:
@@ -148,8 +143,8 @@ def _extremes(kind: pa.DataType) -> pa.Array | None:
     return None
 
 
-def _error_of(tests: Sequence[Tree], values: dict[str, Any]) -> str:
-    """What some tests raise for any combination of these values of their columns; else ''."""
+def _raises(tests: Sequence[Tree], values: dict[str, Any]) -> bool:
+    """Whether some tests raise for any combination of these values of their columns."""
     places = zip(*product((0, 1), repeat=len(values)), strict=True)
     table = pa.table({n: values[n].take(list(at)) for n, at in zip(values, places, strict=True)})
     names = [f"test{number}" for number in range(len(tests))]
@@ -158,9 +153,9 @@ def _error_of(tests: Sequence[Tree], values: dict[str, Any]) -> str:
     query = Query(schema, f"SELECT {', '.join(terms)} FROM t", {"t": Stream(table.schema, [table])})
     try:
         list(planning_engine().run(query))
-    except BadQuery as error:
-        return str(error)
-    return ""
+    except BadQuery:
+        return True
+    return False
 
 
 def bounds(condition: Expression, schema: pa.Schema) -> Iterator[tuple[str, str, Any]]:

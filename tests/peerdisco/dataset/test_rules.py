@@ -27,7 +27,6 @@ from peerdisco import (
     sql,
 )
 from peerdisco.dataflow.columns import parquet as reading
-from peerdisco.dataflow.columns.collect import TableCollector
 
 HERE = {"runner": "inline"}
 
@@ -53,19 +52,6 @@ def jsonl(tmp_path):
         return read(f"{tmp_path}/*.jsonl", **options)
 
     return write
-
-
-@pytest.fixture
-def moved(monkeypatch):
-    """The number of rows in each table that a task writes for a later stage."""
-    counts, add = [], TableCollector.add
-
-    def counted(collector, tables):
-        counts.extend(len(one) for one in tables if one.join)
-        return add(collector, tables)
-
-    monkeypatch.setattr(TableCollector, "add", counted)
-    return counts
 
 
 def test_rows_keep_their_order_through_stages_without_a_shuffle():

@@ -1,0 +1,18 @@
+"""What the tests of datasets observe of their tasks."""
+
+import pytest
+
+
+@pytest.fixture
+def moved(monkeypatch):
+    """The number of rows in each table that a task writes for a later stage."""
+    from peerdisco.dataflow.columns.collect import TableCollector  # it needs pyarrow
+
+    counts, add = [], TableCollector.add
+
+    def counted(collector, tables):
+        counts.extend(len(one) for one in tables if one.join)
+        return add(collector, tables)
+
+    monkeypatch.setattr(TableCollector, "add", counted)
+    return counts

@@ -1,0 +1,192 @@
+"""What the planner saves, and what it must leave as it is; with the tasks in this process."""
+
+from decimal import Decimal
+
+import pytest
+
+pytest.importorskip("duckdb")
+
+import pyarrow as pa
+from pyarrow import parquet
+
+from peerdisco import from_items, increment_counter, read, sql
+from peerdisco.dataset.plan import joins
+
+HERE = {"runner": "inline"}
+
+
+def unordered(dataset, **options):
+    return sorted(dataset.collect(**HERE, **options).rows(), key=repr)
+
+
+def table(**columns):
+    return from_items(pa.table(columns), tasks=2)
+
+
+def decided(rows):
+    return [line for stage in rows.jobs[0].status().stages for line in stage.decided]
+
+
+def steps(dataset, *words):
+    lines = map(str.strip, dataset.explain().splitlines())
+    return [line for line in lines if line.startswith(words) and not line.startswith("join with")]
+
+
+def counted(row):
+    increment_counter("calls")
+    return True
+
+
+@pytest.fixture
+def stored(tmp_path):
+    def write(name, **columns):
+        parquet.write_table(pa.table(columns), path := tmp_path / f"{name}.parquet", 100)
+        return read(path)
+
+    return write
+
+
+def test_each_part_of_a_filter_goes_to_its_source_without_showing_its_values(stored, moved):
+    left, right = stored("l", k=range(999), a=range(999)), stored("r", k=range(999), b=range(999))
+    both = left.join(right, "k", broadcast=False).with_columns(c="a + 1")
+    kept = both.filter(sql("a < $most and b > 4 and a + b <> 12", most=777)).filter("a < 8")
+    assert [(5, 5, 5, 6), (7, 7, 7, 8)] == unordered(kept)
+    assert sum(moved) == 8 + 994
+    assert "skip row groups by a" in kept.explain()
+    assert "777" not in kept.explain()
+
+
+@pytest.mark.parametrize(
+    ("values", "condition"),
+    [
+        (["1", "x"], "v::int > 0"),
+        (["1", "x"], "v = 1"),
+        (["1", "x"], "v in (1, 2)"),
+        (["1", "x"], "v is null or v = 1"),
+        (["true", "x"], "v"),
+        (["a", "("], "regexp_matches('a', v)"),
+        ([1, (1 << 63) - 1], "v + 1 > 0"),
+        ([1, -1 << 63], "abs(v) > 0"),
+        ([Decimal(1), Decimal(10**37)], "v > 0.001"),
+        (pa.array([1, 2_000_000_000], pa.date32()), "v > '1970-01-01'::timestamp_ns"),
+    ],
+)
+def test_a_filter_that_can_raise_sees_no_row_that_the_join_drops(values, condition):
+    kept = table(k=[1, 2], v=values).join(table(k=[1]), "k").filter(condition)
+    assert [1] == [row["k"] for row in kept.select("k").collect(**HERE)]
+
+
+def test_a_filter_stays_where_a_column_may_get_any_type(tmp_path):
+    (path := tmp_path / "late.csv").write_text("k,v\n" + "1,\n" * 30_000 + "2,5\n")
+    assert 0 == read(path).join(table(k=[3]), "k").filter("v = 'five'").count(**HERE)
+
+
+@pytest.mark.parametrize(
+    ("how", "condition", "expected"),
+    [
+        ("left", "b is null", [(1, 10, None)]),
+        ("full", "a is null", [(3, None, 7)]),
+        ("full", "k > 1", [(2, 20, 6), (3, None, 7)]),
+        ("anti", "k = 2", []),
+    ],
+)
+def test_a_filter_sees_the_rows_that_a_join_pads(how, condition, expected):
+    both = table(k=[1, 2], a=[10, 20]).join(table(k=[2, 3], b=[6, 7]), "k", how)
+    assert expected == unordered(both.filter(condition))
+
+
+def test_nothing_moves_across_a_function_or_into_a_dataset_that_is_used_twice():
+    seen = table(k=range(9)).filter(counted).join(table(k=range(9)), "k")
+    rows = seen.filter("k = 1").union(seen.filter("k > 6")).collect(**HERE)
+    assert ([1, 7, 8], {"calls": 9}) == (sorted(row["k"] for row in rows), rows.jobs[0].counters())
+
+
+def test_a_random_filter_draws_for_each_joined_row():
+    both = table(k=[1]).join(table(k=[1] * 500), "k").filter("k = 1 and random() < 0.5")
+    assert 150 < both.count(**HERE) < 350
+
+
+@pytest.mark.parametrize("broadcast", [None, True, False])
+def test_a_function_gets_all_its_rows_although_the_other_side_is_empty(broadcast):
+    none = table(k=[1]).filter("k > 1")
+    rows = table(k=range(99)).filter(counted).join(none, "k", broadcast=broadcast).collect(**HERE)
+    assert ([], {"calls": 99}) == (list(rows), rows.jobs[0].counters())
+
+
+@pytest.mark.parametrize(("limit", "outcome"), [(100, "and is broadcast"), (70, "and is shuffled")])
+def test_a_side_is_broadcast_by_its_size_after_its_filters(monkeypatch, moved, limit, outcome):
+    monkeypatch.setattr(joins, "BROADCAST_BYTES", limit)
+    few = table(k=range(5000)).filter("k % 500 = 0")
+    rows = table(k=range(9000), x=range(9000)).join(few, "k").collect(**HERE)
+    assert [(k, k) for k in range(0, 5000, 500)] == sorted(rows.rows())
+    assert [True] == [line.endswith(outcome) for line in decided(rows)]
+    # Even a shuffle moves little more than the rows that have a partner.
+    assert sum(moved) == 0 if limit == 100 else 20 <= sum(moved) < 40
+
+
+@pytest.mark.parametrize("how", ["left", "semi", "anti"])
+def test_a_small_left_side_thins_the_right_one(monkeypatch, moved, how):
+    monkeypatch.setattr(joins, "BROADCAST_BYTES", 100)
+    expected = {"left": [(-1,), (7,), (None,)], "semi": [(7,)], "anti": [(-1,), (None,)]}[how]
+    assert expected == unordered(table(k=[7, -1, None]).join(table(k=range(9000)), "k", how))
+    assert sum(moved) < 20
+
+
+def test_no_source_is_carried_through_stages_before_its_join(moved):
+    rows = table(k=range(100))
+    for name in "abc":
+        rows = rows.join(table(k=range(100)).with_columns(**{name: "k"}), "k", broadcast=False)
+        rows = rows.with_columns(k="99 - k")
+    assert (100, 3 * 200) == (len(unordered(rows)), sum(moved))
+
+
+def test_joins_with_small_tables_write_nothing_but_the_result(moved):
+    rows = table(k=range(100))
+    for name in "abc":
+        rows = rows.join(table(k=range(50)).with_columns(**{name: "k"}), "k", "left")
+    assert (100, 0) == (len(unordered(rows)), sum(moved))
+
+
+def test_joins_are_reordered_only_for_a_clear_gain_and_without_a_hint(stored):
+    many = range(40_000)
+    facts, wide = stored("facts", f=many, k=[n % 100 for n in many]), stored("wide", w=many)
+    one = stored("keys", j=range(100)).filter("j = 7")
+    late = facts.join(wide, {"f": "w"}).join(one, {"k": "j"})
+    assert "inner join on k = j" == steps(late, "inner")[0]
+    assert (["f", "k", "w", "j"], 400) == (late.collect(**HERE).schema.names, late.count(**HERE))
+    hinted = facts.join(wide, {"f": "w"}, broadcast=False).join(one, {"k": "j"})
+    whole = facts.join(wide, {"f": "w"}).join(stored("all", j=range(100)), {"k": "j"})
+    assert ["inner join on f = w"] * 2 == [steps(one, "inner")[0] for one in (hinted, whole)]
+
+
+def test_the_sides_of_a_join_may_have_different_encodings(tmp_path):
+    for encoding, column in (("latin-1", "a"), ("utf-16", "b")):
+        (tmp_path / f"{column}.csv").write_text(f"name,{column}\nZoë,1\n", encoding)
+    left = read(tmp_path / "a.csv", encoding="latin-1")
+    assert [("Zoë", 1, 1)] == unordered(left.join(read(tmp_path / "b.csv"), "name"))
+
+
+def test_sources_that_are_read_in_different_stages_each_widen_their_types(tmp_path):
+    for name, count in (("a", 40_000), ("b", 12_000)):
+        lines = "".join(f"{n},1,\n" for n in range(count))
+        (tmp_path / f"{name}.csv").write_text(f"k,{name},{name}2\n{lines}-1,0.5,3\n")
+    left = read(tmp_path / "a.csv").filter(counted).with_columns(a2="a2 + 1")
+    both = left.join(read(tmp_path / "b.csv").with_columns(b2="b2 + 2"), "k").filter("k < 1")
+    rows = both.sort("k").collect(**HERE)
+    assert [(-1, 0.5, 4, 0.5, 5), (0, 1.0, None, 1.0, None)] == list(rows.rows())
+    assert {"calls": 40_001} == rows.jobs[0].counters()
+
+
+def test_a_bad_row_counts_once_although_its_file_is_used_twice_and_sorted(tmp_path):
+    (path := tmp_path / "pay.csv").write_text("shop,amount\na,1\na,lost\na,2\n")
+    pay = read(path, schema={"amount": int})
+    shares = pay.join(pay.group_by("shop").agg(total="sum(amount)"), "shop").sort("amount desc")
+    rows = shares.collect(max_bad_records=1, **HERE)
+    assert [("a", 2, 3), ("a", 1, 3)] == list(rows.rows())
+    assert [1] == [job.bad_records().total for job in rows.jobs]
+
+
+def test_a_sort_divides_even_equal_rows_among_its_tasks():
+    rows = table(n=[5] * 3000 + [*range(1000, 0, -1)]).sort("n").collect(partitions=4, **HERE)
+    assert sorted([5] * 3000 + [*range(1, 1001)]) == [row["n"] for row in rows]
+    assert 4 == rows.jobs[0].status().stages[-1].done
