@@ -7,14 +7,10 @@ from collections.abc import Callable, Hashable
 from functools import lru_cache
 from typing import Any, TypeVar
 
-from peerdisco.dataset.sql.engine import Engine
+from peerdisco.dataset.sql.engine import Engine, sql_bytes
 from peerdisco.functions.contributions import contributions_version
 
 T = TypeVar("T")
-
-SQL_BYTES_DEFAULT = 1 << 30
-SQL_SHARE = 1 / 3
-"""DuckDB's share of a task's `memory`."""
 
 
 @lru_cache(1)
@@ -34,10 +30,9 @@ class Session:
 
     def __call__(self, memory_bytes: int) -> Session:
         if not hasattr(self, "engine"):
-            limit = int(memory_bytes * SQL_SHARE) or SQL_BYTES_DEFAULT
             self.engine = unused_engine()
             unused_engine.cache_clear()
-            self.engine.limit(limit, os.path.abspath("spill"))
+            self.engine.limit(sql_bytes(memory_bytes), os.path.abspath("spill"))
         return self
 
     def of_contributions(self, name: str, make: Callable[[], T]) -> T:

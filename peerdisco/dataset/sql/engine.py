@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import math
 import os
 from collections.abc import Hashable, Iterable, Iterator, Mapping
@@ -26,13 +27,23 @@ from peerdisco.dataset.sql.types import (
 )
 from peerdisco.dataset.tables.schemas import conformed, empty, fitting
 from peerdisco.errors import BadQuery
+from peerdisco.spec.disk_space import says_no_space
 from peerdisco_common.bounded import BoundedDict
 
 BATCH_ROWS, BATCH_BYTES = 1 << 16, 8 << 20
 """The size of the tables that pass from step to step."""
 STATEMENTS_MAX = 1024
 """Of how many statements an engine remembers the columns, which take milliseconds to find."""
+SQL_BYTES_DEFAULT = 1 << 30
+SQL_SHARE_MIN, SQL_SHARE_MAX = 1 / 6, 1 / 3
+"""DuckDB's share of a task's `memory`."""
+BUFFERED_SHARE, OTHER_BYTES = 3 / 8, 140 << 20
+"""What a task takes beside DuckDB's buffers: for its outputs and spools, and for batches."""
+MAPPED_FACTOR = 1.6
+"""How much DuckDB maps for each byte of its limit, which counts neither slack nor all texts."""
 
+_NOT_SPILLED = "failed to offload data block"
+"""DuckDB reports a full disk as a lack of memory, with these words."""
 _Columns = list[tuple[pa.Field, DuckDBPyType]]
 
 _OPTIMIZERS = "expression_rewriter unused_columns column_lifetime common_subexpressions top_n"
@@ -93,6 +104,14 @@ def batch_rows(sample: pa.Table) -> int:
     return int(max(1, min(BATCH_ROWS, BATCH_BYTES * len(sample) // size)))
 
 
+def sql_bytes(task_bytes: int) -> int:
+    """The limit with which DuckDB spills before a task with this `memory`, or none, runs out."""
+    if not task_bytes:
+        return SQL_BYTES_DEFAULT
+    left = (task_bytes * (1 - BUFFERED_SHARE) - OTHER_BYTES) / MAPPED_FACTOR
+    return int(max(task_bytes * SQL_SHARE_MIN, min(left, task_bytes * SQL_SHARE_MAX)))
+
+
 class Engine:
     """A database without tables. It starts no thread, so the caller's reads the streams.
 
@@ -106,6 +125,7 @@ class Engine:
             "autoinstall_known_extensions": False,
             "python_enable_replacements": False,
         }
+        self._folder = os.curdir
         self._known_columns: BoundedDict[Hashable, _Columns] = BoundedDict(STATEMENTS_MAX)
         self._database = duckdb.connect(config=settings)
         known = (name for (name,) in self._database.execute("FROM duckdb_optimizers()").fetchall())
@@ -116,6 +136,7 @@ class Engine:
 
     def limit(self, memory_bytes: int, folder: str) -> None:
         """Spill into a folder beyond so much memory. The folder cannot change once it is used."""
+        self._folder = folder
         self._database.execute(f"SET memory_limit = '{memory_bytes}B'")
         self._database.execute("SET temp_directory = ?", [folder])
 
@@ -176,6 +197,14 @@ class Engine:
                 yield cursor
         except (duckdb.Error, OSError) as error:  # within a stream, Arrow makes an OSError of all
             message = str(error).partition("\nLINE ")[0].strip()  # the excerpt is not the user's
+            if _NOT_SPILLED in message or (
+                message.startswith("IO Error") and says_no_space(message)
+            ):
+                raise OSError(
+                    errno.ENOSPC,
+                    f"{os.strerror(errno.ENOSPC)}: the disk of {self._folder} is too full for what "
+                    "SQL spills. Free some space, or give the query more partitions= or memory=",
+                ) from None
             if message.startswith("Out of Memory") or "bad_alloc" in message:
                 raise MemoryError(message.partition("\n")[0]) from None
             raise (OSError if message.startswith("IO Error") else BadQuery)(message) from None

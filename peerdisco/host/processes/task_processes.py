@@ -370,6 +370,8 @@ def worker_variables(environment: Path | None = None) -> dict[str, str]:
         **dict.fromkeys(MATHS_THREADS, "1"),
         # Arrow's allocator would reserve 1 GB at once, which counts against a job's `memory`.
         "MIMALLOC_ARENA_RESERVE": "32M",
+        # DuckDB's would keep what it has freed, and map ever larger pieces.
+        "DUCKDB_JE_MALLOC_CONF": "retain:false",
         # Transparent huge pages for `malloc`, for the reasons in `native/arenas.c`.
         "GLIBC_TUNABLES": "glibc.malloc.hugetlb=1",
         **os.environ,
