@@ -151,8 +151,15 @@ def test_each_selector_finds_a_node_at_work():
     faults = [Fault(0.5, "join"), *pauses, Fault(2.5, "kill", "leader:layout")]
     work = (WorkloadSpec("ingest", {"jobs_max": 3}), WorkloadSpec("tags"))
     work += (WorkloadSpec("dirty", {"jobs_max": 3, "pause_s": 0.1}),)
-    outcome = run(*faults, work=work)
+    outcome = run(*faults, work=work, nodes=5)  # enough for a `source`, which must be idle
     assert len(SELECTORS) == outcome.fired.get("pause", 0), outcome.missed
+
+
+def test_selectors_find_the_nodes_behind_a_decision():
+    targets = ("source:decided", "coordinator:decided")
+    pauses = [Fault(1.0, "pause", target, {"for_s": 0.02, "wait_s": 3.0}) for target in targets]
+    outcome = run(*pauses, work=(WorkloadSpec("scans", {"jobs_max": 2, "pause_s": 0.1}),))
+    assert 2 == outcome.fired.get("pause", 0), outcome.missed
 
 
 def test_outside_the_core_damage_stays_and_the_rest_finishes():

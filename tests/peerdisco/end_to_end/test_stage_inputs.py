@@ -223,6 +223,19 @@ def test_a_total_beyond_its_limit_lets_the_later_stage_read(run):
     assert ([4, 1, 2], ()) == (done(job), job.status().stages[0].decided)
 
 
+def test_contributions_may_fill_the_side_results_of_each_task(cluster):
+    def fill(interface, state, label, records):
+        contribute("full", room(), Task.inputs[0][-1].encode() * room())
+        assert 0 == room()
+
+    def measure(interface, state, label, records):
+        interface.output(0).add([(data[:1], len(data)) for data in contributions("full")], 0)
+
+    pipeline = [("split", stage("one", fill)), ("split", stage("two", measure, "b"))]
+    job = Job("scans", cluster).run(inputs={"a": raw(1, 2), "b": raw(3)}, pipeline=pipeline)
+    assert [([(b"1", 32 << 20), (b"2", 32 << 20)], 0)] == list(job.result())
+
+
 def test_equal_contributions_all_count_in_the_cache(cluster):
     def run(*small):
         job = Job("cached-scans", cluster).run(**joining(*small), cache=True)
