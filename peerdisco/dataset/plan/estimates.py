@@ -14,12 +14,12 @@ from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.python_steps import Function, Union
 from peerdisco.dataset.plan.sql_steps import EVERY, Aggregate, Distinct, Filter, Join, Project
 from peerdisco.dataset.sources.statistics import OTHERS, Column, Statistics, as_number
-from peerdisco.dataset.sql.conditions import bounds, conjuncts
+from peerdisco.dataset.sql.conditions import bounds, conjuncts, is_negation
 from peerdisco.dataset.sql.expressions import Expression
 from peerdisco.dataset.tables.schemas import Wanted, is_wanted
 
 KEPT_SHARE = 0.2
-"""The share of rows that a condition keeps, if the statistics do not tell."""
+"""The share of rows that a condition keeps, and a negation drops, if the statistics do not tell."""
 COMPUTED = Column(16)
 """A column of which nothing is known."""
 
@@ -123,10 +123,11 @@ def _projected(step: Project, given: Mapping[str, Column]) -> dict[str, Column]:
 
 
 def _kept_share(condition: Expression, node: Node, given: Estimate) -> float:
-    return math.prod(
-        _share_within(bounds(part, node.schema) if node.schema else (), given)
-        for part in conjuncts(condition)
-    )
+    share = 1.0
+    for part in conjuncts(condition):
+        within = _share_within(bounds(part, node.schema) if node.schema else (), given)
+        share *= 1 - KEPT_SHARE if is_negation(part) else within
+    return share
 
 
 def _share_within(comparisons: Iterable[tuple[str, str, object]], given: Estimate) -> float:

@@ -72,6 +72,12 @@ def conjunction(conditions: Sequence[Expression]) -> Expression:
     )
 
 
+def is_negation(condition: Expression) -> bool:
+    """Whether a condition says what its rows are not, as `<>` and `not like` do."""
+    tree = parsed(condition.text)
+    return "NOT" in tree["type"] or tree.get("function_name", "").startswith("!")
+
+
 def _part(whole: Expression, tree: Tree, shown: str) -> Expression:
     uses = tuple(uses_in(tree, ()))
     columns = tuple(dict.fromkeys(use.column for use in uses))

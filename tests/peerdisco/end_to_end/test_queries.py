@@ -1,0 +1,152 @@
+"""A query on real daemons: it uses the free slots, and outlives what dies at a decision."""
+
+import subprocess
+import sys
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import pytest
+
+from tests.peerdisco.end_to_end.conftest import forked_daemons, wait_until
+
+pytest.importorskip("duckdb")
+
+import pyarrow as pa
+
+from peerdisco import Job, from_items, increment_counter, read
+from peerdisco.dataset.plan import joins
+from peerdisco.functions import Task
+
+KEYS = range(200)
+FIRST, AGAIN = "first", "again" * 50
+
+
+def table(peer, tasks=2, **columns):
+    return from_items(pa.table(columns), tasks=tasks, peer=peer)
+
+
+def test_a_function_for_each_group_gets_the_free_slots_however_few_the_bytes(cluster):
+    sizes = table(cluster, k=KEYS).group_by("k").map_groups(lambda group: {"n": [len(group)]})
+    rows = sizes.collect()
+    assert [{"n": 1}] * len(KEYS) == list(rows)
+    assert rows.jobs[0].status().stages[1].done >= cluster.slots() > 1
+
+
+@pytest.mark.parametrize(("how", "broadcast"), [("inner", False), ("left", None), ("anti", None)])
+def test_a_join_with_one_heavy_key_is_divided_among_tasks(cluster, monkeypatch, how, broadcast):
+    monkeypatch.setattr(joins, "BROADCAST_BYTES", 0)
+    numbers = table(cluster, 4, part=range(4)).select(n="part * 400_000 + unnest(range(400_000))")
+    clicks = numbers.with_columns(k="if(n % 1000 = 1, n, 0)")
+    users = table(cluster, k=[7, 1001] if how == "anti" else [0, 1001], user=["bot", "ada"])
+    joined = clicks.join(users, "k", how, broadcast=broadcast)
+    other = clicks.group_by("k").agg(n="0").filter("k = 1").group_by().agg(n="-count(*)")
+    rows = joined.select("n").union(other).group_by().agg(c="count(*)", s="sum(n)").collect()
+    heavy = [n for n in range(1_600_000) if n % 1000 != 1]
+    others = [n for n in range(1, 1_600_000, 1000) if n != 1001]
+    expected = {"inner": [*heavy, 1001], "left": [*heavy, 1001, *others], "anti": heavy + others}
+    assert [(len(expected[how]) + 1, sum(expected[how]) - 1)] == list(rows.rows())
+    job = rows.jobs[0]
+    (stage,) = [n for n, one in enumerate(job.status().stages) if " join on" in one.description]
+    labels = Counter(task.labels for task in cluster.tasks(job.name, stage).tasks)
+    assert max(labels.values()) > 1
+
+
+def test_a_list_of_jobs_shows_the_target_or_the_sources_of_a_query(cluster, tmp_path):
+    (path := tmp_path / "orders.csv").write_text("k\n1\n")
+    rows = read(path, peer=cluster).join(table(cluster, k=[1]), "k")
+    jobs = rows.collect().jobs[0], rows.write("tag://queries:listed")
+    listed = {job.name: job.subject for job in cluster.jobs(prefix="dataset@").jobs}
+    assert ["of orders.csv, items", "to tag://queries:listed"] == [listed[j.name] for j in jobs]
+
+
+def named(folder, _):
+    """The small side. Its first attempt is broadcast, and later ones are too large for that."""
+    is_first = not any(folder.glob("named-*"))
+    (folder / f"named-{Task.unasked.host}").touch()
+    increment_counter("named")
+    return [{"k": k, "name": FIRST if is_first else AGAIN} for k in KEYS]
+
+
+def gated(folder, row):
+    """Runs when the decision has been made, and keeps the small side's rows needed."""
+    (folder / "reached").touch()
+    while not (folder / "open").exists():
+        time.sleep(0.05)
+    if (folder / "broken").exists():
+        raise ValueError("broken")
+    increment_counter("gated")
+    return True
+
+
+def query(folder, peer):
+    names = from_items([0], peer=peer).flat_map(
+        partial(named, folder), schema={"k": int, "name": str}
+    )
+    return (
+        table(peer, k=KEYS).join(names, "k").union(names).filter(partial(gated, folder)).sort("k")
+    )
+
+
+def check(job, rows):
+    """All rows come from one attempt of the small side, whose size has made the decision."""
+    name = (rows := list(rows))[0][1]
+    outcome = "broadcast" if name == FIRST else "shuffled"
+    assert sorted(2 * [(k, name) for k in KEYS]) == rows
+    assert {"named": 1, "gated": len(rows)} == job.counters()
+    assert [outcome] == [line.split()[-1] for one in job.status().stages for line in one.decided]
+
+
+@pytest.fixture
+def nodes(tmp_path, monkeypatch):
+    monkeypatch.setattr(joins, "BROADCAST_BYTES", 20_000)
+    with forked_daemons(tmp_path, 4, ("--slots", "2")) as started:
+        yield {node.name: node for node in started}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("victim", ["coordinator", "small side"])
+@pytest.mark.parametrize("way", ["plain", "cache", "resume"])
+def test_a_node_that_dies_at_a_decision_loses_and_doubles_nothing(nodes, tmp_path, victim, way):
+    peers = ",".join(node.http for node in nodes.values())
+    options = {"backups": False, "retries": 0 if way == "resume" else None, "cache": way == "cache"}
+    with ThreadPoolExecutor(1) as pool:
+        result = pool.submit(query(tmp_path, peers).collect, **options)
+        wait_until(lambda: result.done() or (tmp_path / "reached").exists(), "the decision is made")
+        assert not result.done(), result.result()
+        (listed,) = (cluster := Job("", peers).cluster).jobs().jobs
+        (holder,) = (one.name.removeprefix("named-") for one in tmp_path.glob("named-*"))
+        (carried,) = cluster.tasks(listed.name, 1).tasks
+        dead = cluster.job(listed.name).coordinator if victim == "coordinator" else holder
+        if way == "resume":
+            (tmp_path / "broken").touch()
+            (tmp_path / "open").touch()
+            assert isinstance(result.exception(), ValueError)
+            (tmp_path / "broken").unlink()
+        nodes[dead].kill()
+        (tmp_path / "open").touch()
+        if way == "resume":
+            result = pool.submit(query(tmp_path, peers).collect, resume=listed.name, backups=False)
+        rows = result.result()
+    check(rows.jobs[0], rows.rows())
+    if way == "plain" and dead == holder == carried.node:  # no copy of its rows was left
+        assert AGAIN == next(iter(rows))["name"]
+
+
+@pytest.mark.slow
+def test_a_query_finishes_without_its_program(cluster, three, tmp_path):
+    program = (
+        "import pathlib, sys\n"
+        f"from {__name__} import query\n"
+        "query(pathlib.Path(sys.argv[1]), sys.argv[2]).write('tag://queries:alone', name='alone')"
+    )
+    with subprocess.Popen([sys.executable, "-c", program, tmp_path, three[0].http]) as process:
+        try:
+            wait_until((tmp_path / "reached").exists, "the decision is made")
+        finally:
+            process.kill()
+    (tmp_path / "open").touch()
+    (listed,) = cluster.jobs(prefix="alone").jobs
+    (job := Job(listed.name, cluster)).wait()
+    check(job, read("tag://queries:alone", peer=cluster).collect().rows())
