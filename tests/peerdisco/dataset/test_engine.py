@@ -1,6 +1,8 @@
-"""What the engine says when it has no room to spill."""
+"""What the engine says when it has no room to spill, and what is loaded with it."""
 
 import errno
+import subprocess
+import sys
 
 import pytest
 
@@ -32,3 +34,11 @@ def test_a_lack_of_memory_is_still_called_so(tmp_path):
     engine.limit(1 << 20, str(tmp_path))
     with pytest.raises(MemoryError):
         engine.rows("SELECT len(list(range)) FROM range(9e6::int)")
+
+
+def test_a_template_has_imported_all_that_the_tasks_of_a_query_need():
+    """Else each job would import it on each node."""
+    program = "import sys, peerdisco.dataset.execution.preloading; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    needed = ("execution.evaluation", "plan.stages", "sources.csv.tables", "sources.json_lines")
+    assert {f"peerdisco.dataset.{name}" for name in needed} <= set(loaded)
