@@ -14,6 +14,7 @@ from pyarrow import parquet
 from peerdisco import read
 from peerdisco.dataset.sql.engine import BATCH_BYTES, Engine, Query, Stream
 from peerdisco.functions import parquet_reader
+from peerdisco.spec.input_versions import FileChanged, unchanged
 
 ROWS = 4200
 WORDS = ["1", None, "no number, and longer than twelve bytes", "", "ü"]
@@ -151,3 +152,17 @@ def test_long_texts_of_a_dictionary_come_out_in_small_batches():
     schema = pa.schema({"x": pa.string()})
     query = Query(schema, "FROM t", {"t": Stream(schema, [pa.table({"x": codes})])})
     assert max(table.nbytes for table in Engine().run(query)) < 1.1 * BATCH_BYTES
+
+
+def test_a_file_that_grows_while_its_row_groups_are_read_has_changed(tmp_path):
+    (path := tmp_path / "x.parquet").write_bytes(b"x" * 10_000)
+
+    def read_while_it_grows(**options):
+        with path.open("rb") as file, unchanged(file, "x", **options) as reader:
+            reader.read(10)
+            with path.open("ab") as end:
+                end.write(b"more")
+
+    read_while_it_grows()
+    with pytest.raises(FileChanged):
+        read_while_it_grows(may_grow=False)
