@@ -5,7 +5,8 @@ task was cancelled or long, or when it has run `worker_tasks_max` tasks. Once a 
 retired one, the next is started in advance: most small jobs need only one.
 
 A *persistent* process takes any number of tasks of one stage, of any length, and none is started in
-advance. It ends with its stage, or when its place is needed (`persistent.py`). Next: `runner.py`.
+advance. It ends with its stage, or when its place is needed (`persistent.py`). One that has run
+only the SQL of a query may go on to other stages. Next: `runner.py`.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import signal
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.persistent import Hold, in_the_way
@@ -72,6 +73,12 @@ class PooledWorker:
     has_own_memory: bool = False
     eviction: WorkerLost | None = None
     attempt: int = 0
+    spans_stages: bool = False
+
+    def serves(self, hold: Hold) -> bool:
+        """Whether it is persistent, and can take a task with this hold."""
+        own = replace(self.hold, stage=hold.stage) if self.spans_stages else self.hold
+        return self.lasts and own == hold
 
 
 class WorkerPool:
@@ -211,7 +218,7 @@ class WorkerPool:
     def end_stages(self, job: str, stages: Collection[int]) -> None:
         """End the idle persistent processes of complete stages. Idempotent."""
         for worker in self._idle_persistent():
-            if worker.hold.job == job and worker.hold.stage in stages:
+            if worker.hold.job == job and worker.hold.stage in stages and not worker.spans_stages:
                 self._discard(worker)
 
     def forget(self, pack: str) -> None:
@@ -270,6 +277,7 @@ class WorkerPool:
     def _release(self, worker: PooledWorker, request: RunTask, completed: Completed | None) -> None:
         """Keep a process for further tasks, or end it."""
         worker.lasts = worker.lasts or (completed is not None and completed.lasts)
+        worker.spans_stages = completed is not None and completed.spans_stages
         is_over = worker.pack not in self._tasks
         has_more = not is_over if worker.lasts else worker.tasks < self._config.worker_tasks_max
         if completed is not None and completed.again and has_more and worker.eviction is None:
@@ -294,7 +302,7 @@ class WorkerPool:
     def _take_idle(self, pack: str, hold: Hold) -> PooledWorker | None:
         """Take the fitting idle process that was used last, preferring a persistent one."""
         own = [worker for worker in reversed(self._idle) if worker.pack == pack]
-        fitting = [worker for worker in own if worker.lasts and worker.hold == hold] or [
+        fitting = [worker for worker in own if worker.serves(hold)] or [
             worker for worker in own if not worker.lasts and worker.hold.is_like(hold)
         ]
         if not fitting:

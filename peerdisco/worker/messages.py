@@ -186,6 +186,7 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
         damaged: The number of the Stream that made the task fail, or 0.
         lasts: Whether the stage's processes are persistent (`persistent.py`). With `again`, this
             one then takes only tasks of this job and stage.
+        spans_stages: Whether it takes those of the job's other stages, too.
     """
 
     outcome: Finished | Failed
@@ -194,6 +195,7 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
     damaged: int = 0
     lasts: bool = False
     observed: Observed = Observed()
+    spans_stages: bool = False
 
 
 class SideResultWanted(Message, frozen=True, array_like=True, tag="wanted"):

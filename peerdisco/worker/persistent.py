@@ -13,13 +13,19 @@ from peerdisco.program.extras import UNLESS_PERSISTENT
 from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import RunTask
 
+SPANS_STAGES = "peerdisco_spans_stages"
+"""The property of a stage's `process` that says whether it runs no code of the user."""
+
 
 @dataclass(frozen=True, slots=True)
 class Persistent:
-    """What a persistent process keeps between its tasks."""
+    """What a persistent process keeps between its tasks.
+
+    Its `stage` is None while it has run only peerdisco's own code, and can serve any stage.
+    """
 
     job: str
-    stage: int
+    stage: int | None
     functions: Functions
     work_directory: str
 
@@ -30,7 +36,11 @@ class Persistent:
         may_last = functions.options.isolated in (False, UNLESS_PERSISTENT)
         if not may_last or not (task.batch or functions.objects):
             return None
-        return cls(task.job, task.stage, functions, request.work_directory)
+        process = getattr((functions.options.stages or {}).get(task.stage_name), "process", None)
+        spans_stages = hasattr(type(process), SPANS_STAGES) and getattr(process, SPANS_STAGES)
+        return cls(
+            task.job, None if spans_stages else task.stage, functions, request.work_directory
+        )
 
     def serves(self, job: str, stage: int) -> bool:
-        return (job, stage) == (self.job, self.stage)
+        return job == self.job and self.stage in (stage, None)

@@ -178,7 +178,8 @@ class Service:
         self.persistent = attempt.persistent
         lasts = self.persistent is not None
         again = lasts or not attempt.is_isolated
-        yield Completed(finished, again=again, opaque=opaque, lasts=lasts, observed=observed)
+        spans = self.persistent is not None and self.persistent.stage is None
+        yield Completed(finished, again, opaque, lasts=lasts, observed=observed, spans_stages=spans)
 
     def _start_timing(self, request: RunTask) -> Callable[[], Timing | None]:
         """Return a function that says where the task's time has gone so far, if that is known."""

@@ -134,39 +134,39 @@ class Run:
 
     def _arguments(self, plan: PhysicalPlan, target: str) -> dict[str, Any]:
         inputs = dict(self._inputs(plan))
-        readers = {name: one.reader for name, one in inputs.items()}
-        description, pipeline = Description(plan), []
-        for name, stage in zip(description.names, plan.stages, strict=True):
-            is_first = stage is plan.stages[0]
-            made = pipelines.Stage(
-                name,
-                process=Process(
-                    stage.program, stage is plan.stages[-1], bool(target), per_process(Session)
-                ),
-                input_chain=readers if is_first else (),
-                combine=True,
-                description="\n".join(description.lines(stage)),
-                **(stage.resources or {}),
-                _spec={
-                    "inputs": tuple(_listed(stage, inputs)),
-                    "decisions": tuple(description.decisions(stage)),
-                    "tasks_min": self._tasks_min(stage),
-                    "divides": _may_divide(stage),
-                    "subject": _subject(plan, target) if is_first else "",
-                },
-            )
-            pipeline.append(
-                ("split" if is_first or stage.is_shuffled is False else "group_label", made)
-            )
         arguments = {
             **self._options,
-            "pipeline": pipeline,
+            "pipeline": list(self._pipeline(plan, inputs, target)),
             "inputs": {name: one.inputs for name, one in inputs.items()},
             "encoding": {name: one.encoding or None for name, one in inputs.items()},
         }
         if all(one.stored is None for one in inputs.values()):
             arguments["split_size"] = None
         return arguments
+
+    def _pipeline(
+        self, plan: PhysicalPlan, inputs: Mapping[str, Source], target: str
+    ) -> Iterator[tuple[str, pipelines.Stage]]:
+        description, session = Description(plan), per_process(Session)
+        for name, stage in zip(description.names, plan.stages, strict=True):
+            is_first, is_last = stage is plan.stages[0], stage is plan.stages[-1]
+            spec = {
+                "inputs": tuple(_listed(stage, inputs)),
+                "decisions": tuple(description.decisions(stage)),
+                "tasks_min": self._tasks_min(stage),
+                "divides": _may_divide(stage),
+                "subject": _subject(plan, target) if is_first else "",
+            }
+            made = pipelines.Stage(
+                name,
+                process=Process(stage.program, is_last, bool(target), session),
+                input_chain={key: one.reader for key, one in inputs.items()} if is_first else (),
+                combine=True,
+                description="\n".join(description.lines(stage)),
+                **(stage.resources or {}),
+                _spec=spec,
+            )
+            yield "split" if is_first or stage.is_shuffled is False else "group_label", made
 
     def _inputs(self, plan: PhysicalPlan) -> Iterator[tuple[str, Source]]:
         """The named inputs of the job, each with the reader for its wanted columns."""

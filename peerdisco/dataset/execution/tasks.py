@@ -48,6 +48,11 @@ class Process:
     session: Callable[[int], Session]
 
     @property
+    def peerdisco_spans_stages(self) -> bool:
+        """Whether a process may serve other stages: what a function keeps ends with its stage."""
+        return not any(isinstance(node.step, Function) for node in self.program.operators)
+
+    @property
     def peerdisco_trait(self) -> object:
         """What must be the same for another job's tasks to be resumed: all but the functions."""
         program = self.program

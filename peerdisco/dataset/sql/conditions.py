@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
+from functools import lru_cache
 from itertools import product
 from typing import Any
 
@@ -30,6 +31,9 @@ from peerdisco.errors import BadQuery
 COMPARED_COLUMNS_MAX = 8
 """With more columns, a condition counts as one that may raise: each doubles the trial's rows."""
 
+CONSTANTS_MAX = 256
+"""How many constants stay converted, since several rules ask for the same bounds."""
+
 _COMPARISONS = {
     "COMPARE_EQUAL": ("=", "="),
     "COMPARE_LESSTHAN": ("<", ">"),
@@ -39,7 +43,7 @@ _COMPARISONS = {
 }
 """The operator of each comparison, and that with its sides swapped."""
 _LOGIC = ("CONJUNCTION_AND", "CONJUNCTION_OR", "OPERATOR_NOT")
-_TESTS = re.compile(r"COMPARE_\w+|OPERATOR_IS_(NOT_)?NULL|OPERATOR_COALESCE")
+_TESTS = re.compile(r"COMPARE_\w+|OPERATOR_IS_(NOT_)?NULL")
 _TOTAL_FUNCTIONS = re.compile(
     r"!?~~\*?|starts_with|ends_with|contains|prefix|suffix|lower|upper|length|year|month|day"
 )
@@ -142,7 +146,7 @@ def _extremes(kind: pa.DataType) -> pa.Array | None:
     if types.is_integer(kind):
         return pa.array([-1 << kind.bit_width - 1, (1 << kind.bit_width - 1) - 1], kind)
     if types.is_date32(kind):
-        return pa.array([-_DAYS_MAX, _DAYS_MAX], kind)
+        return pa.array([2 - (1 << 31), (1 << 31) - 2], kind)  # the next ones are infinite
     if types.is_timestamp(kind):
         most = min(_DAYS_MAX * 86_400 * _PER_SECOND[kind.unit], (1 << 63) - (1 << 50))
         return pa.array([-most, most], kind)
@@ -192,6 +196,7 @@ def _is_constant(node: Tree) -> bool:
     )
 
 
+@lru_cache(CONSTANTS_MAX)
 def _exactly_as(constant: str, field: pa.Field) -> Any:
     """A constant as a value of a column; None if the column would be converted to compare it."""
     engine, view = planning_engine(), {"t": pa.schema([field.with_name("x")])}

@@ -22,8 +22,8 @@ Tree = dict[str, Any]
 ORDER, JOIN = "order by", "join on"
 """Stand in `Use.within` for an order, and for the keys of a join."""
 
-DIVISIONS_MAX = 64
-"""How many divisions are remembered between the call of `agg` and the planning of its query."""
+REMEMBERED_MAX = 128
+"""How many syntax trees and divisions are remembered, from a method's call until the planning."""
 
 _ONE_PART = "would see only the rows of one task: use group_by and join, or map_groups"
 _REFUSED = {
@@ -252,7 +252,7 @@ def _value(node: Tree, given: Sql) -> Tree | None:
         raise BadQuery(f"SQL has no value for {name}={value!r:.100}") from None
 
 
-@lru_cache(DIVISIONS_MAX)
+@lru_cache(REMEMBERED_MAX)
 def divided(results: tuple[Expression, ...]) -> Division | None:
     """Take the aggregates out of expressions; None unless all can be computed in parts."""
     calls: dict[str, Tree] = {}
@@ -287,13 +287,18 @@ def names_a_column(node: Tree) -> bool:
 
 
 def _statement(text: str, shown: str) -> Tree:
-    tree: Tree = json.loads(planning_engine().rows("SELECT json_serialize_sql(?)", text)[0][0])
+    tree: Tree = json.loads(_serialized(text))
     if tree["error"] or len(tree["statements"]) != 1 or "\0" in text:
         raise BadQuery(
             f"{shown!r} is no expression of SQL: {tree.get('error_message', 'it has more')}. Texts "
             "need 'single quotes', and names that are keywords or have blanks \"double quotes\""
         )
     return tree
+
+
+@lru_cache(REMEMBERED_MAX)
+def _serialized(text: str) -> str:
+    return str(planning_engine().rows("SELECT json_serialize_sql(?)", text)[0][0])
 
 
 @cache

@@ -1,11 +1,13 @@
 """A query on real daemons: it uses the free slots, and outlives what dies at a decision."""
 
+import os
 import subprocess
 import sys
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -150,3 +152,14 @@ def test_a_query_finishes_without_its_program(cluster, three, tmp_path):
     (listed,) = cluster.jobs(prefix="alone").jobs
     (job := Job(listed.name, cluster)).wait()
     check(job, read("tag://queries:alone", peer=cluster).collect().rows())
+
+
+def test_processes_go_on_to_other_stages_only_until_they_have_called_a_function(cluster):
+    def with_process(table):
+        return table.append_column(f"p{table.num_columns}", [[os.getpid()] * len(table)])
+
+    first = table(cluster, 1, k=[1]).map_batches(with_process, schema={"k": int, "p1": int})
+    second = first.distinct().distinct("p1").group_by("k").map_groups(with_process)
+    ((_, *processes),) = second.collect().rows()
+    assert 2 == len(set(processes))
+    wait_until(lambda: not any(Path(f"/proc/{one}").exists() for one in processes), "they end")
