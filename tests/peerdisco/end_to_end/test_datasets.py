@@ -101,7 +101,7 @@ def test_a_query_with_a_broadcast_and_a_sort_is_one_job(cluster, tmp_path):
     kept = {job.name.partition("@")[0]: job.counters() for job in rows.jobs}
     assert {"joined": {"keys": 2}} == kept
     decided = [line for stage in rows.jobs[0].status().stages for line in stage.decided]
-    assert ["the right side of the inner join on k has 16 B, and is broadcast"] == decided
+    assert ["the right side of the inner join on k has 16 bytes, and is broadcast"] == decided
 
 
 def test_a_pipeline_with_automatic_partitions_gets_each_range_in_one_call(cluster):
