@@ -90,11 +90,13 @@ class StageInput(Message, frozen=True, array_like=True):
 
     Attributes:
         within, beyond: The names of decisions that must all be within their limits, or beyond.
+        pool: If not empty, `max_failed_inputs` also holds among the stage's inputs of this pool.
     """
 
     name: str
     within: tuple[str, ...] = ()
     beyond: tuple[str, ...] = ()
+    pool: str = ""
 
 
 class Decision(Message, frozen=True, array_like=True):

@@ -13,9 +13,10 @@ from peerdisco.spec.contributions import MARK, Contributed, Wanted
 SIZE_MAX = 1 << 62
 
 
-def contribute(name: str, size: int, data: bytes) -> None:
+def contribute(name: str, size: int, data: bytes, records: int = 0) -> None:
     """Add `size` to `total(name)`, and `data` to `contributions(name)`, if the task succeeds.
 
+    The `records` in the data count among those that the task has made.
     Raises ValueError for a second call with the name, and if `data` is larger than `room()`.
     """
     facts = _facts()
@@ -26,6 +27,7 @@ def contribute(name: str, size: int, data: bytes) -> None:
     if len(data) > room() or len(facts.side_results) >= KEYS_MAX:
         raise ValueError(f"the side results of the task have no room for its part of {name}")
     facts.side_results[MARK + name], facts.sizes[name] = bytes(data), int(size)
+    facts.contributed_records[name] = records
 
 
 def room() -> int:

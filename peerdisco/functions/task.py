@@ -69,6 +69,7 @@ class TaskFacts:
     is_repeated: bool = False  # for `findings.py`
     contributed: tuple[Contributed, ...] = ()  # for `contributions.py`, like the next
     sizes: dict[str, int] = field(default_factory=dict)  # of the task's own contributions
+    contributed_records: dict[str, int] = field(default_factory=dict)
 
 
 Ask = Callable[[str], Mapping[str, bytes]]

@@ -41,7 +41,7 @@ async def note_run(registers: Registers, spec: JobSpec, stage: int, *, is_empty:
             if last.recipe.key != recipe.key:
                 parts = _changed_parts(last.recipe, recipe)
                 change = f"Changed in stage {stage_name} since job {last.job}: {parts}"
-            elif is_empty:
+            elif is_empty and not any(one.decisions for one in spec.stages[:stage]):  # it had tasks
                 change = (
                     f"Stage {stage_name} is as in job {last.job}, but nothing of it is cached: "
                     "its outputs have expired, were dropped, or were never stored"

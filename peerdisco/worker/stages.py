@@ -35,6 +35,7 @@ from peerdisco.dataflow.heavy_keys import HeavyKeys
 from peerdisco.dataflow.keys import default_partition
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import PLAIN, snapshot
+from peerdisco.functions import task as current
 from peerdisco.spec.timing import Phase
 from peerdisco.spec.written_output import COMMIT
 from peerdisco.worker.checking import CheckTask
@@ -112,6 +113,8 @@ class StageTask(Task):
         self.named.enter(self._request.inputs)
         self._call("done", interface, state)
         self._flush()
+        if (facts := current.Task.unasked) is not None:
+            self.records_out += sum(facts.contributed_records.values())
         with Phase.WRITING:
             return (self._tables or self._written).finish()
 

@@ -129,7 +129,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
         lost_bytes: The size of the outputs that it had when it was re-opened.
         scanned: The number of a scan task's input; such a task has no `sources`.
         share: Its number among the tasks that read the same labels, and how many these are.
-        is_skipped: Whether it is a scan task that has failed, and the job does without its input.
+        is_skipped: Whether it has failed, and the job does without its input.
     """
 
     label: int
@@ -237,7 +237,7 @@ class StageState(msgspec.Struct, array_like=True):
         has_findings: Whether a task has reported any, so that this round will be discarded.
         put_version: The job's version when the side results of its tasks last changed.
         findings: Those of its first round, if this is its second.
-        skipped: How many of its tasks are `is_skipped`.
+        skipped: How many of its tasks are `is_skipped`, unless it is the first stage.
     """
 
     tasks: list[JobTask]

@@ -25,7 +25,8 @@ from peerdisco.coordination.state.announcements import (
 from peerdisco.coordination.state.bad_records import check_bad_records
 from peerdisco.coordination.state.contributions import scan_groups
 from peerdisco.coordination.state.disks import apply_release
-from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_permanent, lacks_too_many
+from peerdisco.coordination.state.failed_inputs import check_failed_inputs
+from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_permanent
 from peerdisco.coordination.state.grouping import TaskOutput, group, group_bundles, grow
 from peerdisco.coordination.state.input_list import InputList
 from peerdisco.coordination.state.items import Items, may_be_of_item
@@ -216,7 +217,7 @@ def _listed(state: JobState, event: InputsListed) -> None:
     state.lacks_inputs = not event.is_last
     if state.stages:
         _grow(state, event.at)
-    _check_failed_inputs(state)
+    check_failed_inputs(state)
 
 
 def _forget_inputs(state: JobState) -> None:
@@ -521,11 +522,11 @@ def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> 
     )
     digest = NO_OUTPUTS if supports(state.wire, Feature.CHECKSUMS) else ""
     nothing = {"records_in": 0, "records_out": 0, "bytes_in": 0, "counters": b""}
-    if attempt.stage:
+    if supports(state.wire, Feature.STAGE_INPUTS):
         state.change_task(attempt.stage, attempt.task, is_skipped=True)
-        state.stages[attempt.stage].skipped += 1
+        state.stages[attempt.stage].skipped += attempt.stage > 0
     _complete(state, attempt, at, digest, None, outputs=(), holder="", made_by="", **nothing)
-    _check_failed_inputs(state)
+    check_failed_inputs(state)
 
 
 def _crash(state: JobState, items: Items, attempt: Attempt, error: TaskError, at: float) -> None:
@@ -535,14 +536,6 @@ def _crash(state: JobState, items: Items, attempt: Attempt, error: TaskError, at
     _complete(state, attempt, at, "", None, records_in=1)
     too_many = items.crash(item, error, state.totals(0).records_in)
     state.fatal_error = state.fatal_error or too_many
-
-
-def _check_failed_inputs(state: JobState) -> None:
-    """End the job if it lacks too many inputs, once their number is known."""
-    if state.input_error is not None and state.spec is not None and not state.lacks_inputs:
-        allowed, inputs = state.spec.options.max_failed_inputs or 0.0, len(state.inputs or ())
-        error = lacks_too_many(state.failed_inputs, inputs, allowed, state.input_error)
-        state.fatal_error = state.fatal_error or error
 
 
 def _avoid(state: JobState, attempt: Attempt) -> None:

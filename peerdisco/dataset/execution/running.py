@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
+from numbers import Real
 from typing import Any, NamedTuple
 
 import pyarrow as pa
@@ -77,9 +78,13 @@ class Result(NamedTuple):
         )
 
 
-def planned(query: Node, cluster: Cluster) -> PhysicalPlan:
-    """Rewrite a query and lower it. Raises BadQuery."""
-    return lower(optimized(_with_statistics(query, cluster)))
+def planned(query: Node, cluster: Cluster, *, allows_shares: bool = False) -> PhysicalPlan:
+    """Rewrite a query and lower it. Raises BadQuery.
+
+    If it `allows_shares` of its inputs or records to fail, reading fewer would allow fewer.
+    """
+    rewritten_plan = optimized(_with_statistics(query, cluster), keeps_reading=allows_shares)
+    return lower(rewritten_plan, may_thin=not allows_shares)
 
 
 def explained(query: Node, cluster: Cluster) -> str:
@@ -121,7 +126,9 @@ class Run:
 
     def result(self, query: Node, **output: Any) -> Result:
         """Run a query, perhaps to an `output`. Raises as `Job.result` does, and BadQuery."""
-        plan = planned(query, self.cluster)
+        limits = (self._options.get(name) for name in ("max_bad_records", "max_failed_inputs"))
+        allows_shares = any(isinstance(one, Real) and 0 < float(one) < 1 for one in limits)
+        plan = planned(query, self.cluster, allows_shares=allows_shares)
         job = Job(self._name, self._peer).run(
             **self._arguments(plan, output.get("output", "")), **output
         )
@@ -204,7 +211,7 @@ def _subject(plan: PhysicalPlan, target: str) -> str:
 def _listed(stage: Stage, inputs: Mapping[str, Source]) -> Iterator[StageInput]:
     for one in stage.inputs:
         for name in filter(inputs.__contains__, (one.name, one.name + NO_ROWS)):
-            yield StageInput(name, one.within, one.beyond)
+            yield StageInput(name, one.within, one.beyond, one.pool)
 
 
 def _may_divide(stage: Stage) -> bool:

@@ -51,7 +51,7 @@ def contributing(side: SmallSide, tables: Iterable[pa.Table]) -> Iterator[pa.Tab
         if not held:
             return
         if _fits(data := _encoded(held)):
-            contribute(limits.rows_name, size, data)
+            contribute(limits.rows_name, size, data, sum(map(len, held)))
             contribute(limits.keys_name, len(data), b"")
             return
     if limits.rows is not None:

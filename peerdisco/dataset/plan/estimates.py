@@ -20,6 +20,8 @@ from peerdisco.dataset.tables.schemas import Wanted, is_wanted
 
 KEPT_SHARE = 0.2
 """The share of rows that a condition keeps, and a negation drops, if the statistics do not tell."""
+GAPS_MAX = 8
+"""A primary key may span so many times its rows."""
 COMPUTED = Column(16)
 """A column of which nothing is known."""
 
@@ -54,6 +56,13 @@ class Estimate:
         if is_discrete and least is not None and most is not None:
             return max(1, min(self.table_rows, most - least + 1))
         return max(1, self.table_rows)
+
+    def is_numbered_by(self, name: str) -> bool:
+        """Whether a column looks like the primary key: integers with few gaps between them."""
+        _, least, most, is_discrete = self.columns.get(name.lower(), COMPUTED)
+        if not is_discrete or least is None or most is None:
+            return False
+        return self.table_rows <= most - least + 1 <= GAPS_MAX * self.table_rows
 
     def reduced(self, rows: float) -> Estimate:
         return replace(self, rows=min(rows, self.rows), is_whole=False)

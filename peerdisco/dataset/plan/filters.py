@@ -74,6 +74,10 @@ def _may_raise(condition: Expression, given: Node) -> bool:
 def _filtered(node: Node, condition: Expression, shared: Container[Node]) -> Node:
     """A node with a filter, which is as deep within it as may be."""
     if not (sides := _open_sides(node, condition, shared)):
+        if isinstance(step := node.step, Filter) and step.is_moved and node not in shared:
+            return replace(
+                node, step=Filter(conjunction([step.condition, condition]), is_moved=True)
+            )
         return Node(Filter(condition, is_moved=True), (node,), node.schema)
     inputs = enumerate(node.inputs)
     return node.over(

@@ -11,9 +11,8 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import Any
 
-from peerdisco.dataset.plan.estimates import Estimates
 from peerdisco.dataset.plan.exchanges import Exchange, Ranges, Result
-from peerdisco.dataset.plan.joins import exchanges_of
+from peerdisco.dataset.plan.joins import JoinPlanner
 from peerdisco.dataset.plan.nodes import Node, rewritten
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.plan.sql_steps import (
@@ -54,10 +53,10 @@ class Fragments:
     An exchange belongs to the fragment in which it ends.
     """
 
-    def __init__(self, root: Node) -> None:
+    def __init__(self, root: Node, *, may_thin: bool) -> None:
         self.of: dict[Node, Fragment] = {}
         self._partitioning: dict[Node, Partitioning] = {}
-        self._estimates = Estimates()
+        self._joins = JoinPlanner(root, may_thin=may_thin)
         self._numbers = count(1)
         last = rewritten(root, lambda node, inputs: self._cut(node.over(*inputs)))
         self.root = Node(Result("result", None), (last,))
@@ -90,8 +89,7 @@ class Fragments:
             return self._add(sort, [Ranges(self._name(), (KEY,))])
         in_place = self._joinable(node)
         if isinstance(step, Join):
-            sides = [self._estimates.of(one) for one in node.inputs]
-            return self._add(node, exchanges_of(node, step, sides, in_place, self._name()))
+            return self._add(node, self._joins.exchanges(node, in_place, self._name()))
         exchanges = [
             None if is_in_place else Exchange(self._name(), step.shuffle_keys(side))
             for side, is_in_place in enumerate(in_place)

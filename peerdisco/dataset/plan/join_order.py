@@ -2,11 +2,15 @@
 
 Keys that joins make equal form a *class*. Any two sets of tables that have a class in common can be
 joined, and of all such trees the cheapest is found by dynamic programming.
+
+Footers do not count distinct values, and a join on a key with few of them explodes. So a class is
+*trusted* to reduce a join only if it has the primary key of one of the joined tables, or if the
+user has joined no more than these tables by it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from itertools import combinations
 from typing import NamedTuple
 
@@ -26,6 +30,8 @@ SMALL_SIDE_COST = 4
 """What a row of a join's smaller side costs, which is sent and hashed, in rows of its result."""
 
 Class = frozenset[str]
+Tables = frozenset[int]
+"""Some of the joined tables, by their numbers."""
 
 
 class _Tree(NamedTuple):
@@ -78,7 +84,7 @@ def _reordered(top: Node, inner: Container[Node], estimates: Estimates) -> Node:
         return top
     keys = frozenset().union(*classes)
     leaves = [_Tree(0, estimates.of(one), keys & one.names, one) for one in tables]
-    best = _cheapest(leaves, classes)
+    best = _cheapest(leaves, {one: _trusting(one, trees, leaves) for one in classes})
     if written.cost < max(best.cost * GAIN_MIN, best.cost + SAVED_ROWS_MIN):
         return top
     return Node(Arrange(tuple(names_of(top.schema))), (best.node(),), top.schema)
@@ -92,7 +98,7 @@ def _as_written(join: Node, inner: Container[Node], estimates: Estimates) -> _Tr
         else _Tree(0, estimates.of(one), frozenset(), one)
         for one in join.inputs
     )
-    return _joined(join.step, left, right)
+    return _joined(join.step, left, right, join.step)
 
 
 def _within(tree: _Tree) -> Iterator[_Tree]:
@@ -123,37 +129,54 @@ def _is_transitive(names: Class, tables: Sequence[Node]) -> bool:
     return len(set(kinds)) == 1 and any(check(kinds[0]) for check in is_exact)
 
 
-def _cheapest(leaves: Sequence[_Tree], classes: Sequence[Class]) -> _Tree:
+def _trusting(names: Class, written: Sequence[_Tree], leaves: Sequence[_Tree]) -> list[Tables]:
+    """The sets of tables of which a join needs one, for a class to be trusted."""
+    last = next(
+        tree for tree in written if isinstance(tree.top, Join) and names & lowered(tree.top.keys[0])
+    )
+    below = [tree.top for tree in _within(last)]
+    numbered = (
+        frozenset([number])
+        for number, leaf in enumerate(leaves)
+        if any(map(leaf.estimate.is_numbered_by, names & leaf.keys))
+    )
+    return [frozenset(n for n, leaf in enumerate(leaves) if leaf.top in below), *numbered]
+
+
+def _cheapest(leaves: Sequence[_Tree], classes: Mapping[Class, list[Tables]]) -> _Tree:
+    """`classes` has for each what `_trusting` returns."""
     best = {frozenset([number]): leaf for number, leaf in enumerate(leaves)}
     numbers = range(len(leaves))
     for count in range(2, len(leaves) + 1):
         for some in map(frozenset, combinations(numbers, count)):
+            trusted = [one for one, sets in classes.items() if any(map(some.issuperset, sets))]
             parts = (frozenset(one) for n in range(1, count) for one in combinations(some, n))
             halves = ((part, some - part) for part in parts if min(some) in part)
             trees = (
-                _joined(step, best[left], best[right])
+                _joined(
+                    step, best[left], best[right], _join_between(best[left], best[right], trusted)
+                )
                 for left, right in halves
                 if left in best and right in best
-                if (step := _join_between(best[left], best[right], classes))
+                if (step := _join_between(best[left], best[right], classes)).keys[0]
             )
             if tree := min(trees, key=lambda one: one.cost, default=None):
                 best[some] = tree
     return best[frozenset(numbers)]
 
 
-def _join_between(left: _Tree, right: _Tree, classes: Sequence[Class]) -> Join | None:
+def _join_between(left: _Tree, right: _Tree, classes: Iterable[Class]) -> Join:
     """The join on all classes that two trees have in common. Shared names must be keys."""
     pairs: list[tuple[str, str]] = []
     for names in classes:
         if (ours := names & left.keys) and (theirs := names & right.keys):
             pairs += [(name, name) for name in sorted(ours & theirs)] or [(min(ours), min(theirs))]
-    if not pairs:
-        return None
     return Join((tuple(one for one, _ in pairs), tuple(one for _, one in pairs)), "inner", None)
 
 
-def _joined(step: Join, left: _Tree, right: _Tree) -> _Tree:
-    estimate = joined(step, left.estimate, right.estimate)
+def _joined(step: Join, left: _Tree, right: _Tree, trusted: Join) -> _Tree:
+    """Join two trees, and estimate that as the join on only the `trusted` keys."""
+    estimate = joined(trusted, left.estimate, right.estimate)
     own = estimate.rows + SMALL_SIDE_COST * min(left.estimate.rows, right.estimate.rows)
     return _Tree(
         left.cost + right.cost + own, estimate, left.keys | right.keys, step, (left, right)

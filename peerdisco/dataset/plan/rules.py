@@ -34,10 +34,11 @@ from peerdisco.functions.readers import json_reader
 Inputs = tuple[Node, ...]
 
 
-def optimized(root: Node) -> Node:
-    """Apply all rules to a plan."""
+def optimized(root: Node, *, keeps_reading: bool = False) -> Node:
+    """Apply the rules to a plan; with `keeps_reading`, none that changes what its tasks read."""
     for rule in RULES:
-        root = rule(root)
+        if not (keeps_reading and rule in (read_again, push_filters, order_joins)):
+            root = rule(root)
     return root
 
 

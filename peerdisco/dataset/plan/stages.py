@@ -15,6 +15,7 @@ from typing import Any
 from peerdisco.dataset.plan.binding import Binding, bound_early
 from peerdisco.dataset.plan.exchanges import (
     Exchange,
+    JoinSide,
     LargeSide,
     Ranges,
     Result,
@@ -106,11 +107,11 @@ class PhysicalPlan:
     reads: Mapping[str, Node]
 
 
-def lower(root: Node) -> PhysicalPlan:
+def lower(root: Node, *, may_thin: bool = True) -> PhysicalPlan:
     """Return the stages that compute a plan. Raises BadQuery."""
     if root.is_learning:  # each task has only its own types, and a result is one table
         root = Node(Settle(), (root,))
-    return _Lowering(Fragments(root)).plan()
+    return _Lowering(Fragments(root, may_thin=may_thin)).plan()
 
 
 class _Lowering:
@@ -120,14 +121,17 @@ class _Lowering:
         self._small_sides = {
             node.step.limits.name: node for node in self._nodes if isinstance(node.step, SmallSide)
         }
+        # A few failed files must not be all of a small side. The innermost side comes last here.
+        likely = (one for one in self._small_sides.values() if _is_likely_broadcast(one))
+        self._pools = {node: one.exchange.name for one in reversed([*likely]) for node in walk(one)}
         self._stages, self._stage_of = self._scheduled()
         self._operators: dict[Node, Operator] = {}
 
     def plan(self) -> PhysicalPlan:
-        for number, node in enumerate(self._nodes):
+        # Numbered by their stages, so that a change in a later one leaves the cache of the earlier.
+        for number, node in enumerate(sorted(self._nodes, key=self._home)):
             self._operators[node] = operator = self._operator(node, number)
-            home = node.inputs[0] if isinstance(node.step, Exchange) else node
-            self._stages[self._stage_of[self._fragments.of[home]]].nodes.append(operator)
+            self._stages[self._home(node)].nodes.append(operator)
         for node in self._nodes:
             for number, listed in self._listings(node):
                 self._stages[number].inputs.append(listed)
@@ -152,6 +156,11 @@ class _Lowering:
                 height += 1
             heights[fragment] = height
         return stages[::-1], {one: len(stages) - 1 - height for one, height in heights.items()}
+
+    def _home(self, node: Node) -> int:
+        """The stage of a step, or that in which an exchange begins, if every join is a shuffle."""
+        step = node.inputs[0] if isinstance(node.step, Exchange) else node
+        return self._stage_of[self._fragments.of[step]]
 
     def _lead(self, exchange: Node) -> int:
         """How many stages before its end an exchange begins."""
@@ -205,16 +214,16 @@ class _Lowering:
         step, name = self._operators[node].step, self._operators[node].name
         if isinstance(step, SmallSide) and step.limits.rows is not None:
             # One task shuffles what was contributed in vain.
-            yield step.arrival - 1, StageInput(name, beyond=(step.limits.rows_name,))
+            yield step.arrival - 1, StageInput(name, (), (step.limits.rows_name,), pool=name)
         if isinstance(step, Read):
-            fragment = self._fragments.of[node]
+            fragment, pool = self._fragments.of[node], self._pools.get(node, "")
             broadcast: tuple[str, ...] = ()
             for large in self._joins_after(fragment):
                 assert isinstance(large.step, LargeSide)
                 decision = large.step.limits.rows_name
-                yield self._stage_of[fragment], StageInput(name, broadcast, beyond=(decision,))
+                yield self._stage_of[fragment], StageInput(name, broadcast, (decision,), pool)
                 fragment, broadcast = self._fragments.of[large], (*broadcast, decision)
-            yield self._stage_of[fragment], StageInput(name, broadcast)
+            yield self._stage_of[fragment], StageInput(name, broadcast, (), pool)
 
     def _joins_after(self, fragment: Fragment) -> Iterator[Node]:
         """The exchanges that all rows of a reading fragment pass in turn, and may bypass."""
@@ -275,5 +284,5 @@ def _sources(fragment: Fragment) -> list[Node]:
     return [node for node in fragment.nodes if node.source]
 
 
-def _is_likely_broadcast(large: Node) -> bool:
-    return isinstance(large.step, LargeSide) and large.step.limits.expects_broadcast
+def _is_likely_broadcast(side: Node) -> bool:
+    return isinstance(side.step, JoinSide) and side.step.limits.expects_broadcast

@@ -31,6 +31,8 @@ from peerdisco.errors import BadQuery
 COMPARED_COLUMNS_MAX = 8
 """With more columns, a condition counts as one that may raise: each doubles the trial's rows."""
 
+CONJUNCTS_MAX = 32
+"""A condition with more parts stays whole, since each is examined by itself."""
 CONSTANTS_MAX = 256
 """How many constants stay converted, since several rules ask for the same bounds."""
 
@@ -56,7 +58,7 @@ _PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 def conjuncts(condition: Expression) -> list[Expression]:
     """The conditions that `and` joins in one."""
     trees = list(_joined(parsed(condition.text), "CONJUNCTION_AND"))
-    if len(trees) == 1:
+    if not 1 < len(trees) <= CONJUNCTS_MAX:
         return [condition]
     # What is shown comes from the user's text, which has no secret values.
     shown = [f"a part of {condition.shown}"] * len(trees)
@@ -70,7 +72,7 @@ def conjunction(conditions: Sequence[Expression]) -> Expression:
     """The condition that all of these hold."""
     return Expression(
         " AND ".join(f"({one.text})" for one in conditions),
-        " and ".join(one.shown for one in conditions),
+        " and ".join(f"({n.shown})" if " or " in n.shown.lower() else n.shown for n in conditions),
         tuple(name for one in conditions for name in one.columns),
         uses=tuple(use for one in conditions for use in one.uses),
     )

@@ -120,6 +120,7 @@ def test_a_side_is_broadcast_by_its_size_after_its_filters(monkeypatch, moved, l
     rows = table(k=range(9000), x=range(9000)).join(few, "k").collect(**HERE)
     assert [(k, k) for k in range(0, 5000, 500)] == sorted(rows.rows())
     assert [True] == [line.endswith(outcome) for line in decided(rows)]
+    assert 10 == rows.jobs[0].status().stages[0].records_out
     # Even a shuffle moves little more than the rows that have a partner.
     assert sum(moved) == 0 if limit == 100 else 20 <= sum(moved) < 40
 
@@ -190,3 +191,36 @@ def test_a_sort_divides_even_equal_rows_among_its_tasks():
     rows = table(n=[5] * 3000 + [*range(1000, 0, -1)]).sort("n").collect(partitions=4, **HERE)
     assert sorted([5] * 3000 + [*range(1, 1001)]) == [row["n"] for row in rows]
     assert 4 == rows.jobs[0].status().stages[-1].done
+
+
+def test_filters_with_many_parts_move_as_one():
+    rows = table(k=[1, 2], x=[0, 77]).join(table(k=[1, 2]), "k")
+    for first in range(1, 400, 10):
+        rows = rows.filter(" and ".join(f"x <> {first + n}" for n in range(10)))
+    assert ([(1, 0)], 1) == (unordered(rows), len(steps(rows, "filter")))
+
+
+def test_a_share_of_bad_records_is_of_all_rows_that_the_written_query_reads(stored):
+    rows = stored("many", k=range(1000), x=range(1000)).join(table(k=range(10)), "k")
+    halves = rows.filter("x < 20").map(lambda row: 1 / row["k"])
+    assert 9 == halves.count(max_bad_records=0.005, **HERE)
+
+
+@pytest.mark.parametrize("lands", [["de", "fr", "it"], [100, 20_000, 3_000_000], [100, 200, 300]])
+def test_tables_are_not_joined_first_on_a_key_that_may_have_few_values(stored, lands):
+    many = range(90_000)
+    sales = stored("sales", buyer=[n % 9000 for n in many], shop=[n % 900 for n in many])
+    buyers = stored("buyers", buyer=range(9000), land=lands * 3000)
+    shops = stored("shops", shop=range(900), land=lands * 300, kind=["a", "b"] * 450)
+    rows = sales.join(buyers, "buyer").join(shops.filter("kind = 'a'"), ["shop", "land"])
+    assert "inner join on land" not in steps(rows, "inner")
+
+
+@pytest.mark.parametrize(("count", "outcome"), [(4, "broadcast"), (8, "shuffled")])
+def test_the_sides_of_many_joins_share_one_limit(monkeypatch, count, outcome):
+    monkeypatch.setattr(joins, "BROADCAST_BYTES", 1000)
+    rows = table(k=range(999))
+    for _ in range(count):
+        rows = rows.join(table(k=range(99)), "k", "semi", broadcast=None)
+    rows = rows.collect(**HERE)
+    assert (99, outcome) == (len(list(rows)), decided(rows)[0].split()[-1])

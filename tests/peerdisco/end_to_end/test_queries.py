@@ -16,6 +16,7 @@ from tests.peerdisco.end_to_end.conftest import forked_daemons, wait_until
 pytest.importorskip("duckdb")
 
 import pyarrow as pa
+from pyarrow import parquet
 
 from peerdisco import Job, from_items, increment_counter, read
 from peerdisco.dataset.plan import joins
@@ -163,3 +164,37 @@ def test_processes_go_on_to_other_stages_only_until_they_have_called_a_function(
     ((_, *processes),) = second.collect().rows()
     assert 2 == len(set(processes))
     wait_until(lambda: not any(Path(f"/proc/{one}").exists() for one in processes), "they end")
+
+
+@pytest.fixture
+def facts(cluster, tmp_path):
+    for number in range(10):
+        parquet.write_table(pa.table({"k": [number]}), tmp_path / f"facts-{number}.parquet")
+    return read(f"{tmp_path}/facts-*.parquet", peer=cluster)
+
+
+def not_seven(row):
+    if row["k"] == 7:
+        raise ValueError("seven")
+    return True
+
+
+def test_few_failed_inputs_must_not_be_all_of_a_small_side(cluster, facts):
+    blocked = table(cluster, 1, k=[7]).filter(not_seven)
+    with pytest.raises(ValueError, match="seven") as failed:
+        facts.join(blocked, "k", "anti").collect(max_failed_inputs=0.2)
+    assert "1 of 1 inputs failed" in str(failed.value.__cause__)
+    rows = facts.filter(not_seven).join(table(cluster, 1, k=[7, 8]), "k")
+    assert [{"k": 8}] == list(rows.collect(max_failed_inputs=0.1))
+
+
+def test_a_failed_input_is_left_out_of_every_use_of_its_dataset(facts):
+    assert 18 == facts.filter(not_seven).union(facts).count(max_failed_inputs=0.1)
+
+
+def test_a_cached_small_side_stays_when_the_large_side_changes(cluster, facts):
+    small = table(cluster, 1, k=[1, 2]).filter(not_seven)
+    facts.join(small, "k").collect(cache=True)
+    rows = facts.filter("k > 1").join(small, "k").collect(cache=True)
+    assert ([{"k": 2}], 1) == (list(rows), rows.jobs[0].status().stages[0].reused)
+    assert not [line for line in rows.jobs[0].status().cache_changes if "nothing of it" in line]
