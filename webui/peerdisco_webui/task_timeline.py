@@ -67,7 +67,11 @@ def timeline_of(times: JobTimeline, job: JobSummary) -> Timeline:
         ),
         legend={look: words for look, words in LEGEND.items() if look in shown},
         signs={look: words for look, words in SIGNS.items() if look in signs},
-        phases=tuple((_at(max(one.started_at - start, 0.0)), one.name) for one in times.stages),
+        phases=tuple(
+            (_at(max(one.started_at - start, 0.0)), one.name)
+            for one in times.stages
+            if one.tasks or one is times.stages[-1]
+        ),
         hues=tuple((hue(number), one.name) for number, one in enumerate(times.stages)),
         parts=PHASES if any(span.timing for span in times.spans) else (),
     )

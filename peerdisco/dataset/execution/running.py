@@ -200,7 +200,9 @@ class Run:
 def _subject(plan: PhysicalPlan, target: str) -> str:
     """What tells a query from others of the same name in a list of jobs."""
     names = (node.source.name for node in plan.reads.values() if node.source)
-    short = dict.fromkeys(name.rstrip("/").rpartition("/")[2] for name in names)
+    # The last part of a path, with its folder if that part is a pattern.
+    paths = (name.rstrip("/").split("/") for name in names)
+    short = dict.fromkeys("/".join(parts[-2 if "*" in parts[-1] else -1 :]) for parts in paths)
     text = f"to {shown(target).partition('?')[0]}" if target else f"of {', '.join(short)}"
     text = text.encode(errors="backslashreplace").decode()
     return (

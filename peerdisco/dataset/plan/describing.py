@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Ranges, Result, SmallSide
 from peerdisco.dataset.plan.python_steps import Read, Settle
 from peerdisco.dataset.plan.sql_steps import EVERY, Join
-from peerdisco.dataset.plan.stages import Operator, PhysicalPlan, Stage
+from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.messages import Decision
 from peerdisco_common.units import format_size
 
@@ -18,6 +18,8 @@ class Description:
     def __init__(self, plan: PhysicalPlan) -> None:
         self._plan = plan
         self.names = [_name(number, stage) for number, stage in enumerate(plan.stages)]
+        named = zip(self.names, plan.stages, strict=True)
+        self._homes = {node: name for name, stage in named for node in stage.nodes}
         self._joins = {
             side: node
             for stage in plan.stages
@@ -35,9 +37,12 @@ class Description:
 
     def lines(self, stage: Stage) -> Iterator[str]:
         """A line for each step, below which is said where its rows go."""
+        reads = (node for node in stage.program.inputs.values() if isinstance(node.step, Read))
+        for name in dict.fromkeys(self._homes[node] for node in reads if node not in stage.nodes):
+            yield f"after a broadcast, begin with the steps from stage {name} on"
         for node in stage.nodes:
-            if isinstance(node.step, Read):
-                yield self._read(node, stage)
+            if (read := self._plan.reads.get(node.name)) and read.source:
+                yield read.source.described(node.wanted)
             elif isinstance(node.step, Exchange):
                 if not isinstance(node.step, Result):
                     yield f"  {self._destination(node.step)}"
@@ -47,8 +52,8 @@ class Description:
             is_last_hop = getattr(node.step, "arrival", None) == stage.program.number + 1
             if isinstance(node.step, Ranges) and is_last_hop:
                 yield "cut the rows of the sort into ranges"
-        if not stage.nodes and not any(isinstance(n.step, Ranges) for n in stage.program.graph):
-            yield "pass on the rows that later stages need"
+            elif isinstance(node.step, Exchange) and not stage.nodes:
+                yield f"pass on the rows of stage {self._homes[node]}"
 
     def decisions(self, stage: Stage) -> Iterator[Decision]:
         """What is decided when a stage is complete."""
@@ -65,16 +70,6 @@ class Description:
                     f"{side} is too large for a broadcast, and is shuffled",
                 )
 
-    def _read(self, node: Operator, stage: Stage) -> str:
-        source = self._plan.reads[node.name].source
-        assert source is not None
-        stages = zip(self.names, self._plan.stages, strict=True)
-        *_, (name, last) = (
-            one for one in stages if any(i.name == node.name for i in one[1].inputs)
-        )
-        later = "" if last is stage else f"; after broadcasts, as late as in stage {name}"
-        return source.described(node.wanted) + later
-
     def _destination(self, step: Exchange) -> str:
         stage = f"stage {self.names[step.arrival]}"
         if isinstance(step, Ranges):
@@ -84,12 +79,10 @@ class Description:
         shuffle = f"shuffle by {'all columns' if step.keys == EVERY else ', '.join(step.keys)}"
         if isinstance(step, SmallSide) and step.limits.rows is not None:
             return f"broadcast up to {format_size(step.limits.rows)}, else {shuffle} to {stage}"
-        if isinstance(step, LargeSide):
-            thinning = (
-                "" if step.limits.keys is None else "drop keys that the other side lacks, and "
-            )
-            joining = "" if step.limits.rows is None else "join with the broadcast side, else "
-            return f"{joining}{thinning}{shuffle} to {stage}"
+        if isinstance(step, LargeSide) and step.limits.keys is not None:
+            shuffle = f"drop keys that the other side lacks, and {shuffle}"
+        if isinstance(step, LargeSide) and step.limits.rows is not None:
+            return f"after a broadcast, run as one with {stage}; else {shuffle}"
         return f"{shuffle} to {stage}"
 
 

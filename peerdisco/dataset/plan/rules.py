@@ -19,6 +19,7 @@ from peerdisco.dataset.plan.sql_steps import (
     Aggregate,
     Distinct,
     Filter,
+    Join,
     PartialAggregate,
     Project,
     Sort,
@@ -30,6 +31,9 @@ from peerdisco.dataset.sql.conditions import bounds
 from peerdisco.dataset.sql.expressions import divided
 from peerdisco.dataset.tables.schemas import Wanted
 from peerdisco.functions.readers import json_reader
+
+SCANS_MAX = 3
+"""A source with more readers is read once for all."""
 
 Inputs = tuple[Node, ...]
 
@@ -43,10 +47,14 @@ def optimized(root: Node, *, keeps_reading: bool = False) -> Node:
 
 
 def read_again(root: Node) -> Node:
-    """Give each reader of plain Parquet a scan of its own: that costs less than carrying rows."""
+    """Give a few readers of plain Parquet each its own scan, which no stage of a join carries."""
+    readers = readers_in(root)
+    if not any(isinstance(node.step, Join) for node in readers):
+        return root
+    cheap = {one for one in readers if _is_plain_parquet(one) and len(readers[one]) <= SCANS_MAX}
 
     def rewrite(node: Node, inputs: Inputs) -> Node:
-        return node.over(*(replace(one) if _is_plain_parquet(one) else one for one in inputs))
+        return node.over(*(replace(one) if one in cheap else one for one in inputs))
 
     return rewritten(root, rewrite)
 

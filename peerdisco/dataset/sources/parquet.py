@@ -32,7 +32,6 @@ def parquet_source(
     reader, kinds = with_partition_types(parquet_reader, [file.name for file in files])
     texts = [name for name, kind in kinds.items() if kind == TEXT or declared.get(name) is str]
     reader = partial(reader, text_partitions=texts, allow_missing_columns=True)
-    reader = reader if declared else partial(reader, compact=True)  # errors name the stored type
 
     def schema_of(content: Any, file: File) -> pa.Schema:
         content.seek(0, io.SEEK_END)  # without ranges, only a task can read it
@@ -67,7 +66,7 @@ def parquet_source(
     return replace(
         source,
         read=read,
-        reader=reader,
+        reader=reader if declared else partial(reader, compact=True),  # errors name stored types
         schema=schema,
         stored=stored,
         selects=True,

@@ -29,7 +29,7 @@ def decided(rows):
 
 def steps(dataset, *words):
     lines = map(str.strip, dataset.explain().splitlines())
-    return [line for line in lines if line.startswith(words) and not line.startswith("join with")]
+    return [line for line in lines if line.startswith(words)]
 
 
 def counted(row):

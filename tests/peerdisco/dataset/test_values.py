@@ -239,3 +239,12 @@ def test_nulls_stay_in_whatever_form_a_column_comes_back(form, function):
 def test_a_filter_that_raises_stop_iteration_fails():
     with pytest.raises(RuntimeError, match="StopIteration"):
         rows(table(x=[1, 2, 3]).filter(lambda row: next(iter([True] * (row["x"] != 2)))))
+
+
+def test_short_decimals_keep_their_type_if_only_the_nodes_can_open_their_file(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr("peerdisco.dataset.sources.parquet.of_each", lambda *_: OSError("not here"))
+    given = pa.table({"price": pa.array([Decimal("1.25")], pa.decimal128(9, 2))})
+    parquet.write_table(given, path := tmp_path / "t.parquet", store_decimal_as_integer=True)
+    assert given == read(path).collect(runner="inline").to_arrow()
