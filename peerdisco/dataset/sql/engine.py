@@ -41,6 +41,8 @@ BUFFERED_SHARE, OTHER_BYTES = 3 / 8, 140 << 20
 """What a task takes beside DuckDB's buffers: for its outputs and spools, and for batches."""
 MAPPED_FACTOR = 1.6
 """How much DuckDB maps for each byte of its limit, which counts neither slack nor all texts."""
+LIMIT_BYTES_PER_ROW = 4 << 10
+"""With a small limit, batches have fewer rows: SQL may widen them, and several are held at once."""
 
 _NOT_SPILLED = "failed to offload data block"
 """DuckDB reports a full disk as a lack of memory, with these words."""
@@ -125,7 +127,7 @@ class Engine:
             "autoinstall_known_extensions": False,
             "python_enable_replacements": False,
         }
-        self._folder = os.curdir
+        self._folder, self._rows_max = os.curdir, BATCH_ROWS
         self._known_columns: BoundedDict[Hashable, _Columns] = BoundedDict(STATEMENTS_MAX)
         self._database = duckdb.connect(config=settings)
         known = (name for (name,) in self._database.execute("FROM duckdb_optimizers()").fetchall())
@@ -137,6 +139,7 @@ class Engine:
     def limit(self, memory_bytes: int, folder: str) -> None:
         """Spill into a folder beyond so much memory. The folder cannot change once it is used."""
         self._folder = folder
+        self._rows_max = max(1, min(BATCH_ROWS, memory_bytes // LIMIT_BYTES_PER_ROW))
         self._database.execute(f"SET memory_limit = '{memory_bytes}B'")
         self._database.execute("SET temp_directory = ?", [folder])
 
@@ -170,7 +173,7 @@ class Engine:
     def run(self, query: Query) -> Iterator[pa.Table]:
         """Yield a query's rows. What its streams raise is raised as it is."""
         failures: list[BaseException] = []
-        readers, rows = {}, BATCH_ROWS
+        readers, rows = {}, self._rows_max
         for name, stream in query.streams.items():
             tables = iter(stream.tables)
             first = list(islice(tables, 1))
