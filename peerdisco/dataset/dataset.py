@@ -6,7 +6,7 @@ import operator
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import partial, reduce
 from itertools import islice, pairwise
 from pathlib import Path
 from typing import Any, Literal, NoReturn
@@ -50,6 +50,7 @@ from peerdisco.dataset.plan.sql_steps import (
     Sort,
     SqlStep,
     Step,
+    drawn_once,
 )
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources import decoding
@@ -239,7 +240,7 @@ class Dataset:
             _check_unsorted(self._node, "distinct", "pass the order as keep=")
         order = [] if keep is None else order_terms(keep)
         step = Distinct(_unique("distinct", *keys) if keys else EVERY, order, is_final=True)
-        return self._then(step)
+        return reduce(Dataset._then, drawn_once(step), self)
 
     def join(
         self,

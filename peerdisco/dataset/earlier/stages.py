@@ -19,9 +19,9 @@ from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.spool import Spools, deserialized
 from peerdisco.dataset.execution.tasks import HELD_SHARE, DatasetTask
 from peerdisco.dataset.plan.exchanges import Exchange, Result
+from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Settle
 from peerdisco.dataset.plan.sql_steps import KEY, Step
-from peerdisco.dataset.plan.stages import Operator, Program
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.tables.rows import unpickled
 

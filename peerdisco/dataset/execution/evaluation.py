@@ -20,6 +20,7 @@ from peerdisco.dataset.execution.small_sides import contributed_tables, is_broad
 from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.plan.binding import Binding, bound
 from peerdisco.dataset.plan.exchanges import Exchange, SmallSide
+from peerdisco.dataset.plan.programs import Operator
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
     Limit,
@@ -29,7 +30,6 @@ from peerdisco.dataset.plan.python_steps import (
     without_misfits,
 )
 from peerdisco.dataset.plan.sql_steps import Join, SqlStep, over
-from peerdisco.dataset.plan.stages import Operator
 from peerdisco.dataset.sql.engine import Query, Stream
 from peerdisco.dataset.tables.rows import PICKLES, pickled, rows_of, unpickled
 from peerdisco.dataset.tables.schemas import UNKNOWN, conformed, empty, narrowed, unified

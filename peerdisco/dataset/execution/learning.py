@@ -16,8 +16,8 @@ import pyarrow as pa
 
 from peerdisco.dataset.plan.binding import Binding, bound
 from peerdisco.dataset.plan.nodes import walk
+from peerdisco.dataset.plan.programs import Operator
 from peerdisco.dataset.plan.python_steps import Read, Tabulate
-from peerdisco.dataset.plan.stages import Operator
 from peerdisco.dataset.sql.engine import Engine
 from peerdisco.dataset.tables.json_shapes import Shape, shape_and_array
 from peerdisco.dataset.tables.rows import (

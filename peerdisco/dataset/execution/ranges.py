@@ -16,8 +16,8 @@ from peerdisco.dataset.plan.exchanges import Ranges
 from peerdisco.dataset.plan.sql_steps import KEY
 from peerdisco.functions.contributions import contribute, contributions, total
 
-SAMPLE_KEYS, KEY_BYTES = 512, 256
-"""The most keys that a task samples, and how much of each counts."""
+SAMPLE_KEYS, SAMPLE_BYTES, KEY_BYTES = 512, 256 << 10, 8 << 10
+"""The most that a task samples, and how much of each key counts."""
 RANGE_BYTES, RANGES_MIN = 4 << 20, 16
 """The size of a range, and their least number, as far as the job has partitions."""
 GATHERED_BYTES = 16 << 20
@@ -26,11 +26,12 @@ WEIGHT = "weight"
 
 
 def sampling(step: Ranges, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """Pass tables on, and contribute keys at equal distances, which weigh as much as all rows."""
+    """Pass on tables with rows, and contribute keys at equal distances that weigh as all do."""
     keys: list[bytes] = []
     distance, rows, size = 1, 0, 0
     for table in tables:
-        while (rows + len(table)) // distance > SAMPLE_KEYS:
+        most = min(SAMPLE_KEYS, SAMPLE_BYTES / min(KEY_BYTES, table[KEY].nbytes / len(table)))
+        while (rows + len(table)) // distance > most:
             keys, distance = keys[::2], 2 * distance
         picked = table[KEY].take(np.arange(-rows % distance, len(table), distance))
         keys += compute.binary_slice(picked, 0, KEY_BYTES).to_pylist()

@@ -16,7 +16,7 @@ from peerdisco.dataset.execution.keys import keyed, without_null_keys
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import KeyFilter, contributing, is_broadcast, thins
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Ranges, SmallSide
-from peerdisco.dataset.plan.stages import Program
+from peerdisco.dataset.plan.programs import Program
 from peerdisco.dataset.tables.schemas import conformed, visible
 from peerdisco.functions.task import Task
 

@@ -39,37 +39,51 @@ def thins(limits: Limits) -> bool:
 
 
 def contributing(side: SmallSide, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """Contribute what the limits allow, and yield the tables that must be sent instead."""
-    limits, tables, held, size = side.limits, iter(tables), [], 0
-    # While its own stage runs, a task sees the sum of those that have finished.
-    most = min(limits.rows or 0, limits.task) if is_broadcast(limits) else -1
-    for table in tables:
-        held.append(table)
-        if (size := size + table.nbytes) > most:
-            break
+    """Contribute what the limits allow, and yield the tables that must be sent instead.
+
+    While its own stage runs, a task sees the sums of those that have finished, and so may know that
+    a limit is passed already.
+    """
+    limits, tables = side.limits, iter(tables)
+    most = min(limits.rows or 0, limits.task) if is_broadcast(limits) else 0
+    held, size = _beginning(tables, most)
+    if not held:
+        return
+    if is_broadcast(limits) and size <= most and _fits(data := _encoded(held)):
+        contribute(limits.rows_name, size, data, sum(map(len, held)))
+        contribute(limits.keys_name, len(data), b"")  # thinning would fetch these rows for the keys
     else:
-        if not held:
-            return
-        if _fits(data := _encoded(held)):
-            contribute(limits.rows_name, size, data, sum(map(len, held)))
-            contribute(limits.keys_name, len(data), b"")
-            return
-    if limits.rows is not None:
-        contribute(limits.rows_name, limits.rows + 1, b"")
-    yield from _contributing_keys(side, chain(held, tables))
+        _pass_limit(limits.rows_name, limits.rows)
+        yield from _contributing_keys(side, chain(held, tables))
+
+
+def _beginning(tables: Iterator[pa.Table], most: int) -> tuple[list[pa.Table], int]:
+    """Take tables until they are larger than this, or all; return them and their size."""
+    held, size = [], 0
+    while size <= most and (table := next(tables, None)) is not None:
+        held.append(table)
+        size += table.nbytes
+    return held, size
 
 
 def _contributing_keys(side: SmallSide, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
     limits, hashes = side.limits, bytearray()
-    most = min(limits.keys or 0, limits.task) if thins(limits) else -1
+    is_within, most = thins(limits), min(limits.keys or 0, limits.task)
     for table in tables:
-        if len(hashes) <= most:
+        if is_within:
             hashes += hashes_of(table, side.keys).tobytes()
+            is_within = len(hashes) <= most
         yield table
-    if len(hashes) <= most and _fits(hashes):
+    if is_within and _fits(hashes):
         contribute(limits.keys_name, len(hashes), bytes(hashes))
-    elif limits.keys is not None:
-        contribute(limits.keys_name, limits.keys + 1, b"")
+    else:
+        _pass_limit(limits.keys_name, limits.keys)
+
+
+def _pass_limit(name: str, limit: int | None) -> None:
+    """A task that withholds its data keeps the sum beyond the limit, whatever others do later."""
+    if limit is not None:
+        contribute(name, limit + 1, b"")
 
 
 def _fits(data: bytes | bytearray) -> bool:

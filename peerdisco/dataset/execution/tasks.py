@@ -26,9 +26,9 @@ from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
 from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Sharing, SmallSide
+from peerdisco.dataset.plan.programs import NO_ROWS, Operator, Program
 from peerdisco.dataset.plan.python_steps import Function, Read
 from peerdisco.dataset.plan.sql_steps import EVERY
-from peerdisco.dataset.plan.stages import NO_ROWS, Operator, Program
 from peerdisco.dataset.tables.schemas import lowered
 from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings, report_finding

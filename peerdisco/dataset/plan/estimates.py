@@ -19,7 +19,7 @@ from peerdisco.dataset.sql.expressions import Expression
 from peerdisco.dataset.tables.schemas import Wanted, is_wanted
 
 KEPT_SHARE = 0.2
-"""The share of rows that a condition keeps, and a negation drops, if the statistics do not tell."""
+"""The share of rows that a condition or a grouping keeps, and a negation drops, by default."""
 GAPS_MAX = 8
 """A primary key may span so many times its rows."""
 COMPUTED = Column(16)
@@ -52,17 +52,14 @@ class Estimate:
 
     def values(self, name: str) -> float:
         """How many different values a column had before any filter, at most."""
-        _, least, most, is_discrete = self.columns.get(name.lower(), COMPUTED)
-        if is_discrete and least is not None and most is not None:
-            return max(1, min(self.table_rows, most - least + 1))
-        return max(1, self.table_rows)
+        span = self.columns.get(name.lower(), COMPUTED).span
+        return max(1, min(self.table_rows, span or self.table_rows))
 
     def is_numbered_by(self, name: str) -> bool:
         """Whether a column looks like the primary key: integers with few gaps between them."""
-        _, least, most, is_discrete = self.columns.get(name.lower(), COMPUTED)
-        if not is_discrete or least is None or most is None:
-            return False
-        return self.table_rows <= most - least + 1 <= GAPS_MAX * self.table_rows
+        column = self.columns.get(name.lower(), COMPUTED)
+        has_few_gaps = self.table_rows <= (column.span or 0) <= GAPS_MAX * self.table_rows
+        return has_few_gaps and not column.repeats
 
     def reduced(self, rows: float) -> Estimate:
         return replace(self, rows=min(rows, self.rows), is_whole=False)
@@ -94,7 +91,7 @@ def _estimate(node: Node, inputs: list[Estimate]) -> Estimate:
             groups = given.rows if step.keys == EVERY else math.prod(map(given.values, step.keys))
             made = step.results if isinstance(step, Aggregate) else ()
             columns = {**given.columns, **{name.lower(): COMPUTED for name in made}}
-            return replace(given.reduced(groups), columns=columns)
+            return replace(given.reduced(min(groups, KEPT_SHARE * given.rows)), columns=columns)
         case Join():
             return joined(step, *inputs)
         case Union():
@@ -143,7 +140,7 @@ def _share_within(comparisons: Iterable[tuple[str, str, object]], given: Estimat
     """The share of rows within the bounds on one column, if its values are spread evenly."""
     outside = None
     for name, operator, value in comparisons:
-        _, least, most, is_discrete = given.columns.get(name.lower(), COMPUTED)
+        _, least, most, is_discrete, _ = given.columns.get(name.lower(), COMPUTED)
         if least is None or most is None or (number := as_number(value)) is None or most <= least:
             continue
         if operator == "=":

@@ -102,9 +102,10 @@ def _open_sides(node: Node, condition: Expression, shared: Container[Node]) -> S
         case Sort():
             is_open = True
         case Join():
+            if 0 in having:
+                return [] if step.how == "full" else [0]
             # A key that both sides have is that of the left one, whose type may differ.
-            is_right = step.how == "inner" and not names & lowered(step.keys[0])
-            return [side for side in having if (is_right if side else step.how != "full")][:1]
+            is_open = step.how == "inner" and not names & lowered(step.keys[0])
         case Union():
             is_open = len(having) == len(node.inputs) and _keeps_types(node, names)
         case _:

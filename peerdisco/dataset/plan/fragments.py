@@ -56,7 +56,7 @@ class Fragments:
     def __init__(self, root: Node, *, may_thin: bool) -> None:
         self.of: dict[Node, Fragment] = {}
         self._partitioning: dict[Node, Partitioning] = {}
-        self._joins = JoinPlanner(root, may_thin=may_thin)
+        self.joins = JoinPlanner(root, may_thin=may_thin)
         self._numbers = count(1)
         last = rewritten(root, lambda node, inputs: self._cut(node.over(*inputs)))
         self.root = Node(Result("result", None), (last,))
@@ -89,7 +89,7 @@ class Fragments:
             return self._add(sort, [Ranges(self._name(), (KEY,))])
         in_place = self._joinable(node)
         if isinstance(step, Join):
-            return self._add(node, self._joins.exchanges(node, in_place, self._name()))
+            return self._add(node, self.joins.exchanges(node, in_place, self._name()))
         exchanges = [
             None if is_in_place else Exchange(self._name(), step.shuffle_keys(side))
             for side, is_in_place in enumerate(in_place)
@@ -113,7 +113,9 @@ class Fragments:
         if isinstance(step, Join):  # its other side is partitioned by exactly these keys
             pairs = zip(keys, held, strict=False)
             return len(keys) == len(held) and all(key.lower() in names for key, names in pairs)
-        return all((names if keys == EVERY else names & lowered(keys)) - {*EVERY} for names in held)
+        # Rows with equal keys are together if the keys include a column for each of the shuffle's.
+        columns = (names - {*EVERY} for names in held)
+        return all(names if keys == EVERY else names & lowered(keys) for names in columns)
 
     def _joinable(self, node: Node) -> list[bool]:
         """For each input, whether it is in place, in a fragment that can merge with the others."""

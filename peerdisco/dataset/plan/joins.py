@@ -7,6 +7,7 @@ whose keys it lacks are dropped before the shuffle. Next: `execution/small_sides
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any, NamedTuple
 
 from peerdisco.dataset.plan.estimates import Estimate, Estimates
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Limits, Sharing, SmallSide
@@ -26,11 +27,38 @@ LARGE_BYTES = 256 << 20
 DOUBTFUL_TASK_BYTES = 2 << 20
 """What each task of such a side contributes at most, since that is probably stored in vain."""
 
+LEFT, RIGHT = 0, 1
+
+
+class _Kind(NamedTuple):
+    """The sides of a kind of join that can be broadcast, and those whose rows tasks can share."""
+
+    broadcast: tuple[int, ...]
+    shared: tuple[int, ...]
+
+
+_KINDS = {
+    "inner": _Kind(broadcast=(LEFT, RIGHT), shared=(LEFT, RIGHT)),
+    "full": _Kind(broadcast=(), shared=()),
+    **dict.fromkeys(("left", "semi", "anti"), _Kind(broadcast=(RIGHT,), shared=(LEFT,))),
+}
+
+
+class _Side(NamedTuple):
+    number: int
+    estimate: Estimate
+    size: float
+
 
 class JoinPlanner:
-    """Chooses the exchanges for the joins of one plan."""
+    """Chooses the exchanges for the joins of one plan.
+
+    Attributes:
+        small_sides: The sides that are estimated to fit a broadcast, by the names of their joins.
+    """
 
     def __init__(self, root: Node, *, may_thin: bool) -> None:
+        self.small_sides: dict[str, Node] = {}
         self._may_thin = may_thin
         self._estimates = Estimates()
         steps = (node.step for node in walk(root))
@@ -41,47 +69,60 @@ class JoinPlanner:
         """The exchange before each side of a join; None for one that is partitioned already."""
         step = node.step
         assert isinstance(step, Join)
-        sides = [self._estimates.of(one) for one in node.inputs]
-        sizes = [one.size(node.needs(side)) for side, one in enumerate(sides)]
-        # Only an inner join can broadcast its left side.
-        prefers_right = step.broadcast or (step.how != "inner" and sizes[1] <= BROADCAST_BYTES)
-        small = 1 if prefers_right or sizes[1] <= sizes[0] else 0
-        limits = None
-        if step.broadcast or (step.broadcast is None and not in_place[1 - small]):
-            limits = self._limits(step, small, sides, sizes[small], name)
-        divided = {"inner": 1 - small, "full": None}.get(step.how, 0)
+        small, large = self._sides(node, step)
+        limits = None if step.broadcast is False else self._limits(step, small, large, name)
+        if limits is not None and limits.expects_broadcast:
+            self.small_sides[name] = node.inputs[small.number]
+        if in_place[large.number] and not step.broadcast:  # a broadcast would save nothing
+            limits = None
+        shared = _KINDS[step.how].shared
+        divided = [large.number] if large.number in shared else shared
 
         def exchange(side: int) -> Exchange | None:
-            sharing = Sharing.PART if side == divided else Sharing.ALL
-            sharing = Sharing.FIRST if divided is None else sharing
-            fields = f"{name}-{side}", step.keys[side], not step.keeps_unmatched(side), 0, sharing
+            sharing = Sharing.PART if side in divided else Sharing.ALL
+            fields: dict[str, Any] = {
+                "name": f"{name}-{side}",
+                "keys": step.keys[side],
+                "drops_nulls": not step.keeps_unmatched(side),
+                "sharing": sharing if divided else Sharing.FIRST,
+            }
             if limits is None:
-                return None if in_place[side] else Exchange(*fields)
-            if side == small:
-                return SmallSide(*fields, limits=limits)
-            return LargeSide(*fields, limits=limits, other_keys=step.keys[small])
+                return None if in_place[side] else Exchange(**fields)
+            if side == small.number:
+                return SmallSide(**fields, limits=limits)
+            return LargeSide(**fields, limits=limits, other_keys=step.keys[small.number])
 
-        return [exchange(0), exchange(1)]
+        return [exchange(LEFT), exchange(RIGHT)]
 
-    def _limits(
-        self, step: Join, small: int, sides: Sequence[Estimate], size: float, name: str
-    ) -> Limits | None:
+    def _sides(self, node: Node, step: Join) -> tuple[_Side, _Side]:
+        """The side to measure, and the other one."""
+        left, right = (
+            _Side(side, estimate, estimate.size(node.needs(side)))
+            for side, estimate in enumerate(map(self._estimates.of, node.inputs))
+        )
+        is_only_choice = _KINDS[step.how].broadcast == (RIGHT,) and right.size <= BROADCAST_BYTES
+        is_right = step.broadcast or is_only_choice or right.size <= left.size
+        return (right, left) if is_right else (left, right)
+
+    def _limits(self, step: Join, small: _Side, large: _Side, name: str) -> Limits | None:
         """None if measuring the small side cannot pay."""
-        own, other = sides[small], sides[1 - small]
         limit = int(self._share * (ASKED_BROADCAST_BYTES if step.broadcast else BROADCAST_BYTES))
+        own = small.estimate
         # The size of a whole table is known well if footers give it, and roughly otherwise.
-        is_too_large = own.is_whole and size > 2 * (limit if own.is_counted else LARGE_BYTES)
-        may_broadcast = step.how == "inner" or (small == 1 and step.how != "full")
-        broadcasts = bool(step.broadcast) or (may_broadcast and not is_too_large)
-        has_most_keys = is_too_large and own.rows > min(THINNING_ROWS, other.rows / THINNING_RATIO)
-        thins = self._may_thin and not (step.keeps_unmatched(1 - small) or has_most_keys)
+        is_too_large = own.is_whole and small.size > 2 * (limit if own.is_counted else LARGE_BYTES)
+        broadcasts = small.number in _KINDS[step.how].broadcast and (
+            bool(step.broadcast) or not is_too_large
+        )
+        thins = self._may_thin and not step.keeps_unmatched(large.number)
+        if is_too_large and own.rows > min(THINNING_ROWS, large.estimate.rows / THINNING_RATIO):
+            thins = False
         if not (broadcasts or thins):
             return None
-        is_doubtful = size > LARGE_BYTES and not step.broadcast
+        is_doubtful = small.size > LARGE_BYTES and not step.broadcast
         return Limits(
             name,
             rows=limit if broadcasts else None,
             keys=int(self._share * THINNING_BYTES) if thins else None,
             task=DOUBTFUL_TASK_BYTES if is_doubtful else max(limit, THINNING_BYTES),
-            expects_broadcast=broadcasts and (size <= limit or bool(step.broadcast)),
+            expects_broadcast=broadcasts and (small.size <= limit or bool(step.broadcast)),
         )

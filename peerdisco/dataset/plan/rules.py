@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from typing import Any
 
 from peerdisco.dataset.plan.filters import push_filters
@@ -81,7 +82,8 @@ def keep_best_rows(root: Node) -> Node:
     def best(node: Node, count: int) -> Node | None:
         step = node.step
         if isinstance(step, Sort):
-            return _chained(node, drawn_once(replace(step, count=count)), *node.inputs)
+            steps = map(_in_two_rounds, drawn_once(replace(step, count=count)))
+            return _chained(node, chain.from_iterable(steps), *node.inputs)
         if isinstance(step, Project) and not any(one.unnests for one in step.results.values()):
             return (given := best(node.inputs[0], count)) and node.over(given)
         return None
@@ -114,7 +116,7 @@ def begin_before_shuffles(root: Node) -> Node:
     def rewrite(node: Node, inputs: Inputs) -> Node:
         step = node.step
         if isinstance(step, Distinct):
-            return _chained(node, drawn_once(step), *inputs)
+            return _chained(node, _in_two_rounds(step), *inputs)
         if isinstance(step, Aggregate) and _is_divisible(step):
             whole = replace(step, division=divided(tuple(step.expressions)))
             return _chained(node, [PartialAggregate(whole), whole], *inputs)
@@ -175,6 +177,11 @@ def _is_divisible(step: Aggregate) -> bool:
     # A mean's sum and count would each draw their own rows.
     is_random = any(one.is_random for one in step.expressions)
     return not is_random and divided(tuple(step.expressions)) is not None
+
+
+def _in_two_rounds(step: Step) -> list[Step]:
+    """Let a step that chooses rows do so within each task first."""
+    return [replace(step, is_final=False), step] if isinstance(step, Distinct | Sort) else [step]
 
 
 def _chained(whole: Node, steps: Iterable[Step], given: Node) -> Node:

@@ -393,9 +393,10 @@ class SortRange(SqlStep):
 
 
 def drawn_once(step: Distinct | Sort) -> list[Step]:
-    """The steps that choose rows within each task, and then among all, in one and the same order.
+    """A step that chooses rows by an order, after one that draws its random terms, if it has any.
 
-    A random term is drawn before both, or the rows of a small task would win too often.
+    Rows are chosen within each task and then among all. With two draws, the rows of a small task
+    would win too often.
     """
     random = [place for place, term in enumerate(step.order) if term.is_random]
     names = {place: DRAWN + "'" * number for number, place in enumerate(random)}
@@ -405,11 +406,14 @@ def drawn_once(step: Distinct | Sort) -> list[Step]:
         else term
         for place, term in enumerate(step.order)
     ]
-    both: list[Step] = [replace(step, order=order, is_final=final) for final in (False, True)]
     if not names:
-        return both
+        return [step]
     drawn = {name: step.order[place] for place, name in names.items()}
-    return [Project(drawn, keeps_others=True), *both, Project({}, True, tuple(drawn))]
+    return [
+        Project(drawn, keeps_others=True),
+        replace(step, order=order),
+        Project({}, True, tuple(drawn)),
+    ]
 
 
 @dataclass(frozen=True)

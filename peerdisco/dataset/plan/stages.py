@@ -3,7 +3,8 @@
 Each fragment gets the latest stage in which it can run, so a source is read just before it is
 needed. The stages suffice even if every join is a shuffle. Where a side is broadcast, tasks bypass
 the exchange and run the next fragment early; and a source is then read so much later that its rows
-need not be carried. Next: `describing.py`, and `execution/tasks.py`, which runs a stage.
+need not be carried. Whatever depends on the size of a small side is in a later stage than that
+side. Next: `programs.py`.
 """
 
 from __future__ import annotations
@@ -12,10 +13,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from peerdisco.dataset.plan.binding import Binding, bound_early
+from peerdisco.dataset.plan.binding import bound_early
 from peerdisco.dataset.plan.exchanges import (
     Exchange,
-    JoinSide,
     LargeSide,
     Ranges,
     Result,
@@ -24,51 +24,10 @@ from peerdisco.dataset.plan.exchanges import (
 )
 from peerdisco.dataset.plan.fragments import Fragment, Fragments
 from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Read, Settle
 from peerdisco.dataset.plan.sql_steps import Step
 from peerdisco.messages import StageInput
-
-NO_ROWS = " (no rows)"
-"""Ends the name of an input that only gives a source without content a task."""
-
-
-@dataclass(frozen=True, eq=False, repr=False)
-class Operator(Node):
-    """A node as tasks get it: without source and resources, which would change cache keys.
-
-    Attributes:
-        number: Its place among the operators of its job.
-        binding: None while the schema is unknown, and for Python objects.
-    """
-
-    inputs: tuple[Operator, ...] = ()
-    number: int = 0
-    binding: Binding | None = None
-
-    @property
-    def name(self) -> str:
-        """That of a source among the job's inputs, or of an exchange's tables."""
-        return self.step.name if isinstance(self.step, Exchange) else f"input{self.number}"
-
-
-@dataclass(frozen=True, eq=False)
-class Program:
-    """What the tasks of a stage know. Each runs the operators for which it gets rows.
-
-    Attributes:
-        graph: Its operators and all before them, each after its inputs, so that pickles stay flat.
-        inputs: The sources and exchanges that it reads or carries, by their names.
-        operators: All that may run here, with the exchanges that they feed.
-        bypassable: The exchanges that its tasks bypass if the other side is broadcast.
-        shuffles: Whether a task of the next stage reads some labels of all tasks, not all of one.
-    """
-
-    number: int
-    graph: Sequence[Operator]
-    inputs: Mapping[str, Operator]
-    operators: Sequence[Operator]
-    bypassable: Sequence[Operator]
-    shuffles: bool
 
 
 @dataclass(eq=False)
@@ -122,8 +81,8 @@ class _Lowering:
             node.step.limits.name: node for node in self._nodes if isinstance(node.step, SmallSide)
         }
         # A few failed files must not be all of a small side. The innermost side comes last here.
-        likely = (one for one in self._small_sides.values() if _is_likely_broadcast(one))
-        self._pools = {node: one.exchange.name for one in reversed([*likely]) for node in walk(one)}
+        sides = reversed(fragments.joins.small_sides.items())
+        self._pools = {node: name for name, side in sides for node in walk(side)}
         self._stages, self._stage_of = self._scheduled()
         self._operators: dict[Node, Operator] = {}
 
@@ -135,9 +94,9 @@ class _Lowering:
         for node in self._nodes:
             for number, listed in self._listings(node):
                 self._stages[number].inputs.append(listed)
-        on_the_way: dict[Node, None] = {}
+        arriving: list[Node] = []
         for number, stage in enumerate(self._stages):
-            stage.program = self._program(number, on_the_way)
+            stage.program, arriving = self._program(number, arriving)
         reads = {self._operators[node].name: node for node in self._nodes if node.source}
         return PhysicalPlan(self._stages, self._operators[self._fragments.root], reads)
 
@@ -227,62 +186,60 @@ class _Lowering:
 
     def _joins_after(self, fragment: Fragment) -> Iterator[Node]:
         """The exchanges that all rows of a reading fragment pass in turn, and may bypass."""
-        is_alone = not (fragment.incoming or fragment.resources)
-        while is_alone and len(fragment.outgoing) == 1 and self._may_bypass(fragment.outgoing[0]):
-            yield fragment.outgoing[0]
-            fragment = self._fragments.of[fragment.outgoing[0]]
-            is_alone = len(fragment.incoming) == 2 and not _sources(fragment)
+        has_other_rows = bool(fragment.incoming)
+        while not has_other_rows and len(fragment.outgoing) == 1:
+            (exchange,) = fragment.outgoing
+            if not self._may_bypass(exchange, self._stage_of[fragment]):
+                return
+            yield exchange
+            fragment = self._fragments.of[exchange]
+            has_other_rows = len(fragment.incoming) > 2 or bool(_sources(fragment))
 
-    def _may_bypass(self, exchange: Node) -> bool:
-        """Whether a broadcast lets the fragment after an exchange run in the tasks before it."""
-        step = exchange.step
-        if not isinstance(step, LargeSide) or step.limits.rows is None:
+    def _may_bypass(self, exchange: Node, stage: int) -> bool:
+        """Whether a broadcast lets the tasks of a stage run the fragment after an exchange."""
+        step = self._operators[exchange].step
+        if not isinstance(step, LargeSide) or step.limits.rows is None or step.measured >= stage:
+            return False
+        if self._stages[stage].resources or exchange.inputs[0].is_learning:
             return False
         # A union must wait until the types of all its inputs are certain.
         after = self._fragments.of[exchange]
         own = {*walk(exchange, self._small_sides[step.limits.name]), *after.nodes}
         others = [*_sources(after), *(one for one in walk(*after.nodes) if one not in own)]
-        is_certain = not any(one.is_learning or one.is_guessed for one in others)
-        return is_certain and not exchange.inputs[0].is_learning
+        return not any(one.is_learning or one.is_guessed for one in others)
 
-    def _program(self, number: int, on_the_way: dict[Node, None]) -> Program:
-        """Follow the rows that may enter a stage, and note the exchanges by which they leave."""
-        stage, operators = self._stages[number], self._operators
-        listed = {one.name for one in stage.inputs}
-        inputs = [*on_the_way, *(one for one in self._nodes if operators[one].name in listed)]
-        live = {one for one in inputs if not isinstance(one.step, Exchange)}
-        running, bypassable = [], []
-        on_the_way.update(dict.fromkeys(one for one in inputs if one not in live))
-        for node in self._nodes:
-            step, is_fed = operators[node].step, not live.isdisjoint(node.inputs)
-            if is_fed or node in live:
-                running.append(node)
-            if not isinstance(step, Exchange):
-                live.update([node] if is_fed else ())
-            elif is_fed or node in on_the_way:
-                is_measured = isinstance(step, LargeSide) and step.measured < number
-                if is_measured and not stage.resources and self._may_bypass(node):
-                    bypassable.append(node)
-                    live.add(node)
-                if step.arrival == number:
-                    live.add(node)
-                on_the_way[node] = None
-                if step.arrival <= number:
-                    del on_the_way[node]
-        following = self._stages[number + 1 :]
-        return Program(
-            number,
-            walk(*(operators[one] for one in (*inputs, *running))),
-            {operators[one].name: operators[one] for one in inputs},
-            [operators[one] for one in running],
-            [operators[one] for one in bypassable],
-            shuffles=bool(following) and following[0].is_shuffled is not False,
+    def _program(self, number: int, arriving: Sequence[Node]) -> tuple[Program, list[Node]]:
+        """Follow all rows that may enter a stage; also return the exchanges by which they leave."""
+        operators = self._operators
+        listed = {one.name for one in self._stages[number].inputs}
+        inputs = dict.fromkeys(
+            [*arriving, *(n for n in self._nodes if operators[n].name in listed)]
         )
+        has_rows: set[Node] = set()
+        running, bypassable, leaving = [], [], []
+        for node in self._nodes:
+            step, is_fed = operators[node].step, not has_rows.isdisjoint(node.inputs)
+            if not (is_fed or node in inputs):
+                continue
+            if is_fed:
+                running.append(operators[node])
+            if may_bypass := self._may_bypass(node, number):
+                bypassable.append(operators[node])
+            if is_leaving := isinstance(step, Exchange) and step.arrival > number:
+                leaving.append(node)
+            if may_bypass or not is_leaving:
+                has_rows.add(node)
+        given = {operators[one].name: operators[one] for one in inputs}
+        shuffles = any(
+            one.is_shuffled is not False for one in self._stages[number + 1 : number + 2]
+        )
+        graph = walk(*given.values(), *running)
+        return Program(number, graph, given, running, bypassable, shuffles), leaving
 
 
 def _sources(fragment: Fragment) -> list[Node]:
     return [node for node in fragment.nodes if node.source]
 
 
-def _is_likely_broadcast(side: Node) -> bool:
-    return isinstance(side.step, JoinSide) and side.step.limits.expects_broadcast
+def _is_likely_broadcast(large: Node) -> bool:
+    return isinstance(large.step, LargeSide) and large.step.limits.expects_broadcast

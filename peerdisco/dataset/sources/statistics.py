@@ -24,6 +24,8 @@ FILES_MAX, ROW_GROUPS_MAX = 16, 4
 """How many files of a source are opened, and at how many row groups of each is looked."""
 ROW_BYTES = 100
 """The size of a row in a format that does not count its rows."""
+DISTINCT_BYTES_MIN = 4
+"""What a row takes at least, if the dictionary of its column has a value for each."""
 OTHERS = ""
 """Stands for the columns whose names are unknown."""
 
@@ -31,13 +33,23 @@ OTHERS = ""
 class Column(NamedTuple):
     """The bytes of one value; and for numbers and times the extremes, by `as_number`.
 
-    It `is_discrete` if there are no values between whole numbers.
+    Attributes:
+        is_discrete: Whether there are no values between whole numbers.
+        repeats: Whether it is stored in so few bytes that it cannot have a value for each row.
     """
 
     width: float
     least: float | None = None
     most: float | None = None
     is_discrete: bool = False
+    repeats: bool = False
+
+    @property
+    def span(self) -> float | None:
+        """How many values lie between its extremes, if that is known."""
+        if not self.is_discrete or self.least is None or self.most is None:
+            return None
+        return self.most - self.least + 1
 
 
 @dataclass(frozen=True)
@@ -78,7 +90,7 @@ def of_footers(
         return Statistics()
     sizes: dict[str, int] = {}
     values: dict[str, list[Any]] = {}
-    rows_seen = 0
+    rows_seen, coded = 0, set()
     for footer in footers:
         names = [footer.schema.column(n).path.lower() for n in range(footer.num_columns)]
         for group in map(footer.row_group, _spread(range(footer.num_row_groups), ROW_GROUPS_MAX)):
@@ -87,12 +99,13 @@ def of_footers(
                 chunk, top = group.column(place), name.partition(".")[0]
                 sizes[top] = sizes.get(top, 0) + chunk.total_uncompressed_size
                 if name in compared:
+                    coded.update([name] * chunk.has_dictionary_page)
                     values.setdefault(name, []).extend(_extremes(chunk))
-    columns = {
-        name: _column(one.type, sizes.get(name, 0) / max(1, rows_seen), values.get(name, ()))
-        for one in schema
-        for name in [one.name.lower()]
-    }
+    columns = {}
+    for name, kind in zip(map(str.lower, schema.names), schema.types, strict=True):
+        stored = sizes.get(name, 0) / max(1, rows_seen)
+        repeats = name in coded and stored < DISTINCT_BYTES_MIN
+        columns[name] = _column(kind, stored, values.get(name, ()))._replace(repeats=repeats)
     rows = sum(footer.num_rows for footer in footers) * len(files) / max(1, len(some))
     return Statistics(rows, columns, is_counted=True)
 

@@ -206,7 +206,9 @@ def test_a_share_of_bad_records_is_of_all_rows_that_the_written_query_reads(stor
     assert 9 == halves.count(max_bad_records=0.005, **HERE)
 
 
-@pytest.mark.parametrize("lands", [["de", "fr", "it"], [100, 20_000, 3_000_000], [100, 200, 300]])
+@pytest.mark.parametrize(
+    "lands", [["de", "fr", "it"], [100, 20_000, 3_000_000], [100, 200, 300], [1, 2, 5000]]
+)
 def test_tables_are_not_joined_first_on_a_key_that_may_have_few_values(stored, lands):
     many = range(90_000)
     sales = stored("sales", buyer=[n % 9000 for n in many], shop=[n % 900 for n in many])
@@ -224,3 +226,24 @@ def test_the_sides_of_many_joins_share_one_limit(monkeypatch, count, outcome):
         rows = rows.join(table(k=range(99)), "k", "semi", broadcast=None)
     rows = rows.collect(**HERE)
     assert (99, outcome) == (len(list(rows)), decided(rows)[0].split()[-1])
+
+
+def test_a_join_may_have_to_wait_for_a_stage_with_other_resources():
+    joined = table(k=[1, 2, 3]).join(table(k=[2, 3]), "k")
+    made = table(k=[9]).map(dict, schema={"k": int}, memory="700M")
+    assert [(2,), (3,), (9,)] == unordered(joined.union(made)) == unordered(made.union(joined))
+
+
+def test_the_totals_of_a_dataset_are_broadcast_back_to_it(stored):
+    sales = stored("sales", land=["de", "fr"] * 500, x=range(1000))
+    rows = sales.join(sales.group_by("land").agg(m="max(x)"), "land").collect(**HERE)
+    assert [("de", 0, 998), ("de", 2, 998)] == sorted(rows.rows())[:2]
+    assert [["right", "broadcast"]] == [
+        [line.split()[1], line.split()[-1]] for line in decided(rows)
+    ]
+
+
+def test_texts_with_a_long_common_beginning_are_sorted_by_several_tasks():
+    texts = ["x" * 500 + f"{n * 7 % 999:03}" for n in range(999)]
+    rows = table(value=texts).sort("value").collect(partitions=3, **HERE)
+    assert (sorted(texts), 3) == (list(rows), rows.jobs[0].status().stages[-1].done)

@@ -181,9 +181,10 @@ def not_seven(row):
 
 def test_few_failed_inputs_must_not_be_all_of_a_small_side(cluster, facts):
     blocked = table(cluster, 1, k=[7]).filter(not_seven)
-    with pytest.raises(ValueError, match="seven") as failed:
-        facts.join(blocked, "k", "anti").collect(max_failed_inputs=0.2)
-    assert "1 of 1 inputs failed" in str(failed.value.__cause__)
+    for large in (facts, facts.distinct("k")):
+        with pytest.raises(ValueError, match="seven") as failed:
+            large.join(blocked, "k", "anti").collect(max_failed_inputs=0.2)
+        assert "1 of 1 inputs failed" in str(failed.value.__cause__)
     rows = facts.filter(not_seven).join(table(cluster, 1, k=[7, 8]), "k")
     assert [{"k": 8}] == list(rows.collect(max_failed_inputs=0.1))
 
