@@ -129,7 +129,7 @@ def test_a_peer_that_hangs_ends_or_errs_loses_only_that_figure(tmp_path, monkeyp
     (tmp_path / "inputs").mkdir()
     monkeypatch.syspath_prepend(BENCHMARKS)
     jobs = import_module("jobs")
-    monkeypatch.setattr(jobs.peers, "python", lambda: tmp_path / "peer")
+    monkeypatch.setattr(jobs.peers, "python", lambda _: tmp_path / "peer")
     monkeypatch.setattr(sys, "executable", tmp_path / "sound")
     works = {work: work for work in ("wordcount", "groupby", "sort", "join")}
     names = ("loop", "peerdisco", "dask")

@@ -40,5 +40,5 @@ def test_a_template_has_imported_all_that_the_tasks_of_a_query_need():
     """Else each job would import it on each node."""
     program = "import sys, peerdisco.dataset.execution.preloading; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    needed = ("execution.evaluation", "plan.stages", "sources.csv.tables", "sources.json_lines")
+    needed = ("execution.evaluation", "plan.programs", "sources.csv.tables", "sources.json_lines")
     assert {f"peerdisco.dataset.{name}" for name in needed} <= set(loaded)
