@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import time
 from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Any
@@ -17,6 +19,14 @@ from peerdisco.dataflow.records import result_tables
 from peerdisco.dataflow.writing.cells import with_columns
 from peerdisco.dataset.tables.rows import rows_of
 from peerdisco.dataset.tables.schemas import VALUE, conformed, empty, visible
+
+EXIT_WAIT_S = 0.05
+"""How long the threads of Arrow get when the program ends.
+
+After `read_table` of a result, one may still drop our types for JSON, and needs the GIL for that.
+If the interpreter is shutting down by then, the process aborts.
+"""
+atexit.register(time.sleep, EXIT_WAIT_S)
 
 
 class Rows(Records):
