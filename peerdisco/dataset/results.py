@@ -26,7 +26,7 @@ EXIT_WAIT_S = 0.05
 After `read_table` of a result, one may still drop our types for JSON, and needs the GIL for that.
 If the interpreter is shutting down by then, the process aborts.
 """
-atexit.register(time.sleep, EXIT_WAIT_S)
+atexit.register(time.sleep, EXIT_WAIT_S)  # noqa: TID251 - no event loop runs by then
 
 
 class Rows(Records):
