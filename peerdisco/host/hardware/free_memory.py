@@ -7,8 +7,11 @@ event loop, since no disk is involved and a thread might come too late.
 from __future__ import annotations
 
 import math
+import os
+import stat
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 
 from peerdisco.host.hardware.allowance import MACHINE, control_groups
@@ -16,9 +19,12 @@ from peerdisco.machine import MemoryLevel
 
 RECLAIMABLE = ("active_file", "inactive_file", "slab_reclaimable")
 RECLAIMABLE_V1 = ("total_active_file", "total_inactive_file")
-HELD = ("RssAnon", "RssShmem", "VmSwap")
 PROCESSES_MAX = 1000
-"""How many processes of one task are measured."""
+DESCRIPTORS_MAX = 1000
+"""How many processes of one task are measured, and how many of their open files."""
+ALONE_KIB_MIN = 1 << 20
+"""Above this, a task of one process counts whole: it shares little, and the kernel would visit
+each of its pages to say how little."""
 
 
 def memory_levels(machine: Path = MACHINE) -> list[MemoryLevel]:
@@ -28,7 +34,9 @@ def memory_levels(machine: Path = MACHINE) -> list[MemoryLevel]:
         has = _table(machine / "proc/meminfo")
         total, swap = has["MemTotal"] << 10, has["SwapFree"] << 10
         levels.append(MemoryLevel(total, (has["MemAvailable"] << 10) + _zfs_cache(machine), swap))
-        levels += _of_version_2(list(control_groups(machine, "")), total, swap)
+        # Without swappiness the machine still swaps in need, but a group at its limit does not.
+        may_swap = _limit(machine / "proc/sys/vm/swappiness") > 0
+        levels += _of_version_2(list(control_groups(machine, "")), total, swap * may_swap)
         levels += _of_version_1(list(control_groups(machine, "memory")), total, swap)
     return levels
 
@@ -40,18 +48,19 @@ def _of_version_2(groups: list[Path], total: int, swap: float) -> Iterator[Memor
         # Beyond `memory.high` the kernel only slows tasks down, as if it had endless swap.
         for name, beyond in (("memory.max", max(0, swap)), ("memory.high", math.inf)):
             if (limit := _limit(group / name)) < total:
-                stat = _table(group / "memory.stat")
-                used = _use(group / "memory.current") - sum(stat.get(one, 0) for one in RECLAIMABLE)
+                stats = _table(group / "memory.stat")
+                cache = sum(stats.get(one, 0) for one in RECLAIMABLE)
+                used = _use(group / "memory.current") - cache
                 yield MemoryLevel(int(limit), int(limit) - used, beyond)
 
 
 def _of_version_1(groups: list[Path], total: int, swap: int) -> Iterator[MemoryLevel]:
     for group in groups:
         if (limit := _limit(group / "memory.limit_in_bytes")) < total:
-            stat = _table(group / "memory.stat")
+            stats = _table(group / "memory.stat")
             # The kernel's own memory is not itemised here, and is mostly its cache of file names.
             cache = _use(group / "memory.kmem.usage_in_bytes")
-            cache += sum(stat.get(one, 0) for one in RECLAIMABLE_V1)
+            cache += sum(stats.get(one, 0) for one in RECLAIMABLE_V1)
             free = int(limit) - _use(group / "memory.usage_in_bytes") + cache
             with_swap = _limit(group / "memory.memsw.limit_in_bytes") + cache
             with_swap -= _use(group / "memory.memsw.usage_in_bytes")
@@ -68,16 +77,57 @@ def _zfs_cache(machine: Path) -> int:
 
 
 def memory_of_tree(pid: int) -> int:
-    """The bytes that a process and its descendants hold, without mapped files; 0 if unknown."""
-    pids, held = [pid], 0
+    """The bytes that a process and its descendants hold; 0 if unknown.
+
+    Pages that forks share count once. Files count only if they are in memory, as in a tmpfs.
+    """
+    pids = [pid]
     for one in pids:
         with suppress(OSError, ValueError):  # it has ended
-            status = _table(Path(f"/proc/{one}/status"))
-            held += sum(status.get(name, 0) for name in HELD) << 10
             for thread in Path(f"/proc/{one}/task").iterdir():
                 children = (thread / "children").read_text().split()
                 pids += map(int, children[: PROCESSES_MAX - len(pids)])
-    return held
+    held = [_held_kib(one, is_alone=len(pids) == 1) for one in pids]
+    own, mapped = sum(one[0] for one in held) << 10, sum(one[1] for one in held) << 10
+    return own + max(mapped, _written_to_memory(pids))  # a file may be both mapped and open
+
+
+def _held_kib(pid: int, *, is_alone: bool) -> tuple[int, int]:
+    """A process's share of anonymous memory and swap, and of mapped files that are in memory."""
+    whole = 0, 0
+    with suppress(OSError, KeyError):  # it has ended or is another user's, or Linux is before 5.3
+        has = _table(Path(f"/proc/{pid}/status"))
+        whole = has.get("RssAnon", 0) + has.get("VmSwap", 0), has.get("RssShmem", 0)
+        if not is_alone or whole[0] < ALONE_KIB_MIN:
+            has = _table(Path(f"/proc/{pid}/smaps_rollup"))
+            return has["Pss_Anon"] + has["SwapPss"], has["Pss_Shmem"]
+    return whole
+
+
+def _written_to_memory(pids: list[int]) -> int:
+    """The bytes of the files in a tmpfs that these processes have open for writing."""
+    mounts: list[int] = []
+    with suppress(OSError):
+        lines = Path("/proc/self/mountinfo").read_text(errors="replace").splitlines()
+        mounts += (int(line.split()[0]) for line in lines if " - tmpfs " in line)
+    sizes = {}
+    for folder, number in islice(_descriptors(pids), DESCRIPTORS_MAX):
+        with suppress(OSError):  # it was closed
+            link = f"{folder}/fd/{number}"
+            if not os.lstat(link).st_mode & stat.S_IWUSR:
+                continue
+            # Only then ask the file itself, since a network's file system may hang.
+            mount = _table(Path(f"{folder}/fdinfo/{number}")).get("mnt_id")
+            if mount in mounts or os.readlink(link).startswith("/memfd:"):
+                file = os.stat(link)
+                sizes[file.st_dev, file.st_ino] = file.st_blocks * 512
+    return sum(sizes.values())
+
+
+def _descriptors(pids: list[int]) -> Iterator[tuple[str, str]]:
+    for folder in (f"/proc/{pid}" for pid in pids):
+        with suppress(OSError):
+            yield from ((folder, number) for number in os.listdir(f"{folder}/fd"))
 
 
 def _table(path: Path, column: int = 1) -> dict[str, int]:

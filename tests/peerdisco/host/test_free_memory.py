@@ -64,6 +64,13 @@ def test_each_limit_has_a_level_in_which_the_page_cache_is_free(tmp_path, groups
     assert [MemoryLevel(*one) for one in ((8192, 5120, 2048), *levels)] == memory_levels(tmp_path)
 
 
+def test_without_swappiness_only_the_machine_has_swap(tmp_path):
+    (machine(tmp_path, "0::/pod/app\n", V2) / "proc/meminfo").write_text(MEMINFO)
+    (tmp_path / "proc/sys/vm").mkdir(parents=True)
+    (tmp_path / "proc/sys/vm/swappiness").write_text("0\n")
+    assert [2048, 0] == [one.swap_bytes for one in memory_levels(tmp_path)]
+
+
 def test_the_cache_of_zfs_is_free_and_another_system_has_no_levels(tmp_path):
     assert [] == memory_levels(tmp_path)
     (tmp_path / "proc/spl/kstat/zfs").mkdir(parents=True)
@@ -72,9 +79,22 @@ def test_the_cache_of_zfs_is_free_and_another_system_has_no_levels(tmp_path):
     assert [MemoryLevel(8192, 6000, 2048)] == memory_levels(tmp_path)
 
 
+WRITTEN = "file.write(b'x' * size); file.flush()"
+FORKED = "[os.fork() or os._exit(len(os.read(pipe[0], os.close(pipe[1]) or 1))) for _ in range(4)]"
+HOLDERS = {
+    "memory": "held = b'x' * size",
+    "forks": f"held = b'x' * size; pipe = os.pipe(); {FORKED}",
+    "tmpfs": f"file = tempfile.TemporaryFile(dir='/dev/shm'); {WRITTEN}",
+    "memfd": f"file = open(os.memfd_create('x'), 'wb'); {WRITTEN}",
+    "mapped and open": f"file = tempfile.TemporaryFile(dir='/dev/shm'); {WRITTEN}; "
+    "held = mmap.mmap(file.fileno(), size); held.find(b'y')",
+}
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
-def test_the_memory_of_a_process_includes_what_it_has_started():
-    program = f"held = b'x' * {30 * MIB}; print(flush=True); input()"
+@pytest.mark.parametrize("holding", HOLDERS.values(), ids=HOLDERS)
+def test_what_a_process_and_its_descendants_hold_counts_once(holding):
+    program = f"import mmap, os, tempfile; size = {30 * MIB}; {holding}; print(flush=True); input()"
     command = ["sh", "-c", '"$0" -c "$1"; true', sys.executable, program]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
         shell.stdout.readline()
