@@ -27,7 +27,7 @@ from peerdisco.machine import PrintSink
 from peerdisco.spec.resources import Variables
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.process.handover import OWNER_VARIABLE, Descriptors, ProcessRequest, send
-from peerdisco.worker.process.stacks import ASK, INSIST
+from peerdisco.worker.process.stacks import ASK, INSIST, LISTENER, send_request
 
 FRAME_BYTES_MAX = 64 * 1024 * 1024
 """A longer frame means that the worker is broken."""
@@ -225,6 +225,7 @@ class HostProcess:
         self._printed: PrintSink | None = None
         self._status = status
         self._stacks = stacks
+        self._listener = 0
         self._asking = asyncio.Lock()
         self._partial_report = b""
         self._on_fresh = on_fresh
@@ -283,7 +284,7 @@ class HostProcess:
                 if dump or not self._pid or self._ended.done():
                     break
                 with contextlib.suppress(ProcessLookupError, PermissionError):
-                    os.kill(self._pid, number)
+                    send_request(self._pid, self._listener, number)
                 deadline = self._loop.time() + STACKS_WAIT_S
                 while STACKS_END not in dump and self._loop.time() < deadline:
                     await asyncio.sleep(STACKS_POLL_S)
@@ -291,9 +292,13 @@ class HostProcess:
             return dump
 
     def _read_stacks(self) -> bytes:
+        data = b""
         with contextlib.suppress(BlockingIOError):
-            return b"" if self._ended.done() else os.read(self._stacks, READ_BYTES)
-        return b""
+            data = b"" if self._ended.done() else os.read(self._stacks, READ_BYTES)
+        if not self._listener and data.startswith(LISTENER):
+            line, _, data = data.partition(b"\n")
+            self._listener = int(line.removeprefix(LISTENER))
+        return data
 
     async def _exactly(self, size: int) -> bytes:
         """Receive exactly `size` bytes. Raises ConnectionError when the process sends no more."""

@@ -14,17 +14,45 @@ NOT_COUNTED = (
     f"have {NAMES_MAX} counters with names of up to {NAME_CHARACTERS_MAX} characters"
 )
 
-_LINE = re.compile(rb"^reporter:counter:(.*)", re.MULTILINE)
+_PREFIX = b"reporter:counter:"
+_LINE = re.compile(rb"^%s(.*)\n?" % _PREFIX, re.MULTILINE)
+
+
+class CounterLines:
+    """Takes the counter lines out of error output that arrives in pieces.
+
+    One for each record would push the command's messages out of the job's events.
+    """
+
+    def __init__(self) -> None:
+        self._held = b""
+        """The beginning of what may become a counter line."""
+        self._is_in_message = False
+
+    def others(self, data: bytes) -> bytes:
+        """Count a piece, which is empty at the end, and return what is to be shown of it."""
+        if not data:
+            return count_lines(self._held)
+        shown = b""
+        if self._is_in_message:
+            message, end, data = data.partition(b"\n")
+            shown, self._is_in_message = message + end, not end
+        lines, end, rest = (self._held + data).rpartition(b"\n")
+        shown += count_lines(lines + end)
+        if _PREFIX.startswith(rest[: len(_PREFIX)]):
+            self._held = rest[:LINE_BYTES_MAX]
+            return shown
+        self._held, self._is_in_message = b"", True
+        return shown + rest
 
 
 def count_lines(stderr: bytes) -> bytes:
-    """Count the complete lines of a command's error output, and return the rest."""
-    lines, _, rest = stderr.rpartition(b"\n")
-    for line in _LINE.findall(lines):
+    """Count the lines of a command's error output, and return the other ones."""
+    for line in _LINE.findall(stderr):
         try:
             group, name, amount = (one.strip() for one in line.decode().split(","))
             increment_counter(f"{group}.{name}" if group else name, int(amount))
         except ValueError:  # as in Hadoop, the command does not fail for it
             if (task := Task.unasked) is not None:
                 task.warn(NOT_COUNTED)
-    return rest[:LINE_BYTES_MAX]
+    return _LINE.sub(b"", stderr)

@@ -100,7 +100,7 @@ class Shell:
                 error = self._wait(process, stdout, stderr)
             finally:
                 _stop(process)
-        count_lines(bytes(stderr) + b"\n")
+        count_lines(bytes(stderr))
         status = None if error else process.returncode
         return Outcome(
             command=command,

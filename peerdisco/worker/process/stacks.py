@@ -1,9 +1,12 @@
 """Lets a node see the Python stacks of a task's process, without disturbing the task.
 
-A signal would end a `sleep` or `poll` in C early, so the task's threads block both signals, and an
-idle thread gets them. At ASK it takes the interpreter's lock and writes the stacks. If C code keeps
-that lock, the node sends INSIST, whose handler needs none; that is safe only because no frame can
-change then. A process that is not ready yet ignores both. The reader is `execution/stacks.py`.
+A signal would end a `sleep` or `poll` in C early, so an idle thread gets both signals. At ASK it
+takes the interpreter's lock and writes the stacks. If C code keeps that lock, the node sends
+INSIST, whose handler needs none; that is safe only because no frame can change then. A process that
+is not ready yet ignores both. The reader is `execution/stacks.py`.
+
+On Linux the node sends them to that very thread, whose id is the pipe's first line. Elsewhere the
+task's threads block them, at the price that the task's programs inherit this.
 """
 
 from __future__ import annotations
@@ -19,6 +22,9 @@ from contextlib import suppress
 
 ASK, INSIST = signal.SIGWINCH, signal.SIGURG
 _ALL_BUT_INSIST = signal.valid_signals() - {INSIST}
+_BLOCKED_BY_TASKS = () if sys.platform == "linux" else (ASK, INSIST)
+LISTENER = b"listener "
+"""Begins the line with the idle thread's id."""
 
 TICK_S = 1.0
 THREAD_STACK_BYTES = 256 << 10
@@ -39,12 +45,28 @@ def serve_stacks(descriptor: int, tick: Callable[[], None]) -> None:
     with suppress(RuntimeError):  # the system has no thread left, which the task may not need
         _thread.start_new_thread(_await_stack_requests, (descriptor, tick))
     _thread.stack_size(before)
-    signal.pthread_sigmask(signal.SIG_SETMASK, [*blocked, ASK, INSIST])
+    signal.pthread_sigmask(signal.SIG_SETMASK, [*blocked, *_BLOCKED_BY_TASKS])
     # The idle thread holds no lock that a forked child could miss.
     warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
 
 
+def send_request(pid: int, listener: int, number: int) -> None:
+    """For the node: send ASK or INSIST to a task's idle thread, whose id is 0 until it is known."""
+    if _BLOCKED_BY_TASKS:
+        os.kill(pid, number)
+    elif listener:
+        import ctypes  # only a node that is asked for a stack needs it
+
+        if (tgkill := getattr(ctypes.CDLL(None), "tgkill", None)) is not None:
+            tgkill(pid, listener, number)
+        else:  # as with musl; Linux prefers the named thread to the others
+            os.kill(listener, number)
+
+
 def _await_stack_requests(descriptor: int, tick: Callable[[], None]) -> None:
+    if not _BLOCKED_BY_TASKS:
+        with suppress(OSError):
+            os.write(descriptor, b"%s%d\n" % (LISTENER, _thread.get_native_id()))
     while True:
         with suppress(Exception):  # such as a lack of memory, which the task itself reports
             if _is_asked():

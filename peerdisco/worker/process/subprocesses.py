@@ -23,7 +23,7 @@ from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.functions.task import Task
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.loading import BadFunctions
-from peerdisco.worker.process.counter_lines import count_lines
+from peerdisco.worker.process.counter_lines import CounterLines
 from peerdisco.worker.process.handover import OWNER_VARIABLE
 
 READ_BYTES = 1 << 16
@@ -119,7 +119,7 @@ def pipe(
     assert process.stdin
     assert process.stdout
     assert process.stderr
-    stderr_tail, uncounted, rest = b"", b"", memoryview(b"")
+    stderr_tail, counters, rest = b"", CounterLines(), memoryview(b"")
     try:
         with selectors.DefaultSelector() as pipes:
             pipes.register(process.stdin, selectors.EVENT_WRITE)
@@ -142,19 +142,17 @@ def pipe(
                     data = os.read(key.fd, READ_BYTES)
                     if not data:
                         pipes.unregister(key.fileobj)
-                    elif key.fileobj is process.stdout:
-                        yield data
-                    else:
-                        os.write(2, data)
-                        uncounted = count_lines(uncounted + data)
+                    if key.fileobj is process.stderr:
+                        os.write(2, data := counters.others(data))
                         stderr_tail = (stderr_tail + data)[-OUTPUT_TAIL_BYTES:]
+                    elif data:
+                        yield data
         status = process.wait()
     finally:
         process.kill()
         process.wait()
         for each in (process.stdin, process.stdout, process.stderr):
             each.close()
-    count_lines(uncounted + b"\n")
     if stderr_tail:
         for problem in filter(None, map(interpreter_problem, programs)):
             stderr_tail += (said := os.fsencode(f"{problem}\n"))

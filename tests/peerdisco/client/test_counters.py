@@ -138,6 +138,16 @@ def test_a_command_counts_as_in_hadoop_streaming(cluster):
     assert any("lines are not counted" in one.text for one in cluster.events(job.name))
 
 
+def test_counter_lines_do_not_push_out_the_message_of_a_command(cluster):
+    counting = "yes reporter:counter:a,b,1 | head -n 9000"
+    line = f"({counting}; echo damaged; {counting}; printf report) >&2; exit 3"
+    job = Job("noisy", cluster).run(input=["raw://a"], map=Command(line), retries=0)
+    assert "status 3: damaged\nreport" in str(job.exception())
+    printed = [one.text for one in cluster.events(job.name) if "yes" not in one.text]
+    assert any("damaged" in text for text in printed)
+    assert not any("reporter:" in text for text in printed)
+
+
 def test_each_item_of_a_map_counts_once_although_it_is_retried_or_taken_over(cluster):
     tried = set()
 
