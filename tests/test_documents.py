@@ -19,6 +19,7 @@ from peerdisco.worker.process.subprocesses import INHERITED
 from tests.test_architecture import PACKAGES, ROOT
 
 COMPUTED = {
+    "peerdisco.client.storage.relay": ["no_proxy"],
     "peerdisco.cli.settings": [resolve.VARIABLE],
     "peerdisco.cli.map": SET_FOR_TASKS,
     "peerdisco.client.packages.cache": (),  # those of uv and pip

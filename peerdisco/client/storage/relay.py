@@ -28,6 +28,7 @@ from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.file_names import file_name, is_file, printable_name, readable
 from peerdisco_common.urls import blob_id
 
+HOST = "127.0.0.1"
 CLUSTERS_MAX = 64
 REQUESTS_MAX, WAITING_MAX = 64, 1024
 """How many requests are served at a time, and how many more may wait."""
@@ -42,7 +43,20 @@ def relayed_urls(cluster: Cluster, entries: Iterable[Sequence[str]]) -> list[str
     """A URL for each entry of a tag. Raises BadInput for one that is not a whole file."""
     paths = list(map(_path_of, entries))
     root = _relay_of(os.getpid()).root_of(cluster)
+    _exempt_from_proxy()
     return [f"{root}/{path}" for path in paths]
+
+
+def _exempt_from_proxy() -> None:
+    """Keep libraries from sending the URLs, and so their secret, to a proxy that cannot serve them.
+
+    Only the environment reaches them all. They differ in which spelling of a variable wins.
+    """
+    if any(name.lower() in ("http_proxy", "all_proxy") for name in os.environ):
+        for name in [one for one in ("no_proxy", "NO_PROXY") if one in os.environ] or ["no_proxy"]:
+            hosts = os.environ.get(name, "")
+            if hosts.strip() != "*" and HOST not in map(str.strip, hosts.split(",")):
+                os.environ[name] = f"{hosts},{HOST}".lstrip(",")
 
 
 def _path_of(entry: Sequence[str]) -> str:
@@ -69,7 +83,7 @@ class _Relay(ThreadingTCPServer):
     request_queue_size = WAITING_MAX
 
     def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _Handler)
+        super().__init__((HOST, 0), _Handler)
         self.clusters: BoundedDict[str, Cluster] = BoundedDict(CLUSTERS_MAX)
         self._secrets: BoundedDict[Target, str] = BoundedDict(CLUSTERS_MAX)
         self._turns = threading.Semaphore(REQUESTS_MAX)
@@ -77,7 +91,7 @@ class _Relay(ThreadingTCPServer):
     def root_of(self, cluster: Cluster) -> str:
         secret = self._secrets.get(cluster.session.target) or secrets.token_hex(16)
         self._secrets[cluster.session.target], self.clusters[secret] = secret, cluster
-        return f"http://127.0.0.1:{self.server_address[1]}/{secret}"
+        return f"http://{HOST}:{self.server_address[1]}/{secret}"
 
     def process_request(self, request: Any, client_address: Any) -> None:
         self._turns.acquire()

@@ -5,8 +5,11 @@ from __future__ import annotations
 import os
 from typing import Any, Self
 
+from peerdisco.client.target import parse_target
 from peerdisco.disco.compat import bytes_to_str
 from peerdisco.disco.settings import master as any_node
+from peerdisco_common.addresses import format_address
+from peerdisco_common.urls import HTTP, HTTPS
 
 DISCO_PORT = "8989"
 
@@ -75,9 +78,17 @@ def urlresolve(url: str, master: str | None = None) -> str:
     """Convert a `disco://` or `tag://` URL to HTTP."""
     scheme, place, path = urlsplit(url)
     if scheme == "tag":
-        node = f"http://{place}" if place else master or any_node()
+        node = f"http://{place}" if place else _url_of(master or any_node())
         return urlresolve(f"{node}/ddfs/tag/{path}")
     return urljoin((scheme, place, path))
+
+
+def _url_of(peer: str) -> str:
+    """The URL of a peer value's first node. Unlike Disco's master, it may be a list of hosts."""
+    if "://" in peer and "," not in peer:
+        return peer.rstrip("/")
+    target = parse_target(peer)
+    return f"{HTTPS if target.fingerprint else HTTP}{format_address(target.addresses[0])}"
 
 
 def urltoken(url: str) -> str | None:

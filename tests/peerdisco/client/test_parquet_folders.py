@@ -1,15 +1,18 @@
 """Other libraries read the Parquet that a job has written to a tag."""
 
 import io
+import os
 from http.client import HTTPConnection
 from unittest.mock import call, patch
 from urllib.parse import urlsplit
+from urllib.request import build_opener, proxy_bypass
 
 import pytest
 
 from peerdisco import Columns, Job
 from peerdisco.client import BadInput
 from peerdisco.client.storage import parquet_folders
+from peerdisco.host.free_ports import free_ports
 
 pa = pytest.importorskip("pyarrow")
 parquet = pytest.importorskip("pyarrow.parquet")
@@ -140,6 +143,18 @@ def test_urls_serve_ranges_and_need_their_secret(files):
     expected = {"": b"0123456789", "2-3": b"23", "8-": b"89", "9-99": b"9", "-1": b"9", "10-": 416}
     assert expected == {wanted: get(wanted) for wanted in expected}
     assert 404 == get("", "/" + "0" * 32 + url.path[33:])
+
+
+@pytest.mark.parametrize("exempt", [{}, {"NO_PROXY": "example.invalid"}])
+def test_urls_pass_by_the_proxy_of_the_program(files, exempt):
+    files.pipe_file("t", b"0123456789")
+    others = {name: one for name, one in os.environ.items() if "proxy" not in name.lower()}
+    proxy = f"http://127.0.0.1:{free_ports('127.0.0.1', 1)[0]}"
+    with patch.dict(os.environ, others | exempt | {"http_proxy": proxy}, clear=True):
+        [url] = files.ddfs.http_urls("t")
+        with build_opener().open(url) as response:
+            assert b"0123456789" == response.read()
+        assert all(map(proxy_bypass, exempt.values()))
 
 
 def test_chunks_have_no_urls(ddfs, tmp_path):

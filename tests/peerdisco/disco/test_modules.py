@@ -85,6 +85,12 @@ def test_urls_are_taken_apart_as_in_disco():
     assert ("token", None) == (util.urltoken("tag://u:token@h/t"), util.urltoken("tag://h/t"))
 
 
+@pytest.mark.parametrize("peer", ["h", "h:8989", "h,i:1", "http://h:8989/", "disco://h"])
+def test_a_tag_resolves_to_http_however_the_cluster_is_named(monkeypatch, peer):
+    monkeypatch.setenv("PEERDISCO", peer)
+    assert "http://h:8989/ddfs/tag/t" == util.urlresolve("tag://t")
+
+
 def test_helpers_do_what_disco_s_did(tmp_path):
     assert ([2, 3], [1]) == util.partition([1, 2, 3], lambda number: number > 1)
     assert [1, 2, 3, 4, 5] == list(util.dsorted([5, 3, 1, 4, 2], 2, tmp_path))
