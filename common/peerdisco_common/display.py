@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from peerdisco_common.rest.jobs import JobState, JobSummary, JobView, Outcome
 from peerdisco_common.rest.messages import ClusterFacts, MemberView
-from peerdisco_common.units import UNKNOWN
+from peerdisco_common.rest.tasks import SlowTaskView, StageTimes
+from peerdisco_common.units import UNKNOWN, brief_span, size
+
+SKEWED_SHOWN_MAX = 5
 
 
 def few(names: Sequence[str]) -> str:
@@ -51,13 +54,35 @@ def moment(at: float) -> str:
 
 def resume_hint(job: JobView, now: float, *, in_shell: bool = False) -> str:
     """The line that says how to resume a job; empty if it has left nothing to take over."""
-    if job.resumable_until <= now:
+    if job.resumable_until <= now or job.resume_obstacle:
         return ""
     how = f'resume="{job.name}" (--resume in a shell)'
     if in_shell:
         how = f"--resume {job.name} (resume= in Python)"
     until = moment(job.resumable_until)
     return f"To keep its finished tasks, run it again with {how} before {until} UTC."
+
+
+def standing_out(stages: Iterable[tuple[int, StageTimes]]) -> list[tuple[int, SlowTaskView]]:
+    """The tasks that stand out most, with the numbers of their stages; running ones first."""
+    found = {
+        (number, task.task): task
+        for number, stage in stages
+        for task in (*stage.large, *stage.slow)
+    }
+    ranked = sorted(found.items(), key=lambda one: (not one[1].running, -one[1].duration_s))
+    return [(number, task) for (number, _), task in ranked[:SKEWED_SHOWN_MAX]]
+
+
+def skew(task: SlowTaskView) -> str:
+    """Why a task stands out: `took 8.3 s on node-b, 21 times the median`."""
+    verb = "has been running for" if task.running else "took"
+    words = f"{verb} {brief_span(task.duration_s)} on {task.node}"
+    if task.duration_s >= 2 * task.median_s > 0:
+        words += f", {task.duration_s / task.median_s:,.0f} times the median"
+    if task.bytes_in and task.bytes_in >= 2 * task.median_bytes:
+        words += f"; it read {size(task.bytes_in)}, the median task {size(task.median_bytes)}"
+    return f"{words}; a second copy runs on {task.backup}" if task.backup else words
 
 
 def listed_name(job: JobSummary) -> str:

@@ -71,3 +71,8 @@ def span(seconds: float) -> str:
         if whole >= large:
             return f"{whole // large} {unit_large} {whole % large // small} {unit_small}"
     return f"{whole} s"
+
+
+def brief_span(seconds: float) -> str:
+    """Format a duration like `span`, but in milliseconds below one second: `12 ms`."""
+    return f"{max(seconds, 0.0) * 1000:.0f} ms" if seconds < 0.9995 else span(seconds)

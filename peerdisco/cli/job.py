@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from peerdisco.cli.job_insight import diagnosis_of, show_insight, show_stacks
+from peerdisco.cli.job_insight import insight_keys, show_insight, show_stacks, tell, timeline_of
 from peerdisco.cli.job_lists import list_jobs, owner_option, state_option
 from peerdisco.cli.job_purge import JobFilter, is_pattern, purge_selected, retention
 from peerdisco.cli.lazy import Group
@@ -190,7 +190,8 @@ def _resumed(cluster: Cluster, given: str, name: str, owner: str | None) -> str:
 def show(name: str, cluster: Cluster, output: Printer) -> None:
     """Show the stages, counters, times and error of a job."""
     from peerdisco.client.errors import JobError, Unavailable
-    from peerdisco.client.jobs.progress import may_reuse, reuse_tally
+    from peerdisco.client.jobs.progress import may_reuse, reuse_tally, why_nothing_resumed
+    from peerdisco.client.jobs.resumed_job import obstacle_of
     from peerdisco_common.display import (
         bad_record_tally,
         item_tally,
@@ -201,9 +202,9 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
     )
 
     view = cluster.job(resolve_job(cluster, name))
-    diagnosis = diagnosis_of(cluster, view)
+    timeline = timeline_of(cluster, view)
     if output.json:
-        output.value({**msgspec.to_builtins(view), "diagnosis": diagnosis})
+        output.value({**msgspec.to_builtins(view), **insight_keys(view, timeline)})
         return
     state = with_failures(job_state(view), view) if sys.stdout.isatty() else view.state.value
     click.echo(f"{view.name}\n{state}, submitted {moment(view.submitted_at)} UTC")
@@ -219,7 +220,7 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
     ]
     headers = ("Stage", "Pending", "Waiting", "Running", "Done", "Failed attempts")
     output.table(headers, rows, None)
-    show_insight(view, diagnosis, output)
+    show_insight(view, timeline, output)
     if view.bad_records:
         click.echo(f"{bad_record_tally(view)} skipped; see `peerdisco job bad-records {view.name}`")
     if view.resumes:
@@ -228,12 +229,18 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
         click.echo("\n".join([reuse_tally(view), *map(escape_line, view.cache_changes or ())]))
     if view.error is not None:
         click.echo(str(JobError(view.name, view.error.message, view.error)))
-    if hint := resume_hint(view, time.time_ns() / 1e9, in_shell=True):
+    if reason := why_nothing_resumed(view):
+        tell(reason)
+    if view.resumable_until > (now := time.time_ns() / 1e9):
+        hint = resume_hint(view, now, in_shell=True)
         with suppress(Unavailable):
-            # The outputs may have been dropped.
-            hint = hint if cluster.resumable_stages(view.name) else ""
-    if hint:
-        click.echo(hint)
+            if not cluster.resumable_stages(view.name):  # the outputs were dropped
+                return
+            if obstacle := obstacle_of(cluster, view):
+                tell(f"Its finished tasks cannot be taken over, since {obstacle}.")
+                return
+        if hint:
+            click.echo(hint)
 
 
 @job.command()

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -11,28 +13,46 @@ import click
 
 from peerdisco_common.plural import plural
 from peerdisco_common.terminal import escape_line, for_stream
-from peerdisco_common.units import size, span
+from peerdisco_common.units import brief_span, size, span
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
     from peerdisco_common.rest.jobs import JobView
-    from peerdisco_common.rest.tasks import Diagnosis
+    from peerdisco_common.rest.tasks import JobTimeline
 
 STACKS_MAX = 3
 """How many of the tasks that have run longest `job stack` shows."""
 
 
-def diagnosis_of(cluster: Cluster, view: JobView) -> Diagnosis | None:
-    """What bounds a job; None if that is unclear, or cannot be read now."""
+def timeline_of(cluster: Cluster, view: JobView) -> JobTimeline:
+    """A job's timeline; an empty one if it cannot be read now."""
     from peerdisco.client.errors import Refused, Unavailable
+    from peerdisco_common.rest.tasks import JobTimeline
 
     with suppress(Refused, Unavailable):
-        return cluster.timeline(view.name).diagnosis
-    return None
+        return cluster.timeline(view.name)
+    return JobTimeline(at=time.time_ns() / 1e9)
 
 
-def show_insight(view: JobView, diagnosis: Diagnosis | None, output: Printer) -> None:
+def insight_keys(view: JobView, timeline: JobTimeline) -> dict[str, object]:
+    """What `job show --json` has beside the job's status."""
+    from peerdisco_common.display import standing_out
+
+    return {
+        "diagnosis": timeline.diagnosis,
+        "duration_s": _duration_s(view, timeline),
+        "slow": [task for _, task in standing_out(enumerate(timeline.stages))],
+        "waiting": timeline.waiting,
+    }
+
+
+def tell(line: str) -> None:
+    """Print a line, but not into a pipe: scripts read the lines that earlier releases printed."""
+    click.echo(for_stream(escape_line(line), sys.stdout), err=not sys.stdout.isatty())
+
+
+def show_insight(view: JobView, timeline: JobTimeline, output: Printer) -> None:
     """Print the descriptions of a job's stages, its counters, and where its time went."""
     from peerdisco_common.rest.tasks import PHASES
 
@@ -42,13 +62,8 @@ def show_insight(view: JobView, diagnosis: Diagnosis | None, output: Printer) ->
             output.value(None, "\n  ".join([f"stage {stage.name}:", *map(escape_line, lines)]))
     for name, count in view.counters.items():
         output.value(None, f"counter {name}: {count:{',' if output.fancy else ''}}")
-    is_piped = not sys.stdout.isatty()  # scripts read the lines that earlier releases printed
-    for stage in view.stages:
-        if (stage.description or stage.decided) and stage.done:
-            made = f"{stage.name} made {plural(stage.records_out, 'record')}"
-            click.echo(for_stream(escape_line(made), sys.stdout), err=is_piped)
-    if diagnosis is not None:
-        click.echo(for_stream(escape_line(diagnosis.text), sys.stdout), err=is_piped)
+    for line in filter(None, _sentences(view, timeline)):
+        tell(line)
     headers = (*PHASES, "CPU", "peak memory")
     rows = [
         (stage.name, *map(span, (*timing.phases.values(), timing.cpu_s)), size(timing.peak_bytes))
@@ -60,7 +75,29 @@ def show_insight(view: JobView, diagnosis: Diagnosis | None, output: Printer) ->
         return
     for name, *cells in rows:
         figures = ", ".join(map(" ".join, zip(headers, cells, strict=True)))
-        click.echo(f"time of {escape_line(name)}: {figures}", err=is_piped)
+        tell(f"time of {name}: {figures}")
+
+
+def _sentences(view: JobView, timeline: JobTimeline) -> Iterator[str]:
+    from peerdisco_common.display import skew, standing_out
+
+    if (duration_s := _duration_s(view, timeline)) is not None:
+        yield f"{'took' if view.state.is_final else 'running for'} {brief_span(duration_s)}"
+    for stage in view.stages:
+        if (stage.description or stage.decided) and stage.done:
+            yield f"{stage.name} made {plural(stage.records_out, 'record')}"
+    yield timeline.diagnosis.text if timeline.diagnosis else ""
+    yield timeline.waiting
+    slow = [task for _, task in standing_out(enumerate(timeline.stages))]
+    yield from (f"{one.stage} task {one.task} {skew(one)}" for one in slow)
+    if slow and slow[0].running:
+        words = shlex.join([view.name, slow[0].stage, str(slow[0].task)])
+        yield f"`peerdisco job stack {words}` shows where it is"
+
+
+def _duration_s(view: JobView, timeline: JobTimeline) -> float | None:
+    until = view.finished_at if view.state.is_final else timeline.at
+    return max(0.0, until - view.submitted_at) if until and view.submitted_at else None
 
 
 def show_stacks(

@@ -39,6 +39,7 @@ from peerdisco.client.jobs.progress import (
     show_new,
     show_printed,
     show_warnings,
+    why_nothing_resumed,
 )
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.jobs.side_results import SideResultReader
@@ -430,6 +431,8 @@ class Job(Future):
         resumes = (self._run_arguments or {}).get("resume") is not None
         if resumes and not (is_shown or self._has_shown_messages):
             sys.stderr.write(f"peerdisco: job {job.name}: {reuse_tally(job)}\n")
+        if resumes and not self._has_shown_messages and (reason := why_nothing_resumed(job)):
+            sys.stderr.write(f"peerdisco: {reason}\n")
         self._show_messages()
         return ResultUrls(job.results, self.cluster, self._output)
 

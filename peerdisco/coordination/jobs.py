@@ -58,6 +58,7 @@ from peerdisco.reuse.names import resume_tag
 from peerdisco.spec.wire_versions import (
     Feature,
     common_wire,
+    outputs_wire,
     supporting_nodes,
     supports,
     wire_of_new_job,
@@ -312,6 +313,13 @@ class Jobs:
             return await self._finished.stages(status)
         except STORAGE_ERRORS as error:
             raise JobUnreachable(f"cannot read what job {name!r} has finished: {error}") from None
+
+    def resume_obstacle(self, job: JobStatus) -> str:
+        """Why no new job can take over the tasks that this one has left; else empty."""
+        if not job.resumable_until:
+            return ""
+        is_outdated = job.wire < outputs_wire(1, common_wire(self._ports.members.wires()))
+        return "it ran before an upgrade to a release that makes other outputs" * is_outdated
 
     async def _once_kept(self, name: str) -> JobStatus:
         """Return a job's status, after waiting until any resumable tasks are stored."""

@@ -71,6 +71,15 @@ def supports(wire: int, feature: Feature) -> bool:
     return wire >= feature.since
 
 
+OUTPUTS_WIRE = 4
+"""Later wire versions make the same outputs, so a job can be resumed after an upgrade to one."""
+
+
+def outputs_wire(needed: int, wire: int) -> int:
+    """The version of a job's outputs, by what it needs and has. Only equal ones are reused."""
+    return max(needed, min(wire, OUTPUTS_WIRE))
+
+
 Wires = Mapping[str, tuple[int, int]]
 """The lowest and the highest version of each node that has announced them."""
 

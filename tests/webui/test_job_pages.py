@@ -8,6 +8,7 @@ import pytest
 
 from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.api.jobs.tasks import TasksApi
+from peerdisco_common.display import skew
 from peerdisco_common.rest.jobs import EventView, JobState, JobView, StageView
 from peerdisco_common.rest.tasks import (
     AttemptRecord,
@@ -22,7 +23,6 @@ from peerdisco_common.rest.tasks import (
     TaskView,
 )
 from peerdisco_webui import Access, by_token
-from peerdisco_webui.present import skew
 from peerdisco_webui.task_timeline import timeline_of
 from peerdisco_webui.timeline import Bar, Look, Mark
 

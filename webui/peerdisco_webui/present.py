@@ -19,13 +19,14 @@ from peerdisco_common.display import (
     outcome,
     pause,
     release,
+    skew,
     with_failures,
 )
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.jobs import ErrorView, JobState, JobSummary, StageView
 from peerdisco_common.rest.messages import MemberState
-from peerdisco_common.rest.tasks import AttemptState, SlowTaskView, TaskState, TaskView
-from peerdisco_common.units import UNKNOWN, size, span
+from peerdisco_common.rest.tasks import AttemptState, TaskState, TaskView
+from peerdisco_common.units import UNKNOWN, brief_span, size, span
 
 BAR_WIDTH = 1000
 PIECE_MIN = 8
@@ -49,11 +50,6 @@ _SYMBOLS = {
     AttemptState.LOST: "✕",
     AttemptState.STOPPED: "\N{FIGURE DASH}",
 }
-
-
-def brief_span(seconds: float) -> str:
-    """Format a duration like `span`, but in milliseconds below one second: `12 ms`."""
-    return f"{max(seconds, 0.0) * 1000:.0f} ms" if seconds < 0.9995 else span(seconds)
 
 
 def clock(at: float, now: float) -> str:
@@ -181,17 +177,6 @@ def place(error: ErrorView) -> str:
     elif error.input:
         words.append("in an input")
     return " ".join(words)
-
-
-def skew(task: SlowTaskView) -> str:
-    """Why a task stands out: `took 8.3 s on node-b, 21 times the median`."""
-    verb = "has been running for" if task.running else "took"
-    words = f"{verb} {brief_span(task.duration_s)} on {task.node}"
-    if task.duration_s >= 2 * task.median_s > 0:
-        words += f", {task.duration_s / task.median_s:,.0f} times the median"
-    if task.bytes_in and task.bytes_in >= 2 * task.median_bytes:
-        words += f"; it read {size(task.bytes_in)}, the median task {size(task.median_bytes)}"
-    return f"{words}; a second copy runs on {task.backup}" if task.backup else words
 
 
 def task_state(task: TaskView, job: JobSummary) -> str:

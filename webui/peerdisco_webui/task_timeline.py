@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from peerdisco_common.rest.jobs import JobSummary
 from peerdisco_common.rest.tasks import PHASES, AttemptState, JobTimeline, SpanView
-from peerdisco_common.units import size
-from peerdisco_webui.present import brief_span, hue
+from peerdisco_common.units import brief_span, size
+from peerdisco_webui.present import hue
 from peerdisco_webui.timeline import Bar, Look, Mark, Row, Timeline
 
 LOOKS = {

@@ -206,6 +206,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         wire: The wire version of the nodes that run the job; 0 if it is below 3 and unknown.
         resumable_until: When the finished tasks of a job that failed or was killed expire; 0 if it
             has left none.
+        resume_obstacle: Why no job can take over those tasks any more, as after an upgrade.
         resumes: The earlier job whose finished tasks this job takes over.
         cache_changes: Sentences on what has changed in its cache keys since the last job of its
             name; null without a cache.
@@ -232,6 +233,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     ranges: str = ""
     wire: int = 0
     resumable_until: float = 0.0
+    resume_obstacle: str = ""
     resumes: str = ""
     cache_changes: tuple[str, ...] | None = None
     preparing: str = ""

@@ -264,6 +264,8 @@ class JobTimeline(View, frozen=True, kw_only=True):
         coordinators: Each coordinator, with the time at which it took over.
         slow: The tasks that stand out most, at most five.
         diagnosis: Null unless the figures are clear.
+        waiting: A sentence if tasks mostly wait for something outside. It is no `Cause`, since
+            clients of 0.4.0 refuse those that they do not know.
     """
 
     at: float
@@ -273,6 +275,7 @@ class JobTimeline(View, frozen=True, kw_only=True):
     slow: tuple[SlowTaskView, ...] = ()
     builds: tuple[BuildView, ...] = ()
     diagnosis: Diagnosis | None = None
+    waiting: str = ""
 
 
 class StackView(View, frozen=True, kw_only=True):

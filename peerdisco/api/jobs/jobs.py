@@ -390,6 +390,7 @@ class JobsApi:
             contributions=_contributions(job),
             wire=job.wire,
             resumable_until=job.resumable_until,
+            resume_obstacle=self._directory.resume_obstacle(job),
             resumes=job.resumes,
             cache_changes=job.cache_changes,
             items=summary.items,

@@ -8,7 +8,7 @@ from aiohttp import web
 
 from peerdisco.api.jobs.jobs import timing_view, translated_jobs
 from peerdisco.api.masking import Mask, mask_for, masked
-from peerdisco.coordination.details.diagnosis import diagnose
+from peerdisco.coordination.details.diagnosis import diagnose, waiting
 from peerdisco.coordination.details.messages import (
     JobSurvey,
     SlowTask,
@@ -135,6 +135,7 @@ class TasksApi:
                 for node, since, until in survey.builds
             ),
             diagnosis=Diagnosis(cause=found.cause, text=mask(found.text)) if found else None,
+            waiting=mask(waiting(survey)),
         )
 
     def _stage(self, survey: JobSurvey, number: int) -> StageTimes:

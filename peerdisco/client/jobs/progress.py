@@ -335,6 +335,17 @@ def may_reuse(job: JobView) -> bool:
     return not job.items and (bool(job.resumes) or job.cache_changes is not None)
 
 
+def why_nothing_resumed(job: JobView) -> str:
+    """A sentence for a job that has succeeded without any task of the one that it resumes."""
+    is_afresh = job.state.value == "ready" and not any(stage.reused for stage in job.stages)
+    if not job.resumes or job.items or not is_afresh:
+        return ""
+    return (
+        f"nothing was taken over from {job.resumes}: that needs inputs with the same content and "
+        "names, outputs that still exist, and a release that makes the same ones"
+    )
+
+
 def reuse_tally(job: JobView) -> str:
     """Say how many tasks of a job were reused, and how many have run."""
     reused = sum(stage.reused for stage in job.stages)

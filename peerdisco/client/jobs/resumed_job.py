@@ -22,12 +22,13 @@ from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
 from peerdisco.messages import EARLIER_MAX, WIRE, ErrorKind, JobSpec, Reuse, StageSpec
 from peerdisco.spec.auto_labels import label_count
-from peerdisco.spec.wire_versions import Feature
+from peerdisco.spec.wire_versions import Feature, outputs_wire
 from peerdisco_common.display import moment
 from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import blob_id
 
 AFRESH = "Run it without resume"
+EARLIER_QUERY = "its query was planned by 0.4.0, and this release plans it in another way"
 
 
 class ResumedJob:
@@ -56,8 +57,8 @@ class ResumedJob:
         taken = [n for n, one in enumerate(self.spec.stages[:count]) if one.name in self._finished]
         if not taken:
             return spec
-        if self.spec.wire < Feature.STAGE_INPUTS.since and DATASET in _traits(self.spec, 0):
-            warn(f"job {self.spec.name} was planned by 0.4.0, so all tasks of this query run again")
+        if _is_earlier_query(self.spec):
+            warn(f"no task of job {self.spec.name} is kept, since {EARLIER_QUERY}")
             return spec
         if misfit := next(_misfits(self.spec, spec, count, taken), ""):
             raise _refusal(self.spec.name, misfit)
@@ -73,7 +74,16 @@ class ResumedJob:
         )
         # Nodes of earlier releases would take over tasks with bad records, and not report these.
         wire = max(spec.wire, self.spec.wire) if self._view.bad_records else spec.wire
+        if obstacle := self._view.resume_obstacle or self._other_outputs(wire):
+            warn(f"no task of job {self.spec.name} is kept, since {obstacle}")
         return replace(spec, reuse=reuse, wire=wire)
+
+    def _other_outputs(self, needed: int) -> str:
+        """Why a job that needs this version has other keys, though it runs on the same nodes."""
+        had = outputs_wire(self.spec.wire, self._view.wire)
+        if had == outputs_wire(needed, self._view.wire):
+            return ""
+        return "only one of the two jobs uses what a newer release has brought"
 
     @cached_property
     def uploaded(self) -> set[str]:
@@ -94,6 +104,20 @@ class ResumedJob:
             warn(f"the key ranges of job {self.spec.name} are lost, so its tasks may run again")
             return None
         return ranges
+
+
+def obstacle_of(cluster: Cluster, view: JobView) -> str:
+    """Why this program could take over none of the tasks that a job has left; else empty."""
+    may_be_query = any(stage.description for stage in view.stages)  # a pack may be large
+    if may_be_query and not view.resume_obstacle:
+        with suppress(Refused):
+            spec = jobpack.parse(cluster.job_pack(view.name), python=None).spec
+            return EARLIER_QUERY if _is_earlier_query(spec) else ""
+    return view.resume_obstacle
+
+
+def _is_earlier_query(spec: JobSpec) -> bool:
+    return spec.wire < Feature.STAGE_INPUTS.since and DATASET in _traits(spec, 0)
 
 
 def _check_kept(view: JobView, spec: JobSpec) -> None:

@@ -35,6 +35,8 @@ KEY_SHARE_MIN = 0.05
 SLOWER = 2.5
 """How many times as long as the others a task of a heavy key or of a slow node takes at least."""
 SAMPLES_MIN = 3
+CPU_SHARE_MAX = 0.1
+"""A task that computes for less of its time waits. A crowded machine alone leaves it more."""
 
 
 class Finding(NamedTuple):
@@ -61,6 +63,16 @@ def diagnose(survey: JobSurvey, name_of: Callable[[str], str] = str) -> Finding 
     if costs[first] < max(LOST_S_MIN, share * took_s, LEAD * costs[second]):
         return None
     return max((one for one in found if one.cause is first), key=attrgetter("lost_s"))
+
+
+def waiting(survey: JobSurvey) -> str:
+    """A sentence on the stage that has lost most by waiting for something outside, if any."""
+    if survey.submitted_at is None:
+        return ""
+    numbers = dict.fromkeys(span.stage for span in survey.spans)
+    lost_s, text = max((_Stage(survey, one).waiting() for one in numbers), default=(0.0, ""))
+    took_s = survey.at - survey.submitted_at
+    return text if lost_s >= max(LOST_S_MIN, LOST_SHARE_MIN * took_s) else ""
 
 
 def _environment(survey: JobSurvey, took_s: float) -> Iterator[Finding]:
@@ -105,6 +117,27 @@ class _Stage:
     def loading_s(self) -> float:
         slow = (one for one in self._spans if _loading_s(one) >= LOADING_S_MIN * one.attempts)
         return self._as_wall_s(sum(map(_loading_s, slow)))
+
+    def waiting(self) -> tuple[float, str]:
+        """The wall time that waiting has cost, with a sentence, if most finished tasks did wait.
+
+        Running ones do not count: the CPU time of their programs is not known yet.
+        """
+        done = [(one.attempts, one.timing) for one in self._spans if one.until and one.timing]
+        attempts = waited = cpu = 0
+        for count, timing in done:
+            # Later stages fetch from the job's own tasks.
+            spent = timing.functions + (0 if self._number else timing.fetching)
+            attempts += count if 0 < timing.cpu < CPU_SHARE_MAX * spent else -count
+            waited, cpu = waited + spent, cpu + timing.cpu
+        if attempts <= 0 or cpu >= CPU_SHARE_MAX * waited or self._stage.name == COMMIT:
+            return 0.0, ""
+        text = (
+            f"The tasks of stage {self._stage.name} mostly wait for something outside, such as a "
+            f"server, a disk or a GPU: they used {duration(cpu / MICROSECONDS)} of CPU in "
+            f"{duration(waited / MICROSECONDS)}. While they run, `peerdisco job stack` shows where."
+        )
+        return self._as_wall_s((waited - cpu) / MICROSECONDS), text
 
     def few_tasks(self) -> Iterator[Finding]:
         stage = self._stage

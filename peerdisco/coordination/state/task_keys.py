@@ -20,14 +20,12 @@ from peerdisco.coordination.state.tasks import READING_ALL, JobTask, TaskKey
 from peerdisco.messages import WHOLE, Finished, Input, StoredTask
 from peerdisco.spec.counters import named, unpacked
 from peerdisco.spec.output_index import NO_OUTPUTS
-from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco.spec.wire_versions import Feature, outputs_wire, supports
 from peerdisco.spec.written_output import is_commit
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import JOB
 
 KEY_BYTES = 16
-OUTPUTS_WIRE = 4
-"""Later wire versions make the same outputs, so a job can be resumed after an upgrade to one."""
 
 
 def key_of(state: JobState, task: TaskKey) -> bytes:
@@ -35,7 +33,7 @@ def key_of(state: JobState, task: TaskKey) -> bytes:
     stage, known = task[0], state.task(task)
     reads = (_reads(state, task), _equal_before(state, task)) if _has_own(state, task) else None
     assert state.spec is not None
-    wire = max(state.spec.wire, min(state.wire, OUTPUTS_WIRE))
+    wire = outputs_wire(state.spec.wire, state.wire)
     layout = wire, state.partitions, state.ranges, state.sample_keys, state.is_final(stage)
     of_scans, of_others = _common_inputs(state, stage)
     common = of_scans if known.is_scan else of_others

@@ -5,6 +5,7 @@ import json
 import os
 import select
 import struct
+import subprocess
 import sys
 import threading
 import time
@@ -117,6 +118,34 @@ def test_a_task_that_hangs_shows_its_stack_and_goes_on(cluster, addresses, tmp_p
     with hanging(cluster, str(tmp_path / "gate"), hang) as job:
         wait_until(is_found, "the stack begins with the job's functions")
     assert "no task of job" in command(addresses, "stack", job.name).stderr
+
+
+def test_job_show_has_the_duration_and_names_a_task_that_hangs(cluster, addresses):
+    def work(line, params):
+        return [(time.sleep(600 if line == "3" else 0), 1)]
+
+    def is_named():
+        return "map task 3 has been running for" in command(addresses, "show", job.name).stderr
+
+    job = Job("hung", cluster).run(input=[f"raw://{n}" for n in range(8)], map=work, backups=False)
+    wait_until(is_named, "the task stands out")
+    shown = command(addresses, "show", job.name)
+    assert "job stack" in shown.stderr
+    assert shown.stderr.startswith("running for ")
+    assert "running for" not in shown.stdout
+    job.kill()
+    wait_until(lambda: job.status().state.is_final, "the job has ended")
+    assert command(addresses, "show", job.name).stderr.startswith("took ")
+    assert json.loads(command(addresses, "show", job.name, "--json").stdout)["duration_s"] > 0
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+def test_the_programs_of_a_task_begin_with_no_signal_blocked(cluster):
+    def mask(line, params):
+        yield subprocess.check_output(["grep", "SigBlk", "/proc/self/status"]).split()
+
+    [(_, blocked)] = Job("mask", cluster).run(input=["raw://a"], map=mask).result()
+    assert int(blocked, 16) == 0
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="counters are reported only at pauses")

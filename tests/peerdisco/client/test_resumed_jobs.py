@@ -270,6 +270,13 @@ def test_what_would_not_fit_is_refused_before_any_upload(run, puts, tmp_path, mo
     assert not puts.asked
 
 
+def test_a_job_that_has_taken_over_nothing_says_what_that_needs(run, capsys):
+    run(resume=run.failed(), input=["raw://other"]).wait(show=False)
+    assert "needs inputs with the same content and names" in capsys.readouterr().err
+    run(resume=run.failed()).wait(show=False)
+    assert "nothing was taken over" not in capsys.readouterr().err
+
+
 def test_params_may_change_if_the_partition_function_does_not_use_them(run):
     job = run(resume=run.failed(partition=by_letter, params=1), partition=by_letter, params=2)
     assert (dict(job.result()), reused(job)) == (COUNTS, [4, 0])

@@ -188,6 +188,7 @@ def test_nothing_runs_before_an_action():
         ("sum(x)", "belongs in group_by"),
         ("geometric_mean(x)", "belongs in group_by"),
         ("now()", "its own clock"),
+        ("pg_postmaster_start_time()", "its own clock"),
         ("current_date", "its own clock"),
         ("columns(*)", "name each column"),
         ("x from elsewhere", "not one expression"),

@@ -9,6 +9,7 @@ from functools import partial
 
 from aiohttp import web
 
+from peerdisco_common.display import standing_out
 from peerdisco_common.rest.errors import NotFound
 from peerdisco_common.rest.jobs import JobView
 from peerdisco_common.rest.tasks import JobTimeline, SlowTaskView, StageTimes, TaskList
@@ -23,7 +24,6 @@ from peerdisco_webui.timeline import Encoded
 
 TASKS_PER_PAGE = 50
 NUMBER_DIGITS_MAX = 9
-SKEWED_SHOWN_MAX = 5
 REPORT_WAIT_S = 0.15
 """How long a page waits for a report before it is rendered with the previous one, or none."""
 SPANS_PER_S = 200
@@ -52,14 +52,7 @@ class Report:
 
     def skewed(self, only: int | None = None) -> list[tuple[int, SlowTaskView]]:
         """The tasks that stand out most, with the numbers of their stages; running ones first."""
-        found = {
-            (number, task.task): task
-            for number, stage in self.stages.items()
-            if only in (None, number)
-            for task in (*stage.large, *stage.slow)
-        }
-        ranked = sorted(found.items(), key=lambda one: (not one[1].running, -one[1].duration_s))
-        return [(number, task) for (number, _), task in ranked[:SKEWED_SHOWN_MAX]]
+        return standing_out(one for one in self.stages.items() if only in (None, one[0]))
 
 
 class StageReports:
@@ -92,7 +85,7 @@ def _report(times: JobTimeline, job: JobView) -> Report:
         stages={} if job.sampling else dict(enumerate(times.stages)),
         timeline=Encoded(timeline_of(times, job).encode()) if times.spans or times.builds else None,
         spans=len(times.spans),
-        diagnosis=times.diagnosis.text if times.diagnosis else "",
+        diagnosis=f"{times.diagnosis.text if times.diagnosis else ''} {times.waiting}".strip(),
     )
 
 

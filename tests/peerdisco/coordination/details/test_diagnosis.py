@@ -5,7 +5,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.coordination.details.diagnosis import diagnose
+from peerdisco.coordination.details.diagnosis import diagnose, waiting
 from peerdisco.coordination.details.watch import Watch
 from peerdisco.coordination.scheduling.fitness import ALL_FIT
 from peerdisco.coordination.state.log_events import AttemptEnded, NodeChecked, StageOpened
@@ -34,7 +34,7 @@ class Run(Job):
             self.watch.heard(node, Heartbeat("j", "s", 1, 0, **said))
         self.watch.turn(self.state, NODES, ALL_FIT, self.now)
 
-    def stage(self, work_s, *, records=lambda _: 1000, loading_s=0.0, labels=6, **more):
+    def stage(self, work_s, *, records=lambda _: 1000, loading_s=0.0, labels=6, cpu=0, **more):
         """Give each task of the last stage the first free slot, and open the next stage."""
         stage = len(self.state.stages) - 1
         free = {(node, slot): self.now for node in NODES for slot in range(2)}
@@ -43,7 +43,7 @@ class Run(Job):
             slot = min(free, key=free.get)
             attempt = self.begin(task, slot[0], free[slot], stage=stage)
             phases = loading_s if task < len(free) else 0, 0, work_s(task, slot[0])
-            timing = Timing(*(int(one * MICROSECONDS) for one in phases))
+            timing = Timing(*(int(one * MICROSECONDS) for one in phases), cpu=cpu)
             free[slot] += sum(phases)
             outcome = Finished(outputs, records(task), 1000, timing=timing, **more)
             self.tell(AttemptEnded(attempt, outcome, free[slot]))
@@ -102,6 +102,21 @@ async def test_an_environment_is_named_unless_another_cause_is_as_large(loading_
     run.tell(NodeChecked("n0", "This node is ready", False, run.now))
     said = await run.stage(each(1), loading_s=loading_s).sentence()
     assert not said if loading_s else "waited 50 s of its 55 s" in said
+
+
+@pytest.mark.parametrize(
+    ("work_s", "cpu_s", "waits"),
+    [(each(10), 0.1, True), (each(10), 3, False), (each(0.2), 0.001, False), (each(10), 0, False)],
+)
+async def test_tasks_that_wait_long_for_something_outside_are_named(work_s, cpu_s, waits):
+    run = Run().stage(work_s, cpu=int(cpu_s * MICROSECONDS))
+    said = waiting(run.watch.survey(await run.survey(run.now), run.state))
+    assert "map mostly wait" in said and "2.4 s of CPU in 4 min 0 s" in said if waits else not said
+
+
+async def test_one_task_that_waits_does_not_speak_for_its_stage():
+    run = Run().stage(lambda task, _: 0.1 if task else 300, cpu=MICROSECONDS // 10)
+    assert not waiting(run.watch.survey(await run.survey(run.now), run.state))
 
 
 async def test_a_slow_node():
