@@ -2,7 +2,7 @@
 # and adds what it needs to one that is there.
 #   make demo             the main job on three real daemons, one of which is killed
 #   make test             enough to trust a change: all but the slow tests, and the kept schedules
-#   make test-all         also what is slow by nature: browser, sshd, MinIO, storms, every crash point
+#   make test-all         also what is slow by nature: browser, sshd, MinIO, Azurite, storms, crash points
 #   make test-fast        only the tests that start no daemon
 #   make test-releases    the tests of earlier releases, against this code; ARGS=--sample for a few
 #   make test-deployments the Dockerfile under buildah, real Slurm, a bare host; as root on Debian
@@ -24,6 +24,7 @@ STAMP = $(VENV)/.complete
 DATA_STAMP = $(VENV)/.data-libraries
 AXE_STAMP = $(VENV)/.axe
 MINIO_STAMP = $(VENV)/.minio
+AZURITE_STAMP = $(VENV)/.azurite
 FUZZ_STAMP = $(VENV)/.fuzzer
 SEED ?= 17
 # These seeds have been seen clean, on CPython 3.11; a change of the code makes other plays of them.
@@ -49,7 +50,7 @@ test: $(DATA_STAMP) $(AXE_STAMP)
 	$(PYTEST) -m "not slow" $(ARGS)
 	$(if $(ARGS),,@$(MAKE) --no-print-directory corpus)
 
-test-all: $(DATA_STAMP) $(AXE_STAMP) $(MINIO_STAMP)
+test-all: $(DATA_STAMP) $(AXE_STAMP) $(MINIO_STAMP) $(AZURITE_STAMP)
 	$(PYTEST) $(ARGS)
 	$(if $(ARGS),,@$(MAKE) --no-print-directory storms)
 
@@ -125,6 +126,10 @@ $(AXE_STAMP): requirements.lock | $(STAMP)
 $(MINIO_STAMP): requirements.lock | $(STAMP)
 	@micromamba create -qy -p $(abspath $(VENV))/minio -c conda-forge minio-server minio-client >/dev/null && touch $@ || \
 	  echo "MinIO cannot be installed (it needs micromamba), so object stores are not tested." >&2
+
+$(AZURITE_STAMP): requirements.lock | $(STAMP)
+	@npm install --silent --ignore-scripts --no-save --prefix $(VENV)/azurite azurite@3.35.0 && touch $@ || \
+	  echo "Azurite cannot be installed (it needs npm), so Azure is not tested." >&2
 
 $(FUZZ_STAMP): tests/fuzz/requirements.txt requirements.lock | $(STAMP)
 	@$(INSTALL_OPTIONAL) || echo "atheris cannot be installed, so inputs are mutated blindly." >&2

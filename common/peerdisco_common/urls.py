@@ -33,7 +33,8 @@ TEXT = "text:"
 WEB = (HTTP, HTTPS)
 READ_BY_NODES = (BLOB, TAG, RAW, FILE, *WEB, JOB, DISCO, DIR)
 S3 = ("s3", "s3a")
-OBJECT_STORES = (*S3, "gs", "gcs", "abfs", "abfss", "az")
+AZURE = ("abfs", "abfss", "az")
+OBJECT_STORES = (*S3, "gs", "gcs", *AZURE)
 """The URL schemes of the object stores that fsspec opens."""
 
 JOB_TAG = "disco:job:"

@@ -5,7 +5,7 @@ above a prefix, take errors for absence, and ignore deletions that fail. This cl
 store's real operations, so credentials need rights below their prefix alone, and errors are the
 store's own.
 
-Next: `s3.py`.
+Next: `s3.py` and `azure.py`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
-from peerdisco.stores.store import NewFile, Store
+from peerdisco.stores.store import ABSENT, NewFile, Store
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -93,7 +93,11 @@ class ObjectStore(Store):
 
     def move(self, paths: Mapping[str, str], *, temporary: bool = True) -> dict[str, Exception]:
         """Copy, then delete the sources. A source that cannot be deleted stays, without error."""
-        ends = self._at_once(lambda source: self._copy(source, paths[source]), paths)
+
+        def copy(source: str) -> Awaitable[str]:
+            return self._copy(source, paths[source], source if temporary else paths[source])
+
+        ends = self._at_once(copy, paths)
         copied = {source: end for source, end in ends.items() if isinstance(end, str)}
         self._delete(copied if temporary else dict.fromkeys(copied, ""))
         return {source: end for source, end in ends.items() if isinstance(end, Exception)}
@@ -127,8 +131,15 @@ class ObjectStore(Store):
                 raise FileNotFoundError(f"{self._path(path)} does not exist") from None
             raise
 
-    async def _copy(self, source: str, target: str) -> str:
-        """Copy an object; return the version of the source to delete permanently, or ''."""
+    def _try_copy(self) -> None:
+        self._system.cp_file(self._path(ABSENT), self._path(f"{ABSENT}-copy"))
+
+    async def _copy(self, source: str, target: str, scratch: str) -> str:
+        """Copy an object to its end; return the version of the source to delete for good, or ''.
+
+        A crash may leave an object whose path begins with `scratch`.
+        """
+        del scratch
         await self._system._cp_file(self._path(source), self._path(target))
         return ""
 

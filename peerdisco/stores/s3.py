@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
+from zlib import crc32
 
 from peerdisco.stores.objects import REQUESTS_MAX, ObjectStore, Upload
 from peerdisco.stores.store import NewFile
@@ -17,7 +19,10 @@ from peerdisco.stores.store import NewFile
 NOTE = ".upload"
 """The suffix of the small objects that name unfinished uploads."""
 DELETIONS_MAX = 1000
-"""S3's limit for one request."""
+COPY_BYTES_MAX = 5 << 30
+"""S3's limits for one request."""
+PIECE_BYTES = 1 << 30
+"""How much of a larger object each request copies."""
 
 
 class S3Store(ObjectStore):
@@ -62,7 +67,7 @@ class S3Store(ObjectStore):
         file._initiate_upload = begin_and_note  # fsspec calls this when an upload begins
         return Upload(file, lambda: self.remove(notes) if notes else None)
 
-    async def _copy(self, source: str, target: str) -> str:
+    async def _copy(self, source: str, target: str, scratch: str) -> str:
         """Copy without asking for the size first, unlike s3fs. Above 5 GB it needs an upload."""
         call = self._system._call_s3
         with suppress(OSError):
@@ -72,7 +77,32 @@ class S3Store(ObjectStore):
             if "VersionId" in copy and "CopySourceVersionId" not in copy:  # as MinIO responds
                 return str((await call("head_object", **self._object(source))).get("VersionId", ""))
             return str(copy.get("CopySourceVersionId", ""))
-        return await super()._copy(source, target)
+        head = await call("head_object", **self._object(source))
+        if head["ContentLength"] > COPY_BYTES_MAX:
+            await self._copy_in_pieces(source, target, scratch, head["ContentLength"])
+        else:
+            await super()._copy(source, target, scratch)
+        return str(head.get("VersionId", ""))
+
+    async def _copy_in_pieces(self, source: str, target: str, scratch: str, size: int) -> None:
+        """Copy by an upload with a note, which stays if that fails."""
+        call = partial(self._system._call_s3, **self._object(target))
+        upload = (await call("create_multipart_upload"))["UploadId"]
+        call = partial(call, UploadId=upload)
+        note = self._path(f"{scratch}-{crc32(upload.encode()):x}{NOTE}")  # attempts share `scratch`
+        await self._system._pipe_file(note, f"{upload}\n{target}".encode())
+        pieces = []
+        for number, start in enumerate(range(0, size, PIECE_BYTES), 1):
+            copied = await call(
+                "upload_part_copy",
+                PartNumber=number,
+                CopySource=self._object(source),
+                CopySourceRange=f"bytes={start}-{min(start + PIECE_BYTES, size) - 1}",
+            )
+            pieces.append({"PartNumber": number, "ETag": copied["CopyPartResult"]["ETag"]})
+        await call("complete_multipart_upload", MultipartUpload={"Parts": pieces})
+        with suppress(OSError):  # clearing the folder later reports what is left
+            await self._system._rm_file(note)
 
     def _delete(self, versions: Mapping[str, str]) -> list[Exception]:
         """Delete many objects in one request; the rest are tried singly, to learn why they fail."""

@@ -6,11 +6,15 @@ import io
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from glob import has_magic
 from typing import IO, TYPE_CHECKING, Any
+
+from peerdisco.stores.copies import wait_for_copy
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
+
+ABSENT = ".peerdisco-absent"
+"""A name that no file has."""
 
 
 class NewFile:
@@ -117,6 +121,14 @@ class Store:
                 return dict.fromkeys(list(paths)[number:], error)
         return {}
 
+    def can_move(self) -> bool:
+        """False if the store would move by copying, and cannot copy. This writes nothing."""
+        try:
+            self._try_copy()
+        except Exception as error:  # a store that can copy misses the source
+            return not isinstance(error, NotImplementedError)
+        return True
+
     def remove(self, paths: Sequence[str]) -> None:
         """Delete those of these files that exist."""
         for path in paths:
@@ -168,15 +180,42 @@ class Store:
         return self._path(path)
 
     def _rename(self, source: str, target: str) -> None:
+        paths = self._path(source), self._with_folder(target)
+        if not self._inherits("mv"):
+            self._system.mv(*paths)
+            return
+        # The base class's `mv` would remove the source of a copy that has only begun.
+        size = self.size(source)
+        is_alike = self._has_size(target, size)
+        self._start_copy(*paths)
+        wait_for_copy(
+            paths[1],
+            lambda: (
+                self._has_size(target, size) and not (is_alike and self._differ(source, target))
+            ),
+        )
+        self._system.rm_file(paths[0])
+
+    def _has_size(self, path: str, size: int) -> bool:
+        with suppress(FileNotFoundError):
+            return self.size(path) == size
+        return False
+
+    def _differ(self, one: str, other: str) -> bool:
+        return self.read(one) != self.read(other)
+
+    def _try_copy(self) -> None:
+        if self._inherits("mv"):
+            self._start_copy(self._path(ABSENT), self._path(f"{ABSENT}-copy"))
+
+    def _start_copy(self, source: str, target: str) -> None:
+        # The base class's `copy` treats its paths as patterns.
+        (self._system.cp_file if self._inherits("copy") else self._system.copy)(source, target)
+
+    def _inherits(self, method: str) -> bool:
         from fsspec import AbstractFileSystem
 
-        paths = self._path(source), self._with_folder(target)
-        # The base class's `mv` also copies and removes, but treats its paths as patterns.
-        if has_magic(self.root) and type(self._system).mv is AbstractFileSystem.mv:
-            self._system.cp_file(*paths)
-            self._system.rm_file(paths[0])
-        else:
-            self._system.mv(*paths)
+        return getattr(type(self._system), method) is getattr(AbstractFileSystem, method)
 
 
 def _raise_unless_missing(error: OSError) -> None:

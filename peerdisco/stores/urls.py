@@ -1,17 +1,19 @@
 """From a URL to its file system, for reading, or to its `Store`, for writing.
 
-The functions raise ImportError without fsspec or the URL's library, and pass on its errors.
+Most functions raise ImportError without fsspec or the URL's library, and pass on its errors.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
+from peerdisco.stores.azure import AzureStore
 from peerdisco.stores.objects import ObjectStore
 from peerdisco.stores.s3 import S3Store
 from peerdisco.stores.store import Store
-from peerdisco_common.urls import OBJECT_STORES, S3, split_chain
+from peerdisco_common.urls import AZURE, FILE, OBJECT_STORES, S3, split_chain
 
 
 def locate(url: str) -> tuple[Any, str]:
@@ -33,7 +35,18 @@ def open_store(url: str) -> Store:
     inner = system.fs if isinstance(system, CachingFileSystem) else system
     if _speaks(inner, S3):
         return S3Store(inner, path)
+    if _speaks(inner, AZURE):
+        return AzureStore(inner, path)
     return ObjectStore(inner, path) if _speaks(inner, OBJECT_STORES) else Store(system, path)
+
+
+def cannot_move(url: str) -> bool:
+    """Whether the store of a URL is known to refuse every move, like Google's zonal buckets."""
+    if url.startswith(FILE) or url.partition("://")[0] in (*S3, *AZURE):  # slow to load, and able
+        return False
+    with suppress(Exception):  # whoever writes there explains what is wrong
+        return not open_store(url).can_move()
+    return False
 
 
 def is_encoded(info: Mapping[str, Any]) -> bool:

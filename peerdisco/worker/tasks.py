@@ -39,6 +39,7 @@ from peerdisco.spec.column_orders import Order
 from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco.spec.input_versions import InputVersions
 from peerdisco.spec.job_options import is_total
+from peerdisco.spec.written_output import is_folder, shown
 from peerdisco.util import takes_out
 from peerdisco.worker.bad_records import BadRecords
 from peerdisco.worker.inputs.early_ends import all_watched, watched
@@ -162,6 +163,8 @@ class Task:
 
     def steps(self) -> Generator[None, None, list[Segment]]:
         """Run the task, and then finish its parts if it writes the job's output."""
+        if self._options.output and (self._assignment.stage, self._assignment.task) == (0, 0):
+            _check_store(self._options.output)
         if (parts := self.parts) is None:
             return (yield from self.run())
         try:
@@ -496,3 +499,14 @@ class Out:
         if self._pairs:
             self._task.collect(self._pairs, self.collector)
             self._pairs = []
+
+
+def _check_store(output: str) -> None:
+    """Refuse, before the job's work, a folder into which its commit could move no part."""
+    from peerdisco.stores.urls import cannot_move  # most jobs write no folder
+
+    if is_folder(output) and cannot_move(output):
+        raise BadFunctions(
+            f"cannot write the output {shown(output)}: its store cannot copy or rename, which "
+            "making the parts visible needs. Name a folder in another bucket or store"
+        )

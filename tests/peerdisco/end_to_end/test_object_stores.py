@@ -9,6 +9,7 @@ import pytest
 
 from peerdisco import DDFS, Backups, Job, PeerdiscoError
 from peerdisco.client.backup.folders import BackupTarget
+from peerdisco.stores.urls import open_store
 from tests.minio import ADMIN, BUCKET, KEEPER, PREFIX, PROGRAMS, SECRET, TEAM, minio, variables
 
 pytestmark = pytest.mark.slow
@@ -98,6 +99,28 @@ def test_an_output_is_written_replaced_read_and_saved(place, name):
     assert [("ada\t1", 1), ("ben\t1", 1)] == [(line.strip(), n) for line, n in read.result()]
     run(["raw://x"]).result().save(f"{place.url}/{name}.txt")
     assert b"x\t1\n" == place.read(f"{name}.txt")
+
+
+@pytest.mark.parametrize("breaks", [False, True])
+def test_a_part_too_large_for_one_copy_leaves_no_upload_and_no_version(place, monkeypatch, breaks):
+    from s3fs import S3FileSystem
+
+    call, data = S3FileSystem._call_s3, random.randbytes(6 << 20)
+
+    async def limited(system, method, *arguments, **options):
+        if method == "copy_object" or (breaks and options.get("PartNumber") == 2):
+            raise OSError("refused")
+        return await call(system, method, *arguments, **options)
+
+    place.admin.pipe_file(f"{place.url}/own/0", data)
+    monkeypatch.setattr(S3FileSystem, "_call_s3", limited)
+    monkeypatch.setattr("peerdisco.stores.s3.COPY_BYTES_MAX", 5 << 20)
+    monkeypatch.setattr("peerdisco.stores.s3.PIECE_BYTES", 5 << 20)
+    store = open_store(place.url)
+    assert breaks == bool(store.move({"own/0": "part"}))
+    store.abort_uploads("own")
+    assert [kept := "own/0" if breaks else "part"] == place.objects()
+    assert (data, 1, []) == (place.read(kept), place.billed().count(len(data)), place.uploads())
 
 
 def test_a_large_input_is_read_in_ranges(place):
