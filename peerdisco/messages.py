@@ -368,6 +368,21 @@ class Cut(Message, frozen=True, array_like=True):
     split_bytes: int | None = None
 
 
+class TableChange(Message, frozen=True, array_like=True):
+    """How a job changes the table in its `output`; see `spec/table_changes.py`.
+
+    Attributes:
+        kind: The kind of parts that the client has asked for; empty if it could not know.
+        fitting: The kinds that the client has found in the target, and that fit this one.
+        earlier: The jobs that this one resumes, from the first on.
+    """
+
+    mode: str = "replace"
+    kind: str = ""
+    fitting: tuple[str, ...] = ()
+    earlier: tuple[str, ...] = ()
+
+
 class JobSpec(Message, frozen=True, array_like=True):
     """What the cluster must know of a job without unpickling anything.
 
@@ -403,6 +418,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         temporary: Whether the results stay on the nodes that made them, until the job is purged.
         output: The tag or the folder that its tasks write, without credentials; may be empty.
         output_format: The format of the files in `output`.
+        output_change: None if `output` is replaced by parts without partitions.
     After a failure:
         keep_s: How long clients can read the outputs of finished stages.
         resumable_s: How long its finished tasks stay, also if it is killed.
@@ -443,6 +459,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     traits: tuple[tuple[int, str, str], ...] = ()
     cuts: tuple[Cut, ...] = ()
     function: str = ""
+    output_change: TableChange | None = None
 
     def listed_inputs(self) -> Iterator[Input]:
         """The inputs as they were submitted: tags are not expanded, and files are not split."""

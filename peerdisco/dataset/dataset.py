@@ -18,7 +18,6 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.inline import LazyCluster
 from peerdisco.client.jobs.inputs import Input
-from peerdisco.client.jobs.output import check_target
 from peerdisco.client.resolve import Peer
 from peerdisco.client.submitting.stages import accepts, checked_resources
 from peerdisco.client.warnings import warn
@@ -63,13 +62,11 @@ from peerdisco.dataset.sql.expressions import Sql, column, divided, expression, 
 from peerdisco.dataset.tables.batches import FORMATS
 from peerdisco.dataset.tables.rows import chunk_of, table_of
 from peerdisco.dataset.tables.schemas import lowered, names_of, unified
+from peerdisco.dataset.writing import write
 from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import json_reader
 from peerdisco.spec.job_options import BadOption
 from peerdisco.spec.option_checks import check_not_async
-from peerdisco.spec.written_output import EXTENSIONS
-from peerdisco.spec.written_output import FORMATS as OUTPUT_FORMATS
-from peerdisco_common.urls import has_scheme
 
 Format = Literal["arrow", "pandas", "polars", "numpy", "rows"]
 
@@ -287,34 +284,22 @@ class Dataset:
         self,
         target: str | Path,
         format: Literal["parquet", "csv", "jsonl", "text"] | None = None,
+        *,
+        partition_by: str | Sequence[str] | None = None,
+        mode: Literal["replace", "replace_partitions", "append"] = "replace",
         **options: Any,
     ) -> Job:
-        """Replace a target with the rows, and return the job that has done it.
+        """Write the rows, and return the job that has done it.
 
-        Tasks write parts to a `tag://` or the URL of a folder; a path is one file of this machine.
-        The default `format` is that of the target's extension; without any, Parquet.
+        Args:
+            target: A `tag://` or the URL of a folder, for parts; a path is one local file.
+            format: By default that of the target's extension; without any, Parquet.
+            partition_by: Columns whose values become folders of Parquet, as in `day=2026-01-01/`.
+            mode: What the rows replace: all, the partitions that get rows, or nothing.
+            options: Those of all actions.
         """
-        ends = str(target).rstrip("/").rpartition("/")[2].lower().split(".")[:0:-1] or ["parquet"]
-        form = str(format or "") or next((EXTENSIONS[e] for e in ends if e in EXTENSIONS), ends[0])
-        if form not in OUTPUT_FORMATS:
-            raise BadJob(f"unknown format {form!r}: pass one of {', '.join(OUTPUT_FORMATS)}")
-        if not has_scheme(str(target)):
-            if (
-                str(target).endswith("/")
-                or Path(target).is_dir()
-                or not Path(target).parent.is_dir()
-            ):
-                raise BadJob(
-                    f"cannot write {target}: a path names one file in an existing folder. For "
-                    "parts, write to tag://name, or to file:///folder if all nodes see it"
-                )
-            rows = self.collect(**options)
-            rows.save(target, form)
-            return rows.jobs[0]
-        run = Run(self._peer, options)
-        check_target(run.cluster, str(target))
         _note_draws(self._table)
-        return run.result(self._table, output=str(target), output_format=form).job
+        return write(self._table, self._peer, str(target), format, partition_by, mode, options)
 
     def collect(self, **options: Any) -> Rows:
         """Compute all rows, to iterate over them or to get pandas, polars or Arrow."""

@@ -24,6 +24,7 @@ from peerdisco.spec.option_checks import BYTES as BYTES
 from peerdisco.spec.option_checks import FILES_DIRECTORY as FILES_DIRECTORY
 from peerdisco.spec.option_checks import TOTAL as TOTAL
 from peerdisco.spec.option_checks import Check
+from peerdisco.spec.wire_versions import Feature
 from peerdisco.spec.written_output import FORMATS
 
 RETRIES_MAX = 100
@@ -433,6 +434,13 @@ _TABLE = (
         checks.columns,
         wire=3,
         flag=Flag("Columns of the output.", metavar="NAME,..."),
+    ),
+    Option(
+        "output_change",
+        "How a dataset's write changes the table in `output`.",
+        Destination.SPEC,
+        wire=Feature.TABLE_CHANGES.since,
+        internal=True,
     ),
     Option(
         "temporary",

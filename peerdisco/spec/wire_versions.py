@@ -61,6 +61,7 @@ class Feature(enum.Enum):
     STAGE_INPUTS = 5, "Any stage may read named inputs, each in an encoding of its own."
     CONTRIBUTIONS = 5, "Tasks contribute sizes and data, by which coordinators decide."
     SHARES = 5, "A stage may have a least number of tasks, and several for one heavy label."
+    TABLE_CHANGES = 5, "An output may have partitions, and keep the parts of earlier jobs."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

@@ -31,13 +31,19 @@ EXTENSIONS = {extension: form for form, extension in FORMATS.items()} | {
 COMMIT = "commit"
 MANIFEST = 0
 """The label of a manifest and of the job's result; a part's label is a hash of its columns."""
+PATHS = 2
+"""The label of the commit's list of paths, for a tag that a `TableChange` changes."""
 SUCCESS = "_SUCCESS"
 """The file that lists the parts of a folder, one name per line."""
 TEMPORARY = "_temporary"
 """The subfolder that holds the parts until they are committed."""
+WRITES = "_writes"
+"""The subfolder that says which jobs have committed; see `stores/ledger.py`."""
 DIGITS_MIN = 5
 
-_PART = re.compile(r"part-[0-9]{5,}-[0-9a-f]{8}\.(txt|csv|jsonl|parquet)")
+_PART = re.compile(
+    r"part-[0-9]{5,}-[0-9a-f]{8}(-[0-9a-f]{16}-[0-9a-f]{8})?\.(txt|csv|jsonl|parquet)"
+)
 _MARK = re.compile(r"[0-9a-f]{8}")
 _LOGIN = re.compile(r"(?<=://)(?:[^/]*|[^/:]*:[^@]*)@")
 _QUERY = re.compile(r"\?.*?(?=::|$)")
@@ -61,7 +67,7 @@ def commit_inputs(written: Sequence[Input]) -> list[Input]:
 
 def final_parts(written: Sequence[Input], committed: Sequence[Input]) -> list[Input]:
     """The parts for a tag: those that the commit has made instead, or else those of the tasks."""
-    replaced = [one for one in committed if one.label != MANIFEST]
+    replaced = [one for one in committed if one.label not in (MANIFEST, PATHS)]
     return replaced or [one for one in written if one.label != MANIFEST]
 
 
@@ -88,7 +94,8 @@ def is_part(name: str) -> bool:
 
 
 def is_later_part(name: str) -> bool:
-    """Whether a file's name is that of a part after a job's first one."""
+    """Whether a file's name or path is that of a part after a job's first one."""
+    name = name.rpartition("/")[2]
     return is_part(name) and int(name.split("-")[1]) > 0
 
 

@@ -65,6 +65,17 @@ class Store:
             found = self._system.find(self._path(folder), detail=True, **self._strictly())
         return [(path.rpartition("/")[2], info["size"]) for path, info in found.items()]
 
+    def paths(self) -> list[str]:
+        """List the paths of all files, at any depth."""
+        entries = {one["name"]: one for one in self._entries("")}
+        if any(one["type"] == "directory" for one in entries.values()):
+            entries = self._system.find(self.root, detail=True, **self._strictly())
+        # An object store may have an empty object for a folder.
+        names = (name for name, one in entries.items() if one["type"] != "directory")
+        root = self.root.strip("/")
+        paths = (name.lstrip("/").removeprefix(root).lstrip("/") for name in names)
+        return sorted(path for path in paths if path and not path.endswith("/"))
+
     def size(self, path: str) -> int:
         self._system.invalidate_cache()
         return int(self._system.size(self._path(path)))

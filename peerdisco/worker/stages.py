@@ -96,7 +96,7 @@ class StageTask(Task):
         return self._keyed.heaviest() if self._keyed and not self._assignment.final else ()
 
     def run(self) -> Generator[None, None, list[Segment]]:
-        interface = Interface(self._add, self._by_key, self._request)
+        interface = Interface(self._add, self._by_key, self._request, self._enter)
         state = self._call("init", interface, self._params)
         if self._stage.combine or self._stage.input_hook:
             yield from self._wait_for_all()
@@ -214,6 +214,11 @@ class StageTask(Task):
             self._tables.add(self.named.named([table]))
         self.records_out += len(table)
 
+    def _enter(self, folder: str, note: bytes) -> None:
+        assert self._direct is not None
+        self._flush()
+        self._direct.enter(folder, note)
+
     def _flush(self) -> None:
         if self._added:
             with Phase.WRITING:
@@ -267,6 +272,7 @@ class Interface:
         memory_bytes: The task's `memory`; 0 without one.
         buffer_bytes: How much the task holds of its records before it spills them.
         share: Its number among the tasks that all get the same records, and how many these are.
+        enter: For datasets, begins a folder of the job's output; see `Parts.enter`.
     """
 
     def __init__(
@@ -274,7 +280,9 @@ class Interface:
         add: Callable[..., None],
         by_key: Callable[[int, bool], Callable[..., None]],
         request: RunTask,
+        enter: Callable[[str, bytes], None],
     ) -> None:
+        self.enter = enter
         self.partitions = request.assignment.partitions
         self.memory_bytes = request.assignment.memory_bytes
         self.buffer_bytes = request.memory_bytes_max

@@ -153,7 +153,8 @@ class Task:
         """The writer of the task's records, if they are the job's output."""
         if not (self._options.output and self._assignment.final) or self._assignment.sample_keys:
             return None
-        return Parts(self._request, self._options, self._files, self._warn)
+        change = self._spec.output_change if self._spec else None
+        return Parts(self._request, self._options, self._files, self._warn, change)
 
     @cached_property
     def _direct(self) -> Parts | None:

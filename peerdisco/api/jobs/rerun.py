@@ -78,6 +78,9 @@ class RerunApi:
         if spec.reuse is not None and spec.blocks is None:  # the resumed job may be gone
             afresh = msgspec.structs.replace(spec.reuse, resumes="", resumed_stages=0, ranges=None)
             spec = msgspec.structs.replace(spec, reuse=afresh if afresh.recipes else None)
+        if spec.output_change is not None:  # it is another write
+            change = msgspec.structs.replace(spec.output_change, earlier=())
+            spec = msgspec.structs.replace(spec, output_change=change)
         if not await self._exists(new):
             await self._check_name(new)
             await self._check_token(name, spec, token)

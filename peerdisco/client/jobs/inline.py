@@ -44,7 +44,14 @@ from peerdisco.spec.job_options import AUTO, is_total
 from peerdisco.spec.sampling import STAGE_NAMES
 from peerdisco.spec.splits import split_inputs
 from peerdisco.spec.stage_inputs import decided, read_later, scanned_by
-from peerdisco.spec.written_output import MANIFEST, commit_inputs, final_parts, is_commit, is_tag
+from peerdisco.spec.written_output import (
+    MANIFEST,
+    PATHS,
+    commit_inputs,
+    final_parts,
+    is_commit,
+    is_tag,
+)
 from peerdisco.worker.loading import PlainLoader
 from peerdisco.worker.local import LocalRunner, live_functions
 from peerdisco_common.plural import plural
@@ -170,7 +177,8 @@ class InlineJob:
     def _commit(self, runner: LocalRunner, spec: JobSpec, written: list[Input]) -> None:
         made = runner.run(len(spec.stages) - 1, 0, 0, commit_inputs(written))
         if is_tag(spec.output):
-            store_parts(self.cluster, spec, final_parts(written, made))
+            paths = next((one for one in made if one.label == PATHS), None)
+            store_parts(self.cluster, spec, final_parts(written, made), paths)
         self._outputs.append([one.urls[0] for one in made if one.label == MANIFEST])
 
     def _write_side_results(self, side_results: dict[str, bytes]) -> tuple[tuple[str, str], ...]:

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.indexes import over_http, read_index
-from peerdisco.client.jobs.output import check_ended, only_committed
+from peerdisco.client.jobs.output import check_ended, only_committed, written_table
 from peerdisco.client.jobs.remote_files import remote_files
 from peerdisco.client.results import Replicas
 from peerdisco.client.storage.entries import as_stored, entry_of, without_second_urls
@@ -104,6 +104,13 @@ def find_inputs(
     found: list[Location] = []
     named: set[Location] = set()
     for given in _as_list(inputs):
+        if isinstance(given, str | Path) and (parts := written_table(given)):
+            table = [(one,) if has_scheme(one) else Path(one) for one in parts]
+            for one in parts:
+                in_table(one)
+            found += table
+            named.update(table)
+            continue
         try:
             places = _find(cluster, given, protected, in_table)
         except BadInput:

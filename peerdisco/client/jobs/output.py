@@ -8,40 +8,51 @@ from __future__ import annotations
 import os
 import re
 from collections import Counter
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, TypeVar
+from urllib.parse import quote, unquote
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import BadInput, BadJob, NotFound, TokenNeeded
+from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, TokenNeeded
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
+from peerdisco.client.storage.folders import table_files
 from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import WRITE_TOKEN_VARIABLE, default_token
 from peerdisco.client.warnings import warn
 from peerdisco.messages import Grouping, Input, JobSpec, StageSpec
+from peerdisco.spec.table_changes import Misfit, Write, parsed
+from peerdisco.spec.table_folders import PARQUET, partition_folders
 from peerdisco.spec.written_output import (
     COMMIT,
     EXTENSIONS,
     FORMATS,
     SUCCESS,
     TEMPORARY,
+    WRITES,
     is_part,
     is_tag,
     part_names,
     shown,
     without_credentials,
 )
-from peerdisco.stores.urls import locate
+from peerdisco.stores.ledger import Ledger, read_ledger
+from peerdisco.stores.urls import locate, open_store
+from peerdisco_common.codec import decode
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.file_names import file_name
-from peerdisco_common.urls import FILE, file_path, is_foreign, tag_name
+from peerdisco_common.urls import FILE, file_path, has_scheme, is_foreign, split_chain, tag_name
 
 L = TypeVar("L", bound=Path | tuple[str, ...])
 
 _STAGED = re.compile(rf"(?<![^/]){TEMPORARY}/[0-9a-f]{{8}}/[^/]+\Z")
+_RECORD = re.compile(rf"(?<![^/]){WRITES}/[0-9a-f]{{8}}-[0-9a-f]{{16}}\Z")
+CONFLICT = 409
+RACES_MAX = 16
+"""How often an inline job tries to change a tag that others change meanwhile."""
 
 
 def with_output(stages: tuple[StageSpec, ...], values: dict[str, Any]) -> tuple[StageSpec, ...]:
@@ -90,19 +101,127 @@ def _check_tag(cluster: Cluster, output: str) -> None:
             ", but a job cannot hold a token, since every user can read it. Without one, write to "
             "another tag, and move its blobs: DDFS().put(tag, DDFS().blobs(other))"
         )
-    if not all(file and is_part(file.name) for file in files):
+    if not all(file and parsed(file.name) for file in files):
         raise BadJob(
             f"the output {output} has data that is not the output of a job, which would be lost: "
             f"name another tag, or delete this one first (peerdisco ddfs rm {tag_name(output)})"
         )
 
 
-def store_parts(cluster: Cluster, spec: JobSpec, parts: Sequence[Input]) -> None:
-    """Upload the local parts of an inline job, and make them the contents of its output tag."""
+def store_parts(
+    cluster: Cluster, spec: JobSpec, parts: Sequence[Input], paths: Input | None
+) -> None:
+    """Upload the local parts of an inline job, and change its output tag. Raises BadJob.
+
+    `paths` is the commit's list of them, if the job has an `output_change`.
+    """
     name = tag_name(spec.output)
     blobs = upload(cluster, [whole(Path(file_path(one.urls[0]))) for one in parts], tag=name)
-    names = part_names(spec.name, spec.output_format, len(parts))
-    cluster.replace(name, list(map(entry_of, blobs, names)))
+    if paths is None or spec.output_change is None:
+        names = part_names(spec.name, spec.output_format, len(parts))
+        cluster.replace(name, list(map(entry_of, blobs, names)))
+        return
+    new = decode(Path(file_path(paths.urls[0])).read_bytes(), list[str])
+    for _ in range(RACES_MAX):
+        version, entries = _entries(cluster, name)
+        names = [str(file.name if (file := file_name(one)) else "") for one in entries]
+        try:
+            removed, added = Write(spec.name, spec.output_change).in_tag(names, new)
+        except Misfit as error:
+            raise BadJob(f"cannot write the output {spec.output}: {error}") from None
+        kept = [one for one, path in zip(entries, names, strict=True) if path not in removed]
+        try:
+            cluster.replace(name, [*kept, *map(entry_of, blobs, added)], if_version=version)
+            return
+        except Refused as refusal:
+            if refusal.status != CONFLICT:
+                raise
+    raise BadJob(f"others keep changing the output {spec.output}. Nothing was written: try again")
+
+
+def _entries(cluster: Cluster, name: str) -> tuple[int, Sequence[Sequence[str]]]:
+    try:
+        tag = cluster.tag(name, token=default_token(write=False))
+    except NotFound:
+        return 0, ()
+    return tag.version, tag.urls
+
+
+def parts_in(cluster: Cluster, output: str) -> dict[str, Sequence[str]]:
+    """The URLs of each committed part of an output, by its path. Raises BadInput."""
+    if is_tag(output):
+        entries = _entries(cluster, tag_name(output))[1]
+        return {file.name: one for one in entries if (file := file_name(one))}
+    return {path: (_within(output, path),) for path in _ledger(output).parts}
+
+
+def written_table(entry: str | Path) -> list[str] | None:
+    """The paths or URLs of the parts in a folder; None unless it has a ledger. Raises BadInput."""
+    folder = str(entry)
+    if is_foreign(folder):
+        has_ledger = folder.endswith("/") and "*" not in folder and WRITES in _files(folder)[0]
+    else:
+        has_ledger = os.path.isdir(
+            f"{file_path(folder) if has_scheme(folder) else folder}/{WRITES}"
+        )
+    if not has_ledger:
+        return None
+    ledger = _ledger(folder)
+    if others := table_files(folder, [one for one in ledger.others if one.endswith(PARQUET)]):
+        raise BadInput(f"{shown(folder)} has {others[0]}, which no job has written: move it away")
+    if not ledger.parts:
+        raise BadInput(f"{shown(folder)} has no committed part: write it again")
+    _warn_of_uncommitted(folder, len(ledger.uncommitted))
+    return [_within(folder, path) for path in ledger.parts]
+
+
+def _ledger(folder: str) -> Ledger:
+    try:
+        path = os.path.abspath(file_path(folder) if folder.startswith(FILE) else folder)
+        return read_ledger(open_store(folder if is_foreign(folder) else FILE + path))
+    except Exception as error:  # the errors of fsspec's file systems have no common base
+        reason = without_credentials(f"{type(error).__name__}: {error}", folder)
+        raise BadInput(f"cannot list {shown(folder) or '.'}: {reason}") from None
+
+
+def _within(folder: str, path: str) -> str:
+    if not has_scheme(folder):
+        return str(Path(folder, path))
+    first, chain, archive = split_chain(folder)
+    path = quote(path, safe="/=") if folder.startswith(FILE) else path
+    return f"{first.rstrip('/')}/{path}{chain}{archive}"
+
+
+def _warn_of_uncommitted(folder: str, count: int) -> None:
+    if count:
+        warn(
+            f"left out {plural(count, 'part')} in {shown(folder) or '.'} of a job that has not "
+            "committed. Other programs would read them: if it has failed, resume or purge it"
+        )
+
+
+def _uncommitted(names: Iterable[str]) -> set[str]:
+    """Those of some paths or URLs that lie in a folder with a ledger, but not in its table."""
+    files, ledgers = cache(lambda root: _files(root)[0]), cache(_ledger)
+    tables = cache(lambda root: set(ledgers(root).parts))
+    dropped, uncommitted = set(), Counter[str]()
+    for name in names:
+        *folders, file = name.split("/")
+        if not ((part := parsed(file)) and part.write):
+            continue
+        for depth in range(len(folders) - len(partition_folders(name)), len(folders) + 1):
+            root = "".join(f"{one}/" for one in folders[:depth])
+            if WRITES in files(root):
+                path = name.removeprefix(root)
+                if (unquote(path) if name.startswith(FILE) else path) not in tables(root):
+                    dropped.add(name)
+                    uncommitted[root] += f"{part.mark}-{part.write}" not in ledgers(root).records
+                break
+            if TEMPORARY in files(root):
+                raise _not_ended(root)
+    for root, count in uncommitted.items():
+        _warn_of_uncommitted(root, count)
+    return dropped
 
 
 def only_committed(found: Sequence[L], named: Container[L]) -> list[L]:
@@ -114,16 +233,24 @@ def only_committed(found: Sequence[L], named: Container[L]) -> list[L]:
     places = [name.rpartition("/") for name in names]
     with_parts = {folder + slash for folder, slash, file in places if is_part(file)}
     listed = cache(_listed)
+    dropped = _uncommitted(name for one, name in zip(found, names, strict=True) if one not in named)
     kept, left_out = [], Counter[str]()
     for one, name, (above, slash, file) in zip(found, names, places, strict=True):
         folder = above + slash
-        if file == SUCCESS and folder in with_parts:
+        if name in dropped or (file == SUCCESS and folder in with_parts):
             continue
         if one in named:
             kept.append(one)
         elif staged := _STAGED.search(name):
             listed(name[: staged.start()])
-        elif is_part(file) and listed(folder) and file not in listed(folder):
+        elif _RECORD.search(name):
+            continue
+        elif (
+            (part := parsed(file))
+            and not part.write
+            and listed(folder)
+            and file not in listed(folder)
+        ):
             left_out[folder] += 1
         else:
             kept.append(one)
@@ -166,6 +293,8 @@ def _files(folder: str) -> tuple[set[str], Callable[[], bytes]]:
 def _listed(folder: str) -> set[str]:
     """Return the parts that a folder's `_SUCCESS` lists; none if that file cannot be found."""
     files, read = _files(folder)
+    if WRITES in files:
+        return {WRITES, *_ledger(folder).parts}
     try:
         parts = set(read().decode().split()) if SUCCESS in files else set()
     except Exception as error:  # the errors of fsspec's file systems have no common base

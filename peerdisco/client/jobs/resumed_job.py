@@ -52,6 +52,10 @@ class ResumedJob:
 
     def continued_by(self, spec: JobSpec, recompute_from: str | None) -> JobSpec:
         """Return a new job's spec, set to take over from this one. Raises BadJob on a misfit."""
+        before_change, change = self.spec.output_change, spec.output_change
+        if before_change and change and self.spec.output.rstrip("/") == spec.output.rstrip("/"):
+            earlier = (*before_change.earlier, self.spec.name)  # one of them may have committed
+            spec = replace(spec, output_change=replace(change, earlier=earlier))
         names = [stage.name for stage in spec.stages]
         count = None if recompute_from is None else names.index(recompute_from)
         taken = [n for n, one in enumerate(self.spec.stages[:count]) if one.name in self._finished]

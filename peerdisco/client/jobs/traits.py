@@ -112,6 +112,7 @@ def _of_results(spec: JobSpec, values: Mapping[str, Any]) -> dict[str, Any]:
         "temporary=True": spec.temporary,
         "an output": is_tag(spec.output) or spec.output,
         "an output_format": spec.output_format,
+        "partition_by or a mode": spec.output_change is not None,
         "output_columns": ",".join(values.get("output_columns", ())),
     }
 

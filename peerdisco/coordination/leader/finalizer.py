@@ -207,7 +207,7 @@ class Finalizer:
         if not self.is_saving:
             return
         await each(state.logged_results, self._store)
-        if self._writes_tag and (error := await replace_output_tag(state, self._ports.tags)):
+        if self._writes_tag and (error := await replace_output_tag(state, self._ports)):
             now = self._ports.wall_time()
             await self._commit(
                 ResultsWithheld(error.message, now), JobEnded(JobPhase.DEAD, (), error, now)

@@ -1,39 +1,100 @@
-"""Replaces the tag of a job's output with the parts that its tasks have written."""
+"""Puts the parts that the tasks of a job have written into the tag of its output."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+
+from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.output_stage import stored_outputs
 from peerdisco.coordination.state.state import JobState
-from peerdisco.messages import ErrorKind, TaskError
-from peerdisco.spec.written_output import final_parts, part_names
-from peerdisco_common.rest.file_names import file_url
+from peerdisco.messages import ErrorKind, JobSpec, TaskError
+from peerdisco.spec.table_changes import Misfit, Write
+from peerdisco.spec.written_output import PATHS, final_parts, part_names
+from peerdisco_common.codec import decode
+from peerdisco_common.rest.file_names import file_name, file_url
 from peerdisco_common.urls import blob_id, tag_name
 from peerdisco_dht import Caller, Tags
-from peerdisco_dht.errors import BadName, Denied, Limit, NoSuchBlob
+from peerdisco_dht.errors import BadName, Conflict, Denied, Limit, NoSuchBlob, NoSuchTag
+
+PATHS_BYTES_MAX = 64 << 20
+RACES_MAX = 8
+"""How often a write tries at once to change a tag that others change; then it pauses."""
+
+Entries = Sequence[Sequence[str]]
 
 
-async def replace_output_tag(state: JobState, tags: Tags) -> TaskError | None:
-    """Replace the tag in one step; return a permanent error, if any. Raises storage errors.
+async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
+    """Change the tag in one step; return a permanent error, if any. Raises storage errors.
 
     Every coordinator of the job sends the same operation, which the tag applies or refuses once. So
     a repetition does not undo what others have written since.
     """
     spec = state.spec
     assert spec is not None
-    parts = final_parts(*map(stored_outputs, state.stages[-2:]))
-    names = part_names(spec.name, spec.output_format, len(parts))
-    entries = [
-        (part.urls[0], file_url(blob_id(part.urls[0]), name, state.submitted_at))
-        for part, name in zip(parts, names, strict=True)
-    ]
+    written, committed = map(stored_outputs, state.stages[-2:])
+    urls = [part.urls[0] for part in final_parts(written, committed)]
+
+    def entries(names: Sequence[str]) -> Entries:
+        pairs = zip(urls, names, strict=True)
+        return [(url, file_url(blob_id(url), name, state.submitted_at)) for url, name in pairs]
+
     try:
-        await tags.replace(
-            tag_name(spec.output),
-            entries,
-            op_id=(spec.name, 1),
-            caller=Caller(name=spec.owner),
-            source=spec.name,
-        )
-    except (BadName, Denied, Limit, NoSuchBlob) as error:
+        if spec.output_change is None:
+            names = part_names(spec.name, spec.output_format, len(urls))
+            await _replace(ports.tags, spec, entries(names), None)
+            return None
+        (listing,) = (blob_id(one.urls[0]) for one in committed if one.label == PATHS)
+        paths = decode(await ports.blobs.read(listing, limit_bytes=PATHS_BYTES_MAX), list[str])
+        await _change(ports.tags, spec, Write(spec.name, spec.output_change), paths, entries)
+    except (BadName, Denied, Limit, NoSuchBlob, Misfit) as error:
         return TaskError(ErrorKind.USER, f"cannot write the output {spec.output}: {error}")
     return None
+
+
+async def _change(
+    tags: Tags,
+    spec: JobSpec,
+    write: Write,
+    paths: Sequence[str],
+    entries: Callable[[Sequence[str]], Entries],
+) -> None:
+    """Replace the version of the tag that was read, so that no other write is lost or misfits."""
+    name = tag_name(spec.output)
+    for tries in range(1, RACES_MAX + 1):
+        version, present = await _read(tags, name, spec.owner)
+        names = [file.name if (file := file_name(one)) else "" for one in present]
+        try:
+            removed, added = write.in_tag(names, paths)
+        except Misfit:
+            if any(one.detail == spec.name for one in (await tags.history(name)).events):
+                return  # an earlier coordinator has written it, before another job replaced it
+            raise
+        kept = [one for one, path in zip(present, names, strict=True) if path not in removed]
+        try:
+            if added:
+                await _replace(tags, spec, [*kept, *entries(added)], version)
+            return
+        except Conflict:
+            if tries == RACES_MAX:
+                raise
+
+
+async def _read(tags: Tags, name: str, owner: str) -> tuple[int, Entries]:
+    """Read a tag, or create it: it would remember for good that a write of version 0 has lost."""
+    try:
+        tag = await tags.get(name)
+    except NoSuchTag:
+        await tags.append(name, (), caller=Caller(name=owner))
+        tag = await tags.get(name)
+    return tag.version, tag.urls
+
+
+async def _replace(tags: Tags, spec: JobSpec, entries: Entries, version: int | None) -> None:
+    await tags.replace(
+        tag_name(spec.output),
+        entries,
+        if_version=version,
+        op_id=(spec.name, 1),
+        caller=Caller(name=spec.owner),
+        source=spec.name,
+    )

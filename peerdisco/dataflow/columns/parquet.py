@@ -12,6 +12,7 @@ from itertools import accumulate
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.columns.compact import CompactFile
+from peerdisco.dataflow.columns.folders import written_columns
 from peerdisco.dataflow.columns.footers import footer_of, is_local, metadata_of, parsed
 from peerdisco.dataflow.columns.frames import typed_batches
 from peerdisco.dataflow.columns.parquet_file import ParquetFile
@@ -36,12 +37,14 @@ def read_parquet(
     is_needed: Callable[[Any], bool] | None = None,
     *,
     is_compact: bool = False,
+    on_added: Callable[[Mapping[str, object]], None] = lambda _: None,
 ) -> Generator[Any, None, Any]:
     """The batches of a split, with these columns or all. Raises BadRow.
 
     With `warn`, columns that the file lacks are left out: other files of the job may have them.
     The first split has at least one batch; a later one without rows returns its empty batch.
-    `constants` are further columns with one value each; those that the file has too are ignored.
+    `constants` are further columns with one value each; those that the file has too are ignored,
+    and those of a written table get their types. `on_added` is told the ones that remain.
     A row group may be left out if `is_needed` is false for its metadata. `is_compact` asks for
     the types of `compact.py`.
     """
@@ -52,7 +55,11 @@ def read_parquet(
         raise BadRow(f"{name} is not a whole Parquet file: {error}") from None
     index = range_index(file.schema_arrow, lambda: file.metadata.num_rows)
     own = [*file.schema_arrow.names, *([index.name] if index else [])]
-    added = {column: value for column, value in constants.items() if column not in own}
+    typed, order = written_columns(file.schema_arrow, name) if constants else ({}, [])
+    added = {key: typed.get(key, value) for key, value in constants.items() if key not in own}
+    on_added(added)
+    if typed and columns is None:
+        columns = [one for one in dict.fromkeys([*order, *own, *added]) if one in (*own, *added)]
     stored = None
     if columns is not None:
         added = {column: added[column] for column in columns if column in added}

@@ -16,6 +16,7 @@ from typing import Any, BinaryIO
 
 from peerdisco.dataflow.columns.arrays import array_of
 from peerdisco.dataflow.columns.categories import is_ordered
+from peerdisco.dataflow.columns.folders import NOTE
 from peerdisco.dataflow.columns.frames import NULLABLE, batches_of, with_pandas_metadata
 from peerdisco.dataflow.columns.tables import as_table, for_parquet, pa
 from peerdisco.dataflow.errors import BadRecord
@@ -44,6 +45,7 @@ class ParquetWriter:
         counts: The records in each file.
         shape: The shape of the last file, which is wide enough for all rows so far.
         narrow: The number of leading files that have a narrower shape.
+        note: What the footers of further files say of their table.
     """
 
     def __init__(
@@ -58,6 +60,7 @@ class ParquetWriter:
         self.counts: list[int] = []
         self.shape = shape
         self.narrow = 0
+        self.note = b""
 
     def add_records(self, records: Sequence[Any], columns: Sequence[str]) -> None:
         try:
@@ -123,7 +126,7 @@ class ParquetWriter:
     def _begin(self, first: Any) -> None:
         self._end()
         self._file = self._next_file()
-        schema = with_pandas_metadata(self.shape).schema
+        schema = _stored_schema(self.shape, self.note)
         self._writer = parquet.ParquetWriter(self._file, schema, use_dictionary=_repeating(first))
         self.counts.append(0)
 
@@ -179,16 +182,24 @@ def _storable(table: Any) -> Any:
 
 
 def rewrite(
-    sources: Iterable[Callable[[], AbstractContextManager[Any]]], target: BinaryIO, shape: Any
+    sources: Iterable[Callable[[], AbstractContextManager[Any]]],
+    target: BinaryIO,
+    shape: Any,
+    note: bytes = b"",
 ) -> None:
     """Write the rows of Parquet files as one with a shape that holds them all. Raises BadRecord."""
-    with parquet.ParquetWriter(target, with_pandas_metadata(shape).schema) as writer:
+    with parquet.ParquetWriter(target, _stored_schema(shape, note)) as writer:
         for opened in sources:
             with opened() as file:
                 source = parquet.ParquetFile(file)
                 for group in range(source.num_row_groups):
                     table = as_table(source.read_row_group(group, use_threads=False))
                     writer.write_table(_conformed(table, shape))
+
+
+def _stored_schema(shape: Any, note: bytes) -> Any:
+    schema = with_pandas_metadata(shape).schema
+    return schema.with_metadata({**(schema.metadata or {}), NOTE: note}) if note else schema
 
 
 def _conformed(table: Any, shape: Any) -> Any:

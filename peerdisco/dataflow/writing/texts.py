@@ -78,7 +78,8 @@ class TextWriter:
             self._add(list(map(values, table.slice(start, step).columns)), table.column_names)
 
     def finish(self) -> None:
-        """Do nothing, since this writer buffers nothing."""
+        """End the current file."""
+        self._file = None
 
     def abandon(self) -> None:
         """Do nothing, since this writer buffers nothing."""

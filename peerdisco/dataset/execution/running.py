@@ -15,24 +15,28 @@ import pyarrow as pa
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.inline import LazyCluster
+from peerdisco.client.jobs.planning import collect_arguments
 from peerdisco.client.jobs.progress import show_warnings
 from peerdisco.client.jobs.side_results import findings_of, values_of_job
 from peerdisco.client.resolve import Peer
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting import stages as pipelines
 from peerdisco.client.warnings import did_you_mean
+from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.learning import Bindings
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.tasks import Process
 from peerdisco.dataset.plan.describing import Description
 from peerdisco.dataset.plan.exchanges import Exchange, Sharing
 from peerdisco.dataset.plan.nodes import Node, rewritten, walk
+from peerdisco.dataset.plan.partitions import skip_folders
 from peerdisco.dataset.plan.programs import NO_ROWS
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.plan.rules import optimized
 from peerdisco.dataset.plan.sql_steps import Group, Join
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage, lower
 from peerdisco.dataset.sources import decoding
+from peerdisco.dataset.sources.files import files_of
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.sources.statistics import of_size
 from peerdisco.dataset.sql.engine import planning_engine
@@ -85,6 +89,8 @@ def planned(query: Node, cluster: Cluster, *, allows_shares: bool = False) -> Ph
     If it `allows_shares` of its inputs or records to fail, reading fewer would allow fewer.
     """
     rewritten_plan = optimized(_with_statistics(query, cluster), keeps_reading=allows_shares)
+    if not allows_shares:
+        rewritten_plan = skip_folders(rewritten_plan, lambda one: files_of(cluster, one.inputs))
     return lower(rewritten_plan, may_thin=not allows_shares)
 
 
@@ -125,14 +131,14 @@ class Run:
         if isinstance(packages := self._options.get("packages"), list | tuple | set):
             self._options["packages"] = [*packages, *_lacking(packages)]
 
-    def result(self, query: Node, **output: Any) -> Result:
+    def result(self, query: Node, layout: Layout | None = None, **output: Any) -> Result:
         """Run a query, perhaps to an `output`. Raises as `Job.result` does, and BadQuery."""
         limits = (self._options.get(name) for name in ("max_bad_records", "max_failed_inputs"))
         allows_shares = any(isinstance(one, Real) and 0 < float(one) < 1 for one in limits)
         plan = planned(query, self.cluster, allows_shares=allows_shares)
-        job = Job(self._name, self._peer).run(
-            **self._arguments(plan, output.get("output", "")), **output
-        )
+        job = Job(self._name, self._peer)
+        arguments = self._arguments(plan, output.get("output", ""), layout) | output
+        job._submit_job(collect_arguments(job, arguments))  # noqa: SLF001 - for internal options
         job.result(show=self._show)
         if not self._is_inline:
             show_warnings(job.cluster.events(job.name))
@@ -140,11 +146,11 @@ class Run:
         schema = Bindings(planning_engine(), [plan.root], notes, found).schema(plan.root)
         return Result(job, job.results()[1], schema)
 
-    def _arguments(self, plan: PhysicalPlan, target: str) -> dict[str, Any]:
+    def _arguments(self, plan: PhysicalPlan, target: str, layout: Layout | None) -> dict[str, Any]:
         inputs = dict(self._inputs(plan))
         arguments = {
             **self._options,
-            "pipeline": list(self._pipeline(plan, inputs, target)),
+            "pipeline": list(self._pipeline(plan, inputs, target, layout)),
             "inputs": {name: one.inputs for name, one in inputs.items()},
             "encoding": {name: one.encoding or None for name, one in inputs.items()},
         }
@@ -153,7 +159,7 @@ class Run:
         return arguments
 
     def _pipeline(
-        self, plan: PhysicalPlan, inputs: Mapping[str, Source], target: str
+        self, plan: PhysicalPlan, inputs: Mapping[str, Source], target: str, layout: Layout | None
     ) -> Iterator[tuple[str, pipelines.Stage]]:
         description, session = Description(plan), per_process(Session)
         for name, stage in zip(description.names, plan.stages, strict=True):
@@ -167,7 +173,9 @@ class Run:
             }
             made = pipelines.Stage(
                 name,
-                process=Process(stage.program, is_last, bool(target), session),
+                process=Process(
+                    stage.program, is_last, bool(target), session, layout if is_last else None
+                ),
                 input_chain={key: one.reader for key, one in inputs.items()} if is_first else (),
                 combine=True,
                 description="\n".join(description.lines(stage)),

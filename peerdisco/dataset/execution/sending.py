@@ -12,6 +12,7 @@ from peerdisco.dataflow.columns.columns import uncopied
 from peerdisco.dataflow.columns.frames import NULLABLE
 from peerdisco.dataflow.columns.tables import as_table
 from peerdisco.dataset.execution import ranges
+from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.keys import keyed, without_null_keys
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import KeyFilter, contributing, is_broadcast, thins
@@ -32,9 +33,10 @@ class Sender:
         interface: Any,
         session: Session,
         finish: Callable[[pa.Table], pa.Table] | None,
+        layout: Layout | None = None,
     ) -> None:
         self._program, self._interface, self._session = program, interface, session
-        self._finish = finish
+        self._finish, self._layout = finish, layout
 
     def send(self, step: Exchange, tables: Tables, without_rows: Callable[[], pa.Table]) -> None:
         """Send the rows that this task has made for an exchange."""
@@ -80,7 +82,8 @@ class Sender:
 
     def _write(self, step: Exchange, label: int | None, table: pa.Table) -> None:
         if self._finish is not None:
-            self._interface.output(0).add(uncopied(as_table(self._finish(table)), (), ""))
+            for part in self._in_folders(table):
+                self._interface.output(0).add(uncopied(as_table(self._finish(part)), (), ""))
         elif label is not None:
             self._interface.output(label).add(uncopied(as_table(table), (), step.name, step.name))
         else:
@@ -88,6 +91,15 @@ class Sender:
             table = without_null_keys(table, keys) if step.drops_nulls else table
             columns = uncopied(as_table(table), keys, step.name, step.name)
             self._interface.partitioned_output(sparse=True).add(columns)
+
+    def _in_folders(self, table: pa.Table) -> Tables:
+        """Yield the rows for each folder of the output, having entered that."""
+        if self._layout is None:
+            yield table
+            return
+        for folder, note, part in self._layout.parts(table):
+            self._interface.enter(folder, note)
+            yield part
 
 
 def as_result(table: pa.Table) -> pa.Table:

@@ -21,6 +21,7 @@ import pyarrow as pa
 from peerdisco.dataflow.columns.columns import uncopied
 from peerdisco.dataflow.heavy_keys import HeavyKeys
 from peerdisco.dataset.execution.evaluation import Evaluation
+from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.sending import Sender, as_part, as_result
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
@@ -46,6 +47,7 @@ class Process:
     is_last: bool
     is_written: bool
     session: Callable[[int], Session]
+    layout: Layout | None = None
 
     @property
     def peerdisco_spans_stages(self) -> bool:
@@ -69,7 +71,7 @@ class Process:
     def __call__(self, interface: Any, _state: None, _label: int, records: Any) -> None:
         session = self.session(interface.memory_bytes)
         finish = (as_part if self.is_written else as_result) if self.is_last else None
-        sender = Sender(self.program, interface, session, finish)
+        sender = Sender(self.program, interface, session, finish, self.layout)
         with closing(Spools(int(interface.buffer_bytes * HELD_SHARE))) as spools:
             task = DatasetTask(self.program, records, sender, spools)
             task.run(interface.share, partial(Evaluation, self.program.graph, session))

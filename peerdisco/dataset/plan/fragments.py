@@ -11,9 +11,10 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import Any
 
-from peerdisco.dataset.plan.exchanges import Exchange, Ranges, Result
+from peerdisco.dataset.plan.exchanges import Exchange, Ranges, Result, Sharing
 from peerdisco.dataset.plan.joins import JoinPlanner
 from peerdisco.dataset.plan.nodes import Node, rewritten
+from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
@@ -90,6 +91,8 @@ class Fragments:
         in_place = self._joinable(node)
         if isinstance(step, Join):
             return self._add(node, self.joins.exchanges(node, in_place, self._name()))
+        if isinstance(step, Partition) and not in_place[0]:
+            return self._add(node, [Exchange(self._name(), step.keys, sharing=Sharing.PART)])
         exchanges = [
             None if is_in_place else Exchange(self._name(), step.shuffle_keys(side))
             for side, is_in_place in enumerate(in_place)

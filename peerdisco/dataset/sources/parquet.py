@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -32,13 +32,17 @@ def parquet_source(
     reader, kinds = with_partition_types(parquet_reader, [file.name for file in files])
     texts = [name for name, kind in kinds.items() if kind == TEXT or declared.get(name) is str]
     reader = partial(reader, text_partitions=texts, allow_missing_columns=True)
+    folders: dict[str, dict[str, Any]] = {}
 
     def schema_of(content: Any, file: File) -> pa.Schema:
         content.seek(0, io.SEEK_END)  # without ranges, only a task can read it
         constants = partition_values(file.name, texts)
-        return next(
-            read_parquet(content, file.name, None, constants, 1, is_needed=lambda _: False)
-        ).schema
+
+        def note(added: Mapping[str, Any]) -> None:
+            folders[file.name] = {key: one for key, one in added.items() if key not in declared}
+
+        read = partial(read_parquet, is_needed=lambda _: False, on_added=note)
+        return next(read(content, file.name, None, constants, 1)).schema
 
     found, own = of_each(cluster, files, schema_of), declared_schema(declared)
     known = [] if isinstance(found, Exception) else [*{n: 0 for one in found for n in one.names}]
@@ -71,4 +75,5 @@ def parquet_source(
         stored=stored,
         selects=True,
         spellings=others,
+        folders=folders if all(folders.values()) else {},
     )

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -35,6 +35,8 @@ class Source:
         is_files: Whether `inputs` are the user's, and may be patterns, folders or tags.
         statistics: None until a join needs them.
         bounds: Comparisons that hold for all rows which the query uses.
+        folders: The values that each file gets from its folders, by its name.
+        skipped: Says which files `inputs` leaves out for these values.
     """
 
     name: str
@@ -49,6 +51,8 @@ class Source:
     is_files: bool = True
     statistics: Statistics | None = None
     bounds: Sequence[tuple[str, str, Any]] = ()
+    folders: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    skipped: str = ""
 
     def reader_for(self, wanted: Wanted) -> Callable[..., Any] | None:
         if not self.selects or self.reader is None:
@@ -64,7 +68,8 @@ class Source:
         if self.schema is None:
             return f"read {self.name}"
         limited = ", ".join(dict.fromkeys(name for name, _, _ in self.bounds))
-        skipping = limited and f"; skip row groups by {limited}"
+        skips = (self.skipped, limited and f"skip row groups by {limited}")
+        skipping = "".join(f"; {one}" for one in skips if one)
         return f"read {self.name}: {', '.join(self._columns(wanted)) or 'no column'}{skipping}"
 
     def measured(self, cluster: Cluster, compared: Collection[str]) -> Source:

@@ -8,22 +8,25 @@ from __future__ import annotations
 import io
 from collections.abc import Generator, Sequence
 from functools import partial
+from operator import attrgetter
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
-from peerdisco.spec.written_output import MANIFEST, PARQUET, part_names
+from peerdisco.spec.table_changes import FOLDERS_MAX, TOO_MANY_FOLDERS, Write, kind_of
+from peerdisco.spec.written_output import MANIFEST, PARQUET, PATHS, part_names
 from peerdisco.worker.messages import LocalInput
 from peerdisco.worker.output.folder import Folder
 from peerdisco.worker.output.parts import Parts, PartsManifest, check_same_columns
 from peerdisco.worker.tasks import Task
-from peerdisco_common.codec import decode
+from peerdisco_common.codec import decode, encode
 
 REWRITTEN = (
     "tasks have written columns of different types, such as integers and floats or nothing but "
     "nulls, so one task has rewritten their parts: yield Columns with the same types to save that"
 )
+_NOTHING = PartsManifest((), ())
 
 
 class CommitTask(Task):
@@ -44,10 +47,18 @@ class CommitTask(Task):
         parts = [part for one in manifests for part in one.parts]
         shape, narrow = self._common_shape(manifests) if own.form == PARQUET else (None, set())
         outputs: list[Segment] = []
+        own.follow_ledger()
+        first = (manifests or [one for one in found if one.shape] or found or [_NOTHING])[0]
+        if own.write is not None:
+            own.enter("", first.note)
         if not parts:
             parts = _empty_part(own, found)
             outputs = own.blobs(parts, MANIFEST + 1)
         names = part_names(self._assignment.job, own.form, len(parts))
+        if own.write is not None:
+            names = _paths(own.write, own.form, manifests or [first])
+            if own.folder is None:
+                outputs.append(self._saved("paths", PATHS, encode(names)))
         if own.folder is not None:
             prepared = partial(_prepared, own, own.folder, shape, narrow)
             staged = dict(zip(names, (path for path, _ in parts), strict=True))
@@ -59,6 +70,7 @@ class CommitTask(Task):
                 yield
         elif narrow:  # two shapes have one label, by a chance of one in a billion
             raise BadRecord("tasks have written columns of different types: yield the same types")
+        outputs.sort(key=attrgetter("label"))
         return [self._listing(names, [count for _, count in parts]), *outputs]
 
     def _common_shape(self, manifests: Sequence[PartsManifest]) -> tuple[Any, set[str]]:
@@ -92,6 +104,12 @@ class CommitTask(Task):
     def _opened(self, local: LocalInput) -> BinaryIO:
         return self._files.open_read(local.path) if local.path else io.BytesIO(local.data)
 
+    def _saved(self, name: str, label: int, data: bytes) -> Segment:
+        path = f"{self._request.output_directory}/{name}"
+        with self._files.open_write(path) as file:
+            file.write(data)
+        return Segment(label, path, len(data), 0)
+
     def _listing(self, names: list[str], counts: list[int]) -> Segment:
         path = f"{self._request.output_directory}/parts"
         with self._files.open_write(path) as file:
@@ -100,6 +118,18 @@ class CommitTask(Task):
             writer.close()
         self.records_out = len(names)
         return Segment(MANIFEST, path, writer.size, len(names))
+
+
+def _paths(write: Write, form: str, manifests: Sequence[PartsManifest]) -> list[str]:
+    """Name the parts of a `TableChange`; a manifest without parts stands for the empty one."""
+    first = manifests[0]
+    if any(one.note != first.note for one in manifests):
+        raise BadRecord("the job that is resumed has written other columns: run it without resume")
+    folders = [folder for one in manifests for folder in one.folders or [""] * len(one.parts)]
+    if len(set(folders)) > FOLDERS_MAX:
+        raise BadRecord(TOO_MANY_FOLDERS)
+    kind = kind_of(first.note or encode([form, first.columns, first.shape]))
+    return write.paths(form, kind, folders or [""], has_rows=bool(first.parts))
 
 
 def _empty_part(own: Parts, manifests: Sequence[PartsManifest]) -> list[tuple[str, int]]:

@@ -21,16 +21,19 @@ from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.spec.library_notes import WHERE_NEEDED
-from peerdisco.spec.table_folders import is_marker
+from peerdisco.spec.table_changes import parsed
+from peerdisco.spec.table_folders import is_marker, is_partition
 from peerdisco.spec.written_output import (
     SUCCESS,
     TEMPORARY,
+    WRITES,
     is_mark,
     is_part,
     mark_of,
     shown,
     without_credentials,
 )
+from peerdisco.stores.ledger import read_ledger
 from peerdisco.stores.objects import NoBucket, Upload
 from peerdisco.stores.store import NewFile
 from peerdisco.stores.urls import open_store
@@ -99,8 +102,27 @@ class Folder:
             self._store.abort_uploads(self._own)
 
     def discard(self) -> None:
-        """Remove this job's temporary files."""
+        """Remove this job's temporary files, and what a `ChangedFolder` has not committed."""
+        if self.has_ledger():
+            with self._explained():
+                left = read_ledger(self._store).uncommitted
+            parts = ((path, parsed(path)) for path in left)
+            self._delete(
+                [path for path, one in parts if one and one.write and one.mark == self._mark]
+            )
         self._discard(self._own)
+
+    def has_ledger(self) -> bool:
+        """Whether a `ChangedFolder` has committed or begun to, so that every later job must."""
+        return any(name == WRITES or _is_of_table(name) for name in self._names(""))
+
+    def _delete(self, paths: Sequence[str]) -> None:
+        """Remove parts, and the folders of partitions that have no others."""
+        with self._explained():
+            self._store.remove(paths)
+        folders = {path[:at] for path in paths for at, one in enumerate(path) if one == "/"}
+        for folder in sorted(folders, reverse=True):
+            self._store.remove_empty(folder)
 
     def discard_others(self, spared: Sequence[str]) -> None:
         """Remove the temporary files of all other jobs except the `spared` ones."""
@@ -138,16 +160,20 @@ class Folder:
     def check(self) -> list[str]:
         """Return the folder's parts. Raises BadFunctions if it has files that no job wrote."""
         names = [name for name in self._names("") if not name.startswith(".")]
-        known = (name == TEMPORARY or is_part(name) or is_marker(name) for name in names)
-        others = [name for name, is_known in zip(names, known, strict=True) if not is_known]
+        paths = [name for name in names if name != TEMPORARY and not is_partition(name)]
+        if any(map(is_partition, names)):
+            with self._explained():
+                paths += (path for path in self._store.paths() if is_partition(path.split("/")[0]))
         staged = self._names(TEMPORARY) if TEMPORARY in names else []
-        others += [f"{TEMPORARY}/{one}" for one in staged if one[0] != "." and not is_mark(one)]
-        if others:
+        self._check_files([*paths, *(f"{TEMPORARY}/{one}" for one in staged)])
+        return list(filter(is_part, names))
+
+    def _check_files(self, paths: Sequence[str]) -> None:
+        if others := [path for path in paths if not _is_known(path)]:
             raise BadFunctions(
                 f"the output {shown(self._url)} has {others[0]!r}, which no job has written: name "
                 "a new or empty folder, or one with only the output of a job, which is replaced"
             )
-        return list(filter(is_part, names))
 
     def commit(
         self,
@@ -176,7 +202,7 @@ class Folder:
                 self._move_out(parts)
                 raise
         self._require(list(parts), self._names(""))
-        for some in _batches([name for name in before if name not in parts]):
+        for some in batches([name for name in before if name not in parts]):
             with self._explained():
                 self._store.remove(some)
             yield
@@ -189,7 +215,7 @@ class Folder:
     def _move_in(self, parts: Mapping[str, str], prepared: Callable[[str], str]) -> Iterator[None]:
         # Listed first, since another attempt may move the parts meanwhile.
         staged = self._names(self._own)
-        moved = set(self._names(""))
+        moved = set(self._present())
         waiting = {name: path for name, path in parts.items() if name not in moved}
         self._require(list(waiting.values()), staged)
         ready = {}
@@ -197,10 +223,10 @@ class Folder:
             try:
                 ready[f"{self._own}/{prepared(path)}"] = name
             except WorkerFailed:
-                if name not in self._names(""):  # else another attempt has moved it
+                if name not in self._present():  # else another attempt has moved it
                     raise
             yield
-        for some in _batches(list(ready)):
+        for some in batches(list(ready)):
             self._move({path: ready[path] for path in some})
             yield
 
@@ -208,7 +234,7 @@ class Folder:
         """Move parts, ignoring failures for those that another attempt has already moved."""
         with self._explained():
             while errors := self._store.move(paths):
-                moved, first = set(self._names("")), next(iter(errors))
+                moved, first = set(self._present()), next(iter(errors))
                 if paths[first] not in moved:
                     raise errors[first]
                 paths = {path: paths[path] for path in errors if paths[path] not in moved}
@@ -232,6 +258,10 @@ class Folder:
         with self._explained(), suppress(FileNotFoundError):
             return self._store.read(SUCCESS) == listing
         return False
+
+    def _present(self) -> list[str]:
+        """List the paths that parts may have."""
+        return self._names("")
 
     def _names(self, folder: str) -> list[str]:
         with self._explained():
@@ -258,7 +288,22 @@ class Folder:
             raise WorkerFailed(message) from None
 
 
-def _batches(names: list[str]) -> Iterator[list[str]]:
+def _is_of_table(name: str) -> bool:
+    return is_partition(name) or bool((part := parsed(name)) and part.write)
+
+
+def _is_known(path: str) -> bool:
+    """Whether a job has made a file or folder, or it holds no data."""
+    first, *rest = path.split("/")
+    if first == WRITES or any(name.startswith(".") for name in (first, *rest)):
+        return True
+    if first == TEMPORARY:
+        return is_mark(rest[0])
+    return parsed(path) is not None or (not rest and is_marker(first))
+
+
+def batches(names: list[str]) -> Iterator[list[str]]:
+    """Cut names into what is done between two pauses."""
     return (names[at : at + BATCH_PARTS] for at in range(0, len(names), BATCH_PARTS))
 
 

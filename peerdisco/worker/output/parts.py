@@ -26,14 +26,16 @@ from peerdisco.dataflow.writing.exact_csv import ExactCsv
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
 from peerdisco.functions.task import Task
-from peerdisco.messages import JobSpec
+from peerdisco.messages import JobSpec, TableChange
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.library_notes import WHERE_NEEDED
+from peerdisco.spec.table_changes import FOLDERS_MAX, TOO_MANY_FOLDERS, Write
 from peerdisco.spec.timing import Phase
 from peerdisco.spec.written_output import MANIFEST, PARQUET, is_tag, resumed_writers
 from peerdisco.spec.written_output import shown as shown_url
 from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed, WorkerOptions
 from peerdisco.worker.messages import IN_FOLDER, RunTask
+from peerdisco.worker.output.changing import ChangedFolder
 from peerdisco.worker.output.folder import Folder
 from peerdisco.worker.streams import CountedFile
 from peerdisco_common.codec import Message, decode, encode
@@ -60,6 +62,8 @@ class PartsManifest(Message, frozen=True, array_like=True):
         shape: The shape of all its Parquet files; see `dataflow/writing/parquet.py`.
         job: The job whose temporary files hold the parts, if the output is a folder.
         sizes: The size of each part.
+        folders: The folder of each part within the table; for no part, that of one without rows.
+        note: What the footers say of the table; see `dataflow/columns/folders.py`.
     """
 
     parts: tuple[tuple[str, int], ...]
@@ -67,13 +71,20 @@ class PartsManifest(Message, frozen=True, array_like=True):
     shape: bytes = b""
     job: str = ""
     sizes: tuple[int, ...] = ()
+    folders: tuple[str, ...] = ()
+    note: bytes = b""
 
 
 class Parts:
     """Writes the parts of one attempt. It is also a `Collector` of pairs, which ignores labels."""
 
     def __init__(
-        self, request: RunTask, options: WorkerOptions, files: Files, warn: Callable[[str], None]
+        self,
+        request: RunTask,
+        options: WorkerOptions,
+        files: Files,
+        warn: Callable[[str], None],
+        change: TableChange | None = None,
     ) -> None:
         self._assignment = request.assignment
         self._directory = request.output_directory
@@ -82,7 +93,11 @@ class Parts:
         self.form = options.output_format
         self.columns = options.output_columns or COLUMNS
         job = request.assignment.job
-        self.folder = None if is_tag(options.output) else Folder(options.output, job)
+        self.write = None if change is None else Write(job, change)
+        self._url = options.output
+        self.folder: Folder | None = None
+        if not is_tag(url := options.output):
+            self.folder = ChangedFolder(url, self.write) if self.write else Folder(url, job)
         place = "" if self.folder is None else shown_url(options.output)
         settings = blake2b(encode([place, self.form, self.columns]), digest_size=16).hexdigest()
         self.settings = (IN_FOLDER if place else "") + settings
@@ -93,6 +108,9 @@ class Parts:
         self._without_rows: Any = None
         self._open: CountedFile | None = None
         self._made: dict[str, CountedFile] = {}
+        self._place, self._note = "", b""
+        self._places: dict[str, str] = {}
+        self._entered: set[str] = set()
 
     @cached_property
     def writer(self) -> TextWriter | ParquetWriter:
@@ -107,6 +125,23 @@ class Parts:
         except ImportError as error:
             raise MissingHere(f"Parquet needs 'peerdisco[arrow]' {WHERE_NEEDED}: {error}") from None
         return ParquetWriter(self._next_file, PART_BYTES)
+
+    def enter(self, place: str, note: bytes) -> None:
+        """Write what follows to a folder of the table, in a new part if it is another one."""
+        if place != self._place and "writer" in vars(self):
+            self.writer.finish()
+        self._place, self._note = place, note
+        self._entered.add(place)
+        if len(self._entered) > FOLDERS_MAX:
+            raise BadRecord(TOO_MANY_FOLDERS)
+        if not isinstance(self.writer, TextWriter):
+            self.writer.note = note
+
+    def follow_ledger(self) -> None:
+        """Have a plain output replace the table in a folder as those jobs did that wrote it."""
+        if self.write is None and self.folder is not None and self.folder.has_ledger():
+            self.write = Write(self._assignment.job, TableChange())
+            self.folder = ChangedFolder(self._url, self.write)
 
     def add(self, pairs: Sequence[Any]) -> int:
         keys, values = columns(pairs)
@@ -153,6 +188,9 @@ class Parts:
             manifest = self._manifest() if self._yielded else self._empty_manifest()
         if self._formulas.warning():
             self._warn(FORMULAS)
+        if self.write is not None:
+            places = tuple(self._places[name] for name, _ in manifest.parts) or (self._place,)
+            manifest = replace(manifest, folders=places, note=self._note)
         if self.folder is not None:
             sizes = tuple(self._made[name].size for name, _ in manifest.parts)
             manifest = replace(manifest, job=self._assignment.job, sizes=sizes)
@@ -195,7 +233,7 @@ class Parts:
         """Copy a Parquet file into another shape, and return the name of the copy."""
         from peerdisco.dataflow.writing.parquet import rewrite
 
-        rewrite([opened], self._next_file(), shape)
+        rewrite([opened], self._next_file(), shape, self._note)
         self._close()
         return next(reversed(self._made))
 
@@ -232,6 +270,7 @@ class Parts:
         from peerdisco.dataflow.writing.parquet import encoded
 
         for place, (name, count) in enumerate(parts[: writer.narrow]):
+            self._place = self._places[name]
             parts[place] = self.rewritten(partial(self._reading, name), writer.shape), count
             self._remove(name)
         return PartsManifest(tuple(parts), self._yielded, encoded(writer.shape))
@@ -252,6 +291,7 @@ class Parts:
         else:
             file = self.folder.open_write(name)
         self._open = self._made[name] = CountedFile(file)
+        self._places[name] = self._place
         return cast("BinaryIO", self._open)
 
     def _close(self) -> None:

@@ -59,8 +59,13 @@ SCANS_SHARE = 0.12
 """The share of the seeds left after that whose first workload becomes `scans`."""
 DECISION_HIT_EVERY_S = 5.0
 """The mean interval of the extra faults that follow decisions of `scans`."""
+APPENDS_SHARE = 0.08
+"""The share of the seeds left after that whose first workload becomes `appends`."""
+COMMIT_HIT_EVERY_S = 4.0
+"""The mean interval of the extra faults that hit the commits of `appends`."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
+    "appends",
     *ITEM_JOBS,
 )
 """Workloads that are never drawn, and only replace others."""
@@ -283,10 +288,15 @@ def _permanent(
         ("libraries", LIBRARIES_SHARE, ("libraries",)),
         ("dirty", DIRTY_SHARE, ("dirty",)),
         ("scans", SCANS_SHARE, ("scans",)),
+        ("appends", APPENDS_SHARE, ("appends",)),
     ):
         if stream(seed, "swarm", name).random() < share and all(one in workloads for one in kinds):
             schedule = _with_first(schedule, kinds)
-            with_faults = {"dirty": with_lost_sources, "scans": with_hit_decisions}.get(name)
+            with_faults = {
+                "dirty": with_lost_sources,
+                "scans": with_hit_decisions,
+                "appends": with_hit_commits,
+            }.get(name)
             return with_faults(schedule) if with_faults else schedule
     return schedule
 
@@ -310,6 +320,16 @@ def with_hit_decisions(schedule: Schedule) -> Schedule:
         return Fault(at, "power_cut", target, {"back_s": back_s, "after_s": after_s})
 
     return _with_recurring(schedule, "hit decisions", DECISION_HIT_EVERY_S, fault)
+
+
+def with_hit_commits(schedule: Schedule, every_s: float = COMMIT_HIT_EVERY_S) -> Schedule:
+    """The schedule with coordinators that die while they commit an output."""
+
+    def fault(at: float, draws: Stream) -> Fault:
+        back_s, after_s = _seconds(draws, 0.2, 2.0), _seconds(draws, 0.001, 0.1)
+        return Fault(at, "kill", "coordinator:committing", {"back_s": back_s, "after_s": after_s})
+
+    return _with_recurring(schedule, "hit commits", every_s, fault)
 
 
 def _with_full_disks(schedule: Schedule) -> Schedule:

@@ -15,6 +15,7 @@ found is recorded, so that a schedule can be written down again with node names 
 
 With `:decided`, `coordinator` and `source` wait until an attempt runs that knows of a decision, and
 name the coordinator of its job, or a node with outputs of the job's earlier stages.
+`coordinator:committing` waits until a job has begun to commit its `output`.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
+from peerdisco.coordination.state.output_stage import is_committing
 from peerdisco.execution.paths import split_segment_url
 from peerdisco_common.urls import SEGMENT
 from peerdisco_sim.run.schedule import BadSchedule
@@ -92,6 +94,8 @@ class TargetResolver:
     def coordinator(self, argument: str) -> list[str]:
         """A node that leads a job's group."""
         jobs = [one.job for one in self._after_decisions()] if argument else [""]
+        if argument == "committing":
+            jobs = self._committing()
         led = (
             (name, self._led(node, JOB_PREFIX + job))
             for name, node in self._nodes()
@@ -152,6 +156,15 @@ class TargetResolver:
     def _after_decisions(self) -> list[Assignment]:
         running = (one.assignment for _, node in self._nodes() for one in node.runner.running())
         return [one for one in running if any(given.count for given in one.contributed)]
+
+    def _committing(self) -> list[str]:
+        hosted = (node.coordination.groups._hosted for _, node in self._nodes())
+        states = {job: one.replica.state for some in hosted for job, one in some.items()}
+        return [
+            job
+            for job, state in states.items()
+            if is_committing(state.spec, state.stages) and not state.ended
+        ]
 
     def _contributors(self) -> list[str]:
         return [
@@ -217,7 +230,7 @@ SELECTORS: Mapping[str, Callable[[TargetResolver, str], list[str]]] = {
 
 _NAMES_AND_ARGUMENTS = re.compile(
     r"n\d+(,n\d+)*|any:[1-9]\d*|leader:(new|layout)|holder:last|joined:new"
-    r"|(coordinator|source):decided"
+    r"|(coordinator|source):decided|coordinator:committing"
 )
 
 

@@ -7,6 +7,7 @@ wordcount    sort    join    ingest    pagerank    jobs one after the other
 pipeline     jobs of four stages that overlap; their functions fail, and some results are temporary
 scatter      pipelines whose tasks write something else in each attempt
 written      such pipelines, whose tasks write a tag; some are killed
+appends      two writers that append to one partitioned tag, and replace partitions
 total_order  sorts by sampled ranges
 reuse        pipelines that are cached or resumed, while their inputs and their code change
 dirty        jobs with counters and bad records, also cached and resumed
@@ -32,6 +33,7 @@ from functools import partial
 
 from peerdisco_sim.run.arena import Workload
 from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.workloads.appends import AppendsWork
 from peerdisco_sim.workloads.batch import BatchWork, IngestWork, PageRankWork, PipelineWork
 from peerdisco_sim.workloads.blobs import BlobsWork
 from peerdisco_sim.workloads.churn import ChurnWork, UpgradeWork
@@ -64,6 +66,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "scatter": partial(PipelineWork, "scatter", scattered),
     "total_order": partial(PipelineWork, "total_order", total_order),
     "written": WrittenWork,
+    "appends": AppendsWork,
     "resources": ResourcesWork,
     "reuse": ReuseWork,
     "dirty": DirtyWork,

@@ -360,5 +360,6 @@ def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]
         environment=program.environment,
         output=str(program.functions.get("output", "")),
         output_format=str(program.functions.get("output_format", "")),
+        output_change=program.output_change,
     )
     return build(spec, program.functions)

@@ -49,7 +49,8 @@ class SampleProgram:
         temporary: Whether its results stay on the nodes that made them.
         is_total: Whether its results must be sorted as a whole.
         auto_partitions: Whether its reduces are sized by the data.
-        reuse: Goes into the JobSpec, as do `resumable_s`, `libraries` and `environment`.
+        reuse: Goes into the JobSpec, as do `resumable_s`, `libraries`, `environment` and
+            `output_change`.
         unable: The node that cannot get the libraries or the environment, or `all`.
     """
 
@@ -64,6 +65,7 @@ class SampleProgram:
     options: messages.RunOptions = field(default_factory=messages.RunOptions)
     side_results: Mapping[str, bytes] = field(default_factory=dict)
     temporary: bool = False
+    output_change: messages.TableChange | None = None
     is_total: bool = False
     auto_partitions: bool = False
     reuse: messages.Reuse | None = None

@@ -32,6 +32,16 @@ PURGED_SHARE = 0.5
 KILL_AFTER_S = (0.02, 0.1, 0.3, 1.0)
 
 
+async def read_tag(client: Client, name: str) -> TagView | None:
+    """A tag, which is empty if it is missing; None if no node has responded."""
+    try:
+        path = f"{API}/tags/{name}"
+        return await client.call("GET", path, TagView, retry_for_s=RECOVERY_TIMEOUT_S)
+    except ClientError as error:
+        is_missing = isinstance(error, Refused) and error.status == 404
+        return TagView(name=name, version=0) if is_missing else None
+
+
 class WrittenWork(BatchWork):
     """Runs jobs with the same `output`, and kills and purges some."""
 
@@ -53,7 +63,7 @@ class WrittenWork(BatchWork):
             await runner.end(name, purge=is_purged)
             if is_purged:  # after a purge, it is unknown whether the job replaced the tag
                 return
-        if (view := await runner.wait(name)) is None or (tag := await self._tag(client)) is None:
+        if (view := await runner.wait(name)) is None or (tag := await read_tag(client, TAG)) is None:
             return
         self.operations += 1
         self._version = tag.version
@@ -68,14 +78,6 @@ class WrittenWork(BatchWork):
         if is_purged and await runner.end(name, purge=True):
             for entry in tag.urls:
                 await runner.blob(name, entry[0])
-
-    async def _tag(self, client: Client) -> TagView | None:
-        try:
-            path = f"{API}/tags/{TAG}"
-            return await client.call("GET", path, TagView, retry_for_s=RECOVERY_TIMEOUT_S)
-        except ClientError as error:
-            is_missing = isinstance(error, Refused) and error.status == 404
-            return TagView(name=TAG, version=0) if is_missing else None
 
     async def _judge(
         self, runner: JobRunner, view: JobView, tag: TagView, program: SampleProgram

@@ -1,0 +1,83 @@
+"""The partition columns of written tables: values as names of folders, and back, with their types.
+
+The files lack these columns, as Hive has it. Their footers have a *note*: the schema of the whole
+table, which names the partition columns. Next: `peerdisco/dataset/writing.py`.
+"""
+
+from __future__ import annotations
+
+import json
+from base64 import b64decode, b64encode
+from collections.abc import Sequence
+from importlib import import_module
+from typing import Any
+from urllib.parse import quote, unquote
+
+from peerdisco.dataflow.errors import BadRow
+from peerdisco.spec.table_folders import NULL, partition_folders
+from peerdisco.spec.written_output import is_part
+
+pa: Any = import_module("pyarrow")
+
+NOTE = b"peerdisco.table"
+"""The key of the note in a footer."""
+_PARTITION_BY = b"partition_by"
+
+
+def note_of(schema: Any, partition_by: Sequence[str]) -> bytes:
+    """The note for the parts of a table."""
+    marked = schema.with_metadata({_PARTITION_BY: json.dumps(list(partition_by))})
+    return b64encode(marked.serialize().to_pybytes())
+
+
+def noted(note: bytes) -> tuple[Any, tuple[str, ...]]:
+    """The schema and the partition columns in a note."""
+    schema = pa.ipc.read_schema(pa.py_buffer(b64decode(note)))
+    return schema.remove_metadata(), tuple(json.loads(schema.metadata[_PARTITION_BY]))
+
+
+def folder_of(column: str, value: Any) -> str:
+    """The name of the folder for a scalar. Raises ValueError if it would not be read back."""
+    if not value.is_valid:
+        return f"{column}={NULL}"
+    if pa.types.is_decimal(value.type):
+        text = format(value.as_py(), "f")
+    else:
+        text = value.cast(_in_utc(value.type)).cast(pa.string()).as_py()
+    spelled = quote(text, safe="")
+    if text == NULL or text.lower() == "null":  # DuckDB would read the second as a null, too
+        spelled = f"%{ord(text[0]):02X}{text[1:]}"
+    if not _value(spelled, value.type).equals(value):
+        raise ValueError(text)
+    return f"{column}={spelled}"
+
+
+def written_columns(stored: Any, name: str) -> tuple[dict[str, Any], list[str]]:
+    """The scalars that a part's folders stand for, and the order of its table's columns.
+
+    Both are empty for other files, which may have got the note from a library that copied a part.
+    Raises BadRow.
+    """
+    note = (stored.metadata or {}).get(NOTE)
+    if note is None or not is_part(name.rpartition("/")[2]):
+        return {}, []
+    (schema, partition_by), values = noted(note), {}
+    for folder in partition_folders(name)[-len(partition_by) :]:
+        column, _, spelled = folder.partition("=")
+        if column in partition_by:
+            kind = schema.field(column).type
+            try:
+                values[column] = _value(spelled, kind)
+            except (ValueError, pa.ArrowException):
+                raise BadRow(f"{name} lies in {folder}, but its {column} is {kind}") from None
+    return values, schema.names
+
+
+def _value(spelled: str, kind: Any) -> Any:
+    if spelled == NULL:
+        return pa.scalar(None, kind)
+    return pa.scalar(unquote(spelled), pa.string()).cast(kind)
+
+
+def _in_utc(kind: Any) -> Any:
+    return pa.timestamp(kind.unit, "UTC") if getattr(kind, "tz", None) else kind

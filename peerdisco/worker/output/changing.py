@@ -1,0 +1,166 @@
+"""`ChangedFolder`: commits a write into a folder that has a ledger (`stores/ledger.py`).
+
+An attempt *claims* what it will change, moves its parts in, writes its record, and deletes what it
+replaces. Any step can be repeated, also by two attempts at once, since nothing is ever moved out.
+A claim is written before those of others are read, so of two jobs in conflict at least one gives
+way. It lasts as long as the attempt, or if that dies, as the job's temporary files.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+
+from peerdisco.spec.table_changes import APPEND, REPLACE, Misfit, PartName, Write, parsed
+from peerdisco.spec.written_output import SUCCESS, TEMPORARY, WRITES, is_mark, mark_of, shown
+from peerdisco.stores.ledger import Ledger, read_ledger
+from peerdisco.worker.loading import BadFunctions, WorkerFailed
+from peerdisco.worker.output.folder import Folder, batches
+from peerdisco_common.codec import Message, decode, encode
+
+CLAIM = "_claim-"
+ALREADY_DONE = "the job that this one resumes has appended the rows already, so nothing is added"
+
+
+class Claim(Message, frozen=True, array_like=True):
+    """What an attempt is about to commit: parts of one kind, in some folders."""
+
+    write: Write
+    kind: str
+    folders: tuple[str, ...]
+
+    def excludes(self, other: Claim) -> bool:
+        """Whether both together might leave a table that neither order of the two would give."""
+        modes = {self.write.change.mode, other.write.change.mode}
+        if self.kind != other.kind or self.write.id == other.write.id:
+            return True
+        overlap = REPLACE in modes or not set(self.folders).isdisjoint(other.folders)
+        return overlap and APPEND not in modes
+
+
+class ChangedFolder(Folder):
+    """The folder of one job's write."""
+
+    def __init__(self, url: str, write: Write) -> None:
+        super().__init__(url, write.job)
+        self._write = write
+        self._record = f"{write.mark}-{write.id}"
+        self._earlier = list(map(mark_of, write.change.earlier))
+
+    def commit(
+        self,
+        parts: Mapping[str, str],
+        prepared: Callable[[str], str],
+        attempt: int,
+        warn: Callable[[str], None] = lambda _: None,
+    ) -> Iterator[None]:
+        new = [one for one in map(parsed, parts) if one]
+        claim = Claim(self._write, new[0].kind, tuple(dict.fromkeys(one.folder for one in new)))
+        try:
+            self._save(f"{self._own}/{CLAIM}{attempt}", encode(claim), attempt)
+            yield from self._apply(claim, parts, prepared, attempt)
+        except Exception:
+            if not self._is_done():  # else another attempt was first
+                with suppress(WorkerFailed):
+                    self.remove(f"{CLAIM}{attempt}")
+                raise
+        ledger = self._ledger()
+        if self._record not in ledger.records:
+            warn(ALREADY_DONE)
+        yield from self._tidy(ledger, attempt)
+        try:
+            unclaimed = self._unclaimed() if self._write.change.mode == REPLACE else ()
+            self._clear([*self._earlier, *unclaimed, self._mark])
+        except WorkerFailed as error:
+            warn(f"the output is complete, but its {TEMPORARY} stays and takes space: {error}")
+
+    def discard_others(self, spared: Sequence[str]) -> None:
+        """Do nothing, since other jobs may be writing."""
+
+    def _apply(
+        self, claim: Claim, parts: Mapping[str, str], prepared: Callable[[str], str], attempt: int
+    ) -> Iterator[None]:
+        # In this order, since a job claims before it moves parts, and until it has its record.
+        left = self._ledger().uncommitted
+        claims = self._claims()
+        ledger = self._ledger()
+        if self._is_done():
+            return
+        self._check_files(ledger.others)
+        try:
+            removed, added = self._write.applied(ledger.parts, list(parts))
+        except Misfit as error:
+            raise BadFunctions(f"cannot write the output {shown(self._url)}: {error}") from None
+        committed = {name.partition("-")[0] for name in ledger.records}
+        for mark, other in claims.items():
+            if mark not in committed and claim.excludes(other):
+                raise BadFunctions(
+                    f"job {other.write.job} is committing to {shown(self._url)}, and both writes "
+                    "cannot last. Nothing was written: run this one again when that has ended. If "
+                    f"it has died, resume or purge it, or delete {TEMPORARY}/{mark} in the folder"
+                )
+        for path in set(left) & set(ledger.uncommitted):
+            if (part := parsed(path)) and part.mark not in claims and self._is_stale(part, claim):
+                removed.add(path)
+        yield from self._move_in({path: parts[path] for path in added}, prepared)
+        self._require(added, self._present())
+        if not self._is_done():
+            listing = "".join(f"{path}\n" for path in sorted(removed))
+            self._save(f"{WRITES}/{self._record}", listing.encode(), attempt)
+
+    def _is_stale(self, part: PartName, claim: Claim) -> bool:
+        """Whether this write removes a part that a failed commit has left."""
+        is_replaced = self._write.replaces(part.folder, claim.folders)
+        return part.mark != self._mark and (part.write == self._write.id or is_replaced)
+
+    def _tidy(self, ledger: Ledger, attempt: int) -> Iterator[None]:
+        """Delete what any committed job has replaced, and write `_SUCCESS`."""
+        for name, paths in ledger.records.items():
+            for some in batches(paths):
+                self._delete(some)
+                yield
+            if paths:
+                self._save(f"{WRITES}/{name}", b"", attempt)
+        plain = [path for path in ledger.parts if (part := parsed(path)) and not part.write]
+        # Earlier releases would read only those parts; a name that no file has makes them refuse.
+        listing = "".join(f"{name}\n" for name in plain and [*plain, f"{WRITES}/"]).encode()
+        if not self._lists(listing):
+            self._save(SUCCESS, listing, attempt)
+
+    def _claims(self) -> dict[str, Claim]:
+        """A claim of each other job, by its mark; not those of the jobs that this one resumes."""
+        found = {}
+        for mark in filter(is_mark, self._names(TEMPORARY)):
+            is_other = mark not in (self._mark, *self._earlier)
+            for name in self._names(f"{TEMPORARY}/{mark}") if is_other else ():
+                if name.startswith(CLAIM):
+                    with self._explained(), suppress(FileNotFoundError):
+                        found[mark] = decode(self._store.read(f"{TEMPORARY}/{mark}/{name}"), Claim)
+        return found
+
+    def _unclaimed(self) -> list[str]:
+        marks, claims = filter(is_mark, self._names(TEMPORARY)), self._claims()
+        return [mark for mark in marks if mark not in claims]
+
+    def _is_done(self) -> bool:
+        records = (name.partition("-") for name in self._names(WRITES))
+        return any(self._write.is_done_by(mark, write) for mark, _, write in records)
+
+    def _is_committed(self) -> bool:
+        with suppress(Exception):  # writing will explain what is wrong with the store
+            self._store.read(f"{WRITES}/{self._record}")
+            return True
+        return False
+
+    def _present(self) -> list[str]:
+        with self._explained():
+            return self._store.paths()
+
+    def _ledger(self) -> Ledger:
+        with self._explained():
+            return read_ledger(self._store)
+
+    def _save(self, path: str, data: bytes, attempt: int) -> None:
+        scratch = f"{self._own}/_scratch-{attempt}"
+        with self._explained(), self._store.writing(path, scratch) as file:
+            file.write(data)
