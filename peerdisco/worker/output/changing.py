@@ -99,7 +99,7 @@ class ChangedFolder(Folder):
                     "cannot last. Nothing was written: run this one again when that has ended. If "
                     f"it has died, resume or purge it, or delete {TEMPORARY}/{mark} in the folder"
                 )
-        for path in set(left) & set(ledger.uncommitted):
+        for path in sorted(set(left) & set(ledger.uncommitted)):
             if (part := parsed(path)) and part.mark not in claims and self._is_stale(part, claim):
                 removed.add(path)
         yield from self._move_in({path: parts[path] for path in added}, prepared)

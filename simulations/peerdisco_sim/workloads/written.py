@@ -63,7 +63,9 @@ class WrittenWork(BatchWork):
             await runner.end(name, purge=is_purged)
             if is_purged:  # after a purge, it is unknown whether the job replaced the tag
                 return
-        if (view := await runner.wait(name)) is None or (tag := await read_tag(client, TAG)) is None:
+        if (view := await runner.wait(name)) is None or (
+            tag := await read_tag(client, TAG)
+        ) is None:
             return
         self.operations += 1
         self._version = tag.version

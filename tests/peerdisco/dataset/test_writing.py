@@ -7,8 +7,9 @@ from decimal import Decimal
 
 import pytest
 
-duckdb = pytest.importorskip("duckdb")
+pytest.importorskip("duckdb")
 
+import duckdb
 import pyarrow as pa
 from pyarrow import dataset, parquet
 
@@ -162,7 +163,11 @@ def test_a_write_is_refused_if_the_target_has_got_other_columns_meanwhile(tmp_pa
 @pytest.mark.parametrize(
     ("target", "options", "words"),
     [
-        ("out.parquet", {"partition_by": "day"}, "names one file: write to tag://name, or to file:"),
+        (
+            "out.parquet",
+            {"partition_by": "day"},
+            "names one file: write to tag://name, or to file:",
+        ),
         ("out.parquet", {"mode": "append"}, "mode='append' needs a tag or a folder"),
         ("{}", {"mode": "overwrite"}, "did you mean replace"),
         ("{}", {"mode": "replace_partitions"}, "needs partition_by"),
@@ -193,7 +198,7 @@ def test_too_many_partitions_are_refused(tmp_path, monkeypatch):
     monkeypatch.setattr("peerdisco.worker.output.commit.FOLDERS_MAX", 2)
     with pytest.raises(Exception, match="partition by columns with fewer values"):
         write(days((0, 1), (1, 1), (2, 1)), tmp_path)
-    assert {} == files(tmp_path)
+    assert [] == list(tmp_path.rglob("*.parquet"))
 
 
 def test_a_last_sort_orders_each_file_and_an_earlier_one_is_refused(tmp_path):

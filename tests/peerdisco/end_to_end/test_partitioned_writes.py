@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 
-duckdb = pytest.importorskip("duckdb")
+pytest.importorskip("duckdb")
 
-from peerdisco import DDFS, BadInput, BadJob, Job, JobError, from_items, read
+import duckdb
+
+from peerdisco import DDFS, BadInput, JobError, from_items, read
 from tests.peerdisco.end_to_end.test_written_output import as_one_file
 
 DAYS = [dt.date(2026, 1, day) for day in (1, 2, 3)]

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-fsspec = pytest.importorskip("fsspec")
+pytest.importorskip("fsspec")
 
 from fsspec.implementations.local import LocalFileSystem
 
@@ -110,8 +110,9 @@ def turns(monkeypatch):
     draws = random.Random()
     turns = Turns(draws)
     for name in ("_entries", "read", "_rename", "remove", "create"):
+        method = getattr(Store, name)
 
-        def waiting(*given, original=getattr(Store, name)):
+        def waiting(*given, original=method):
             turns.wait()
             return original(*given)
 
@@ -137,7 +138,9 @@ def test_two_writes_and_their_backups_leave_what_one_order_of_them_would(tmp_pat
         def look(seen=seen, folder=folder):
             seen.extend(table_in(ledger_of(folder).parts) for _ in range(3))
 
-        turns.run(*((one, draws.choice((draws.randrange(60), 999))) for one in (a, a, b, b)), (look, 999))
+        turns.run(
+            *((one, draws.choice((draws.randrange(60), 999))) for one in (a, a, b, b)), (look, 999)
+        )
         for one in (a, b):  # the retries
             one()
         for one in (a, b):
@@ -152,7 +155,7 @@ def test_two_writes_and_their_backups_leave_what_one_order_of_them_would(tmp_pat
         if a.write.change.mode == b.write.change.mode == APPEND:
             assert 2 == len(done), seed
         outcomes[len(done)] += 1
-    assert outcomes[1] and outcomes[2]
+    assert {1, 2} <= set(outcomes)
 
 
 def test_of_two_first_appends_with_other_columns_one_at_most_lasts(tmp_path, turns):
