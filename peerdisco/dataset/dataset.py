@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import operator
+import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial, reduce
+from functools import cached_property, partial, reduce
 from itertools import islice, pairwise
+from operator import itemgetter
 from pathlib import Path
-from typing import Any, Literal, NoReturn
+from typing import TYPE_CHECKING, Any, Literal, NoReturn
 from weakref import WeakSet
 
 import pyarrow as pa
@@ -25,11 +26,26 @@ from peerdisco.dataflow.columns import is_table
 from peerdisco.dataflow.columns.json_types import has_json
 from peerdisco.dataflow.columns.tables import as_table, copied
 from peerdisco.dataflow.snapshot_records import copied as snapshot
+from peerdisco.dataset.arguments import (
+    Format,
+    Names,
+    Result,
+    counted,
+    draws_of,
+    join_of,
+    known_format,
+    spread,
+    unique,
+    with_constants,
+)
 from peerdisco.dataset.execution.running import Run, explained
+from peerdisco.dataset.habits import DATASET_WAYS, GROUPS_WAYS, refuse_attribute
 from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.nodes import Node, has_unseen, rewritten, walk
+from peerdisco.dataset.plan.order import limited
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
+    Draw,
     Function,
     Limit,
     Read,
@@ -38,44 +54,51 @@ from peerdisco.dataset.plan.python_steps import (
     Tabulate,
     Union,
 )
+from peerdisco.dataset.plan.reshaping import Cells, Drop, Rename, Unnest
+from peerdisco.dataset.plan.sampling import independent, reading_sample, sampled
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     Aggregate,
     Distinct,
-    Filter,
     Group,
-    Join,
     Project,
     Sort,
     SqlStep,
     Step,
     drawn_once,
 )
-from peerdisco.dataset.results import Rows
+from peerdisco.dataset.plan.windows import filtered, projected
+from peerdisco.dataset.results import Rows, Summary
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, declared_schema
 from peerdisco.dataset.sources.files import files_of
+from peerdisco.dataset.sources.json_lines import is_json
 from peerdisco.dataset.sources.reading import source_of
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.sources.statistics import ROW_BYTES, of_size
-from peerdisco.dataset.sql.expressions import Sql, column, divided, expression, order_terms
-from peerdisco.dataset.tables.batches import FORMATS
+from peerdisco.dataset.sql.engine import quoted
+from peerdisco.dataset.sql.expressions import (
+    Expression,
+    Sql,
+    column,
+    divided,
+    expression,
+    order_terms,
+)
 from peerdisco.dataset.tables.rows import chunk_of, table_of
-from peerdisco.dataset.tables.schemas import lowered, names_of, unified
+from peerdisco.dataset.tables.schemas import HIDDEN, UNKNOWN, lowered, names_of, unified, visible
 from peerdisco.dataset.writing import write
 from peerdisco.errors import BadQuery
-from peerdisco.functions.readers import json_reader
 from peerdisco.spec.job_options import BadOption
 from peerdisco.spec.option_checks import check_not_async
 
-Format = Literal["arrow", "pandas", "polars", "numpy", "rows"]
-
-JOINS = ("inner", "left", "full", "semi", "anti")
 RESOURCES = ("cpus", "gpus", "memory", "labels")
 STEPS_MAX = 100
 """The most steps after one another; each nests the SQL and the calls of a task deeper."""
 TAKE_GROWTH = 8
 """`take` tries this many times more files each time."""
+
+_IN_SQL = 'columns are named in SQL, as in select("a") or filter("a > 1")'
 
 _DRAWN: WeakSet[Node] = WeakSet()
 """The steps that an action has run."""
@@ -87,7 +110,7 @@ def read(
     *,
     schema: Columns | None = None,
     encoding: str | None = None,
-    header: Sequence[str] | None = None,
+    header: Sequence[str] | Literal[True] | None = None,
     delimiter: str | None = None,
     skip: int | None = None,
     quoting: bool | None = None,
@@ -103,7 +126,8 @@ def read(
             Parquet they replace those found; for JSON lines they are all columns to read. CSV also
             takes spellings: a pattern like `"%d/%m/%Y"`, or `"1.234,5"` and `"1,234.5"`.
         encoding: That of texts. Default: UTF-8, or as a byte order mark says.
-        header: For CSV without a header, the names of its columns.
+        header: For CSV without a header, the names of its columns. True says that its first line
+            has them, or that after `skip`.
         delimiter: For CSV, what separates the fields, if it shall not be guessed.
         skip: For CSV, the number of lines above the header, if it shall not be guessed.
         quoting: For CSV, False if quotes are ordinary characters.
@@ -111,8 +135,8 @@ def read(
 
     Raises BadInput, NotFound, and BadQuery if a column has no one type.
     """
-    if header is not None and not isinstance(header, list | tuple):
-        raise TypeError(f"header is a list of the columns' names; got {header!r:.100}")
+    if header is not None and header is not True and not isinstance(header, list | tuple):
+        raise TypeError(f"header is a list of the columns' names, or True; got {header!r:.100}")
     dialect = {"header": header, "delimiter": delimiter, "skip": skip, "quoting": quoting}
     given = {name: value for name, value in dialect.items() if value is not None}
     found = source_of(LazyCluster(peer), source, format, schema, encoding, given)
@@ -137,7 +161,7 @@ def from_items(
     with suppress(BadQuery):  # any objects may go to a function
         table = table_of(chunk_of(whole)) if has_rows else whole
         known, size = unified([table.schema] if whole or not has_rows else []), table.nbytes
-    count = max(1, min(_count("tasks", tasks, 1), len(whole)))
+    count = max(1, min(counted("tasks", tasks, 1), len(whole)))
     ends = pairwise(len(whole) * number // count for number in range(count + 1))
     step = Read(partial(decoding.items, whole), has_rows, None if has_rows else known)
     inputs = [f"raw://{start}-{end}" for start, end in ends]
@@ -160,9 +184,9 @@ class Dataset:
     or a column, at once if the columns are known. A function gets a row as a dictionary, or bare
     if its only column is `value`; it may be a `per_process`.
 
-    The actions `write`, `collect`, `take`, `count` and `persist` wait for their job. They take
-    `name`, `peer`, `show`, and the options of `Job.run` that say how a job runs, such as `cache`,
-    `resume`, `memory`, `packages`, `partitions`, `max_bad_records` and `runner`.
+    The actions `write`, `collect`, `take`, `count`, `describe` and `persist` wait for their job.
+    They take `name`, `peer`, `show`, and the options of `Job.run` that say how a job runs, such as
+    `cache`, `resume`, `memory`, `packages`, `partitions`, `max_bad_records` and `runner`.
     """
 
     def __init__(self, node: Node, peer: Peer, schema: pa.Schema | None = None) -> None:
@@ -170,23 +194,67 @@ class Dataset:
         self._table = node if node.is_typed else _tabulated(node, schema)
 
     def filter(self, condition: str | Sql | Callable[[Any], object], **resources: Any) -> Dataset:
-        """The rows for which SQL, or a function, is true."""
+        """The rows for which SQL, or a function, is true. A window in SQL sees all rows."""
         if callable(condition):
             return self._calling(RowFunction("filter", condition), self._node, None, resources)
         if resources:
             raise TypeError(f"only a function takes {min(resources)}=; values go into sql(...)")
-        return self._then(Filter(expression(condition)))
+        return Dataset(filtered(_shallow(self._table), condition), self._peer)
 
-    def select(self, /, *names: str, **columns: str | Sql) -> Dataset:
+    def select(self, /, *names: Names, **columns: Result) -> Dataset:
         """Only the named columns, and new ones of SQL: `select("id", total="price * amount")`."""
-        results = {name: column(name) for name in _unique("select", *names, *columns)}
-        results |= {name: expression(given) for name, given in columns.items()}
-        return self._then(Project(results, keeps_others=False))
+        results = {**dict.fromkeys(unique("select", *names, *columns)), **with_constants(columns)}
+        return Dataset(projected(_shallow(self._table), results, keeps_others=False), self._peer)
 
-    def with_columns(self, /, **columns: str | Sql) -> Dataset:
+    def with_columns(self, /, **columns: Result) -> Dataset:
         """All columns, and new ones of SQL, which replace those of their names."""
-        results = {n: expression(columns[n]) for n in _unique("with_columns", *columns)}
-        return self._then(Project(results, keeps_others=True))
+        unique("with_columns", *columns)
+        node = projected(_shallow(self._table), with_constants(columns), keeps_others=True)
+        return Dataset(node, self._peer)
+
+    def rename(self, olds: Mapping[str, str] | None = None, /, **names: str) -> Dataset:
+        """Give columns new names: `rename(new="old")`, or as in pandas `rename({"old": "new"})`."""
+        if isinstance(given := names.get("columns"), Mapping) and not olds:
+            return self.rename(given)
+        if not isinstance(olds or {}, Mapping):
+            raise TypeError(f'rename takes names as in rename(new="old"); got {olds!r:.100}')
+        pairs = [*((new, old) for old, new in (olds or {}).items()), *names.items()]
+        new, old = (unique("rename", *(pair[side] for pair in pairs)) for side in (0, 1))
+        return self._then(Rename(dict(zip(new, old, strict=True))))
+
+    def drop(self, *names: Names) -> Dataset:
+        """All columns but these."""
+        step = Drop(unique("drop", *names))
+        node = _node(step, self._table)
+        return Dataset(replace(node, step=replace(step, is_checked=_is_known(node))), self._peer)
+
+    def unnest(self, name: str) -> Dataset:
+        """A row for each item of a column of lists, or a column for each field of one of structs.
+
+        A row whose list is empty or null is left out.
+        """
+        return self._then(Unnest(column(name).shown))
+
+    def limit(self, count: int, offset: int = 0) -> Dataset:
+        """The first rows after `offset` others: the same in every action, also among ties."""
+        count, offset = counted("count", count, 0), counted("offset", offset, 0)
+        node = limited(_shallow(self._node), self._table, count, offset)
+        return Dataset(node, self._peer, self._table.schema)
+
+    def sample(self, fraction: float, *, seed: int | None = None) -> Dataset:
+        """About this share of the rows: the same in every action, whatever its number of tasks.
+
+        With a `seed`, also in every program that reads the same files by the same names.
+        """
+        (draw,) = draws_of([fraction], seed)
+        return self._drawn(draw)
+
+    def split(self, *fractions: float, seed: int | None = None) -> tuple[Dataset, ...]:
+        """Samples with these shares, which add up to 1; each row is in exactly one of them."""
+        draws = draws_of(fractions := spread(fractions), seed)
+        if not math.isclose(total := float(sum(fractions)), 1):
+            raise ValueError(f"the shares must add up to 1, as in split(0.8, 0.2); got {total:g}")
+        return tuple(map(self._drawn, draws))
 
     def map(
         self, function: Callable[[Any], Any], *, schema: Columns | None = None, **resources: Any
@@ -222,63 +290,73 @@ class Dataset:
         It gets a table of that `format`: for `numpy` a dictionary of arrays, and for `rows` a
         list. It returns or yields any of these, with any number of rows.
         """
-        step = BatchFunction("map_batches", function, _format(format), _count("rows", rows, 1))
+        step = BatchFunction(
+            "map_batches", function, known_format(format), counted("rows", rows, 1)
+        )
         return self._calling(step, self._table, schema, resources)
 
-    def group_by(self, *keys: str) -> Groups:
-        """The rows in groups with equal values in these columns; without any, in one group."""
-        return Groups(self, _unique("group_by", *keys) if keys else ())
+    def group_by(self, /, *keys: Names, **named: Result) -> Groups:
+        """The rows in groups with equal values: `group_by("shop", day="t::date")`.
 
-    def distinct(self, *keys: str, keep: str | Sql | None = None) -> Dataset:
+        Without any key, all are in one group.
+        """
+        if (keys := spread(keys)) or named:
+            unique("group_by", *keys, *named)
+        return Groups(self, spread(keys), with_constants(named))
+
+    def distinct(self, *keys: Names, keep: str | Sql | None = None) -> Dataset:
         """One row for each value of these columns, or of all: the first in the order `keep`."""
+        keys = spread(keys)
         if keep is not None and not keys:
             raise BadQuery("keep= chooses among the rows of one key: name the key's columns")
         if keys and keep is None:
             _check_unsorted(self._node, "distinct", "pass the order as keep=")
         order = [] if keep is None else order_terms(keep)
-        step = Distinct(_unique("distinct", *keys) if keys else EVERY, order, is_final=True)
+        step = Distinct(unique("distinct", *keys) if keys else EVERY, order, is_final=True)
         return reduce(Dataset._then, drawn_once(step), self)
 
     def join(
         self,
         other: Dataset,
-        on: str | Sequence[str] | Mapping[str, str],
-        how: Literal["inner", "left", "full", "semi", "anti"] = "inner",
+        on: Names | Mapping[str, str] | None = None,
+        how: Literal["inner", "left", "right", "full", "semi", "anti", "cross"] = "inner",
         *,
         broadcast: bool | None = None,
+        suffix: str = "",
+        where: str | Sql | None = None,
+        asof: str | Mapping[str, str] | None = None,
     ) -> Dataset:
         """Each row together with those of another dataset that have equal keys.
 
         Args:
-            other: The right side. Only keys may have the same names on both sides.
+            other: The right side. Without `suffix`, only keys may have the same names on both.
             on: The names of the keys, or a mapping from the names here to those in `other`.
-            how: `left` also keeps rows of this side without a partner, and `full` those of both.
-                `semi` gives the rows of this side that have one, and `anti` those that have none.
-            broadcast: Whether each task gets all of `other`, which saves a shuffle; never above
-                64 MiB. By default, the smaller side is broadcast if it turns out to have at most
-                32 MiB. True and False also keep the join where it is written.
+            how: `left` also keeps rows of this side without a partner, `right` those of the other,
+                and `full` both. `semi` gives the rows of this side that have one, and `anti` those
+                that have none. `cross` has no keys, and pairs all rows.
+            broadcast: Whether each task gets all of `other` (in a right join, of this side), which
+                saves a shuffle; never above 64 MiB. By default, the smaller side is broadcast if it
+                turns out to have at most 32 MiB. True and False also keep the join where it is.
+            suffix: Added to the names in `other` that this side has too, such as `"_r"`.
+            where: SQL over the joined columns that must also hold for two rows to be partners.
+            asof: A column, or a mapping as for `on`. A row's only partner is the latest at or
+                before it; of several, that with the greatest values. For inner and left joins.
         """
-        if how not in JOINS:
-            raise BadQuery(f"unknown how={how!r:.100}: use one of {', '.join(JOINS)}")
-        if broadcast and how == "full":
-            raise BadQuery("a full join cannot broadcast: no task would know what has no partner")
-        left = _unique("on", *([on] if isinstance(on, str) else on))
-        right = tuple(column(on[key]).shown for key in left) if isinstance(on, Mapping) else left
-        step = Join((left, right), how, None if broadcast is None else bool(broadcast))
+        step = join_of(on, how, broadcast, suffix, where, asof)
         return Dataset(_node(step, self._table, self._of(other)), self._peer or other._peer)
 
     def union(self, *others: Dataset) -> Dataset:
         """The rows of all, duplicates too. Columns are matched by name; missing ones are null."""
-        tables = [self._table, *map(self._of, others)]
+        tables = [self._table, *map(self._of, others := spread(others))]
         flat = (one for t in tables for one in (t.inputs if isinstance(t.step, Union) else [t]))
         peer = next((one._peer for one in (self, *others) if one._peer), None)
         return Dataset(_node(Union(), *flat), peer)
 
-    def sort(self, *order: str | Sql) -> Dataset:
+    def sort(self, *order: Names | Sql) -> Dataset:
         """The rows in an order of SQL, such as `sort("n desc", "name")`; nulls come last."""
-        if not order:
+        if not (terms := [term for given in spread(order) for term in self._terms(given)]):
             raise TypeError("sort needs an order, such as 'n desc'")
-        return self._then(Sort([term for given in order for term in order_terms(given)]))
+        return self._then(Sort(terms))
 
     def write(
         self,
@@ -308,7 +386,7 @@ class Dataset:
 
     def take(self, count: int, **options: Any) -> list[Any]:
         """The first rows. It reads as few files as it can, and after `sort` sorts only the best."""
-        if not (count := _count("count", count, 0)):
+        if not (count := counted("count", count, 0)):
             return []
         _note_draws(self._table)
         root = _node(Limit(count), self._node)
@@ -336,6 +414,35 @@ class Dataset:
         result = Run(self._peer, options).result(self._table)
         return _reading(result.source(), options.get("peer") or self._peer)
 
+    def describe(self, **options: Any) -> Summary:
+        """For each column its `type`, its `count` of values, `nulls`, `distinct`, `min` and `max`.
+
+        All are exact, from one pass. The extremes are texts, and None for lists and structs.
+        """
+        values = self._then(Cells()).group_by("place", "name", "type", "key")
+        columns = values.agg(rows="sum(weight)", text="min(text)").group_by("place", "name", "type")
+        ends = "{0}({{'key': key, 'text': text}}) filter (key is not null)"
+        found = columns.agg(
+            count="coalesce(sum(rows) filter (key is not null), 0)",
+            nulls="sum(rows) filter (key is null)",
+            distinct="count(key)",
+            **{end: f"({ends.format(end)}).text" for end in ("min", "max")},
+        )
+        rows = sorted(found.rename(column="name").collect(**options), key=itemgetter("place"))
+        return Summary({key: row[key] for key in row if key != "place"} for row in rows)
+
+    @cached_property
+    def schema(self) -> pa.Schema:
+        """The columns with their types. If these must be learnt from the rows, that runs a job."""
+        if (known := self._table.schema) is None:
+            return self.filter("false").collect().schema
+        return visible(known) if names_of(known) else pa.schema([])
+
+    @property
+    def columns(self) -> list[str]:
+        """The names of `schema`."""
+        return list(self.schema.names)
+
     def explain(self) -> str:
         """Describe the stages of `collect`, with their steps and columns. It runs nothing."""
         return _Text(explained(self._table, LazyCluster(self._peer)))
@@ -350,6 +457,32 @@ class Dataset:
         raise TypeError("a dataset has not been computed: call count(), take(n) or collect()")
 
     __len__ = __iter__ = __bool__
+
+    if not TYPE_CHECKING:  # which would take every name for an attribute
+
+        def __getattr__(self, name: str) -> NoReturn:
+            is_column = name.lower() in vars(self).get("_table", Node(Step())).names
+            refuse_attribute(self, name, DATASET_WAYS, f": {_IN_SQL}" * is_column)
+
+        def __getitem__(self, _key: object) -> NoReturn:
+            raise TypeError(f"a dataset takes no []: {_IN_SQL}, and limit(10) gives rows")
+
+    def _terms(self, given: str | Sql) -> list[Expression]:
+        try:
+            return order_terms(given)
+        except BadQuery:
+            if not (isinstance(given, str) and given.lower() in self._table.names):
+                raise
+        return order_terms(quoted(given))
+
+    def _drawn(self, draw: Draw) -> Dataset:
+        draw, source = independent(draw, self._table), self._node.source
+        if source is None or not (source.schema or is_json(source) or not source.is_files):
+            return Dataset(sampled(_shallow(self._table), draw), self._peer)
+        # Functions get the source's own rows, and SQL the types of all rows.
+        made = Dataset(reading_sample(self._node, draw), self._peer, source.schema)
+        made._table = sampled(self._table, draw) if is_json(source) else made._table
+        return made
 
     def _then(self, step: Step) -> Dataset:
         return Dataset(_node(step, self._table), self._peer)
@@ -389,17 +522,38 @@ class Dataset:
 class Groups:
     """What `Dataset.group_by` returns. Nulls are one group, and NaN is another."""
 
-    def __init__(self, rows: Dataset, keys: tuple[str, ...]) -> None:
+    def __init__(
+        self, rows: Dataset, keys: tuple[str, ...], named: Mapping[str, str | Sql] | None = None
+    ) -> None:
         self._rows, self._keys = rows, keys
+        self._named = {name: expression(one) for name, one in (named or {}).items()}
+        self._keyed = rows._then(Project(self._named, keeps_others=True)) if named else rows
 
-    def agg(self, /, **columns: str | Sql) -> Dataset:
+    def agg(self, /, **columns: Result) -> Dataset:
         """A row for each group: its keys, and aggregates of SQL, as in `agg(n="count(*)")`."""
-        _unique("agg", *self._keys, *_unique("agg", *columns))
-        results = {name: expression(given, aggregates=True) for name, given in columns.items()}
-        aggregated = self._rows._then(Aggregate(self._keys, results, None))
+        keys = (*self._keys, *self._named)
+        unique("agg", *keys, *unique("agg", *columns))
+        given = with_constants(columns).items()
+        results = {name: expression(one, aggregates=True) for name, one in given}
+        rows = self._rows._table
+        if not self._named or (_is_known(rows) and rows.names.isdisjoint(lowered(self._named))):
+            aggregated = self._keyed._then(Aggregate(keys, results, None))
+        else:
+            aggregated = self._beside_columns(results)
         if divided(tuple(results.values())) is None:
             _check_unsorted(self._rows._node, "agg", "give it its own, as in first(x order by t)")
         return aggregated
+
+    def _beside_columns(self, results: Mapping[str, Expression]) -> Dataset:
+        """As in SQL, a key does not replace the column of its name that aggregates see."""
+        hidden = {HIDDEN + name: one for name, one in self._named.items()}
+        shown = {name: replace(column(HIDDEN + name), shown=name) for name in self._named}
+        steps = (
+            Project(hidden, keeps_others=True),
+            Aggregate((*self._keys, *hidden), {**shown, **results}, None),
+            Project({}, True, tuple(hidden)),
+        )
+        return reduce(Dataset._then, steps, self._rows)
 
     def map_groups(
         self,
@@ -411,9 +565,17 @@ class Groups:
     ) -> Dataset:
         """Like `Dataset.map_batches`, with all rows of one group in each batch, in any order."""
         _check_unsorted(self._rows._node, "map_groups", "sort within the function")
-        step = BatchFunction("map_groups", function, _format(format))
-        grouped = _node(Group(self._keys), self._rows._table)
+        step = BatchFunction("map_groups", function, known_format(format))
+        grouped = _node(Group((*self._keys, *self._named)), self._keyed._table)
         return self._rows._calling(step, grouped, schema, resources)
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> NoReturn:
+            refuse_attribute(self, name, GROUPS_WAYS, "")
+
+        def __getitem__(self, _key: object) -> NoReturn:
+            raise TypeError('groups take no []: name the column in SQL, as in agg(n="sum(x)")')
 
 
 class _Text(str):
@@ -423,13 +585,22 @@ class _Text(str):
 
 
 def _node(step: Step, *inputs: Node, **fields: Any) -> Node:
-    depth = max((one.depth for one in inputs), default=0)
-    if depth >= STEPS_MAX and not isinstance(step, Tabulate | Limit | Settle):
+    is_free = isinstance(step, Tabulate | Limit | Settle)
+    return node_of(step, *(inputs if is_free else map(_shallow, inputs)), **fields)
+
+
+def _shallow(node: Node) -> Node:
+    """A node that may have one more step."""
+    if node.depth >= STEPS_MAX:
         raise BadQuery(
             f"a dataset can have {STEPS_MAX} steps after one another: make several columns in one "
             "call, or persist() it on the way"
         )
-    return node_of(step, *inputs, **fields)
+    return node
+
+
+def _is_known(node: Node) -> bool:
+    return node.schema is not None and UNKNOWN not in node.names
 
 
 def _tabulated(rows: Node, schema: pa.Schema | None) -> Node:
@@ -442,7 +613,7 @@ def _tabulated(rows: Node, schema: pa.Schema | None) -> Node:
 def _has_json(node: Node) -> bool:
     if node.schema is not None:
         return any(map(has_json, node.schema.types))
-    return node.source is not None and node.source.reader is json_reader
+    return is_json(node.source)
 
 
 def _follows_learning(node: Node) -> bool:
@@ -493,23 +664,3 @@ def _with_source(root: Node, source: Source) -> Node:
     return rewritten(
         root, lambda n, inputs: n.over(*inputs) if inputs else replace(n, source=source)
     )
-
-
-def _unique(method: str, *names: str) -> tuple[str, ...]:
-    if not names:
-        raise TypeError(f"{method} needs at least one column")
-    if len(lowered(column(name).shown for name in names)) < len(names):
-        raise BadQuery(f"{method} names a column twice: {', '.join(names)}")
-    return names
-
-
-def _count(name: str, value: int, least: int) -> int:
-    if (count := operator.index(value)) < least:
-        raise ValueError(f"{name} must be {least} or more; got {value}")
-    return count
-
-
-def _format(name: str) -> str:
-    if name not in FORMATS:
-        raise BadQuery(f"unknown format {name!r}: use one of {', '.join(FORMATS)}")
-    return name

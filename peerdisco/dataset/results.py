@@ -11,13 +11,15 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.client.job import Job
-from peerdisco.client.jobs.first_rows import FirstRows
+from peerdisco.client.jobs.first_rows import FirstRows, whole_table
 from peerdisco.client.jobs.records import COLUMNS, Records
 from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.dataflow.columns.arrays import values_of
 from peerdisco.dataflow.records import result_tables
 from peerdisco.dataflow.writing.cells import with_columns
-from peerdisco.dataset.tables.rows import rows_of
+from peerdisco.dataset.arguments import Format, counted, known_format
+from peerdisco.dataset.tables.batches import FORMATS
+from peerdisco.dataset.tables.rows import in_batches, rows_of
 from peerdisco.dataset.tables.schemas import VALUE, conformed, empty, visible
 
 EXIT_WAIT_S = 0.05
@@ -53,7 +55,23 @@ class Rows(Records):
         for table in self._tables():
             yield from zip(*map(values_of, with_columns(table, columns).columns), strict=True)
 
+    def batches(self, rows: int = 8192, format: Format = "arrow") -> Iterator[Any]:
+        """The rows in their order, so many at a time; the last batch may have fewer.
+
+        Each is what `Dataset.map_batches` passes for that `format`. They are fetched as they are
+        needed, so all rows need not fit into memory.
+        """
+        count, convert = counted("rows", rows, 1), FORMATS[known_format(format)]
+        return map(convert, in_batches(filter(len, self._tables()), count))
+
     def _tables(self) -> Iterator[pa.Table]:
         stored = result_iterator(self._urls, reader=result_tables)
         tables = (conformed(one.table, self.schema) for one in stored if one)
         return chain(tables, [empty(self.schema)])
+
+
+class Summary(list[dict[str, Any]]):
+    """What `Dataset.describe` returns: a dictionary for each column, shown as a table."""
+
+    def __repr__(self) -> str:
+        return "\n".join(whole_table(self))

@@ -29,6 +29,8 @@ from tests.differential.dataset_columns import (
 
 RANK = "rank_of_row"
 ORDERS = ["", " desc", " nulls first", " desc nulls first"]
+TIMES = {"int", "float", "decimal", "date", "moment", "zoned", "duration", "text"}
+"""The kinds of columns that joins are as of."""
 ROWS_MAX = 3000
 """A step that gives more is drawn again."""
 
@@ -212,6 +214,114 @@ class Chain:
         query = f"SELECT {listed(link.columns, rank)} FROM {link}"
         return self.then(link, query, link.columns, "sort", *order)
 
+    def window(self, link):
+        """Where the function sees the order of ties, only equal rows tie; see `test_windows.py`."""
+        names, texts, kinds = self._names(self.random.randint(1, 2), link.columns), {}, {}
+        for name in names:
+            texts[name], kinds[name] = self._window(link, may_see_ties=name == names[0])
+        made = [f"{texts[name]} AS {quoted(name)}" for name in names]
+        query = f"SELECT {listed(link.columns, *made)}, 0 {RANK} FROM {link}"
+        return self.then(link, query, link.columns | kinds, "with_columns", **texts)
+
+    def best(self, link):
+        rank = self.random.choice(["row_number", "rank", "dense_rank"])
+        over = self._over(
+            link, link.columns if rank == "row_number" else self._some(link.columns, 1, 2)
+        )
+        text = f"{rank}() over ({over}) {self.random.choice(['= 1', '= 2', '< 3', '<= 4', '> 2'])}"
+        query = f"SELECT {listed(link.columns)}, 0 {RANK} FROM {link} QUALIFY {text}"
+        return self.then(link, query, link.columns, "filter", text)
+
+    def limit(self, link):
+        link = self.sort(link, *self._order(self._some(link.columns, len(link.columns), 99)))
+        link = self.random.choice([link, link, self.function(link) or link])
+        count, offset = self.random.choice([0, 1, 5, 30]), self.random.choice([0, 0, 1, 7])
+        query = f"FROM {link} ORDER BY {RANK} LIMIT {count} OFFSET {offset}"
+        self.lacks_types |= (lacks := self._lacks_types(f"({query})", link.columns))
+        return None if lacks else self.then(link, query, link.columns, "limit", count, offset)
+
+    def tidy(self, link):
+        old, *others = self._some(link.columns, 1, 2)
+        if others and self._chance(0.5):
+            columns = {name: kind for name, kind in link.columns.items() if name != old}
+            query = f"SELECT {listed(columns, RANK)} FROM {link}"
+            return self.then(link, query, columns, "drop", old)
+        names = (
+            {others[0]: old, old: others[0]} if others else {self._names(1, link.columns)[0]: old}
+        )
+        new = {old: name for name, old in names.items()}
+        columns = {new.get(name, name): kind for name, kind in link.columns.items()}
+        made = (f"{quoted(name)} AS {quoted(new.get(name, name))}" for name in link.columns)
+        return self.then(
+            link, f"SELECT {listed([], *made, RANK)} FROM {link}", columns, "rename", **names
+        )
+
+    def split(self, link):
+        """The parts together are the whole, although later steps want other columns of each."""
+        name, seed = f"step{next(self._numbers)}", self.random.randrange(9)
+        self.program.append(f"{name} = the union of {link}.split(0.3, 0.5, 0.2, seed={seed})")
+        self._tables.append(f"{name} AS (SELECT * REPLACE (0 AS {RANK}) FROM {link})")
+        return Link(
+            Dataset.union(*link.dataset.split(0.3, 0.5, 0.2, seed=seed)), name, link.columns
+        )
+
+    def free_join(self, link):
+        """A join with a suffix, perhaps without keys, and with a condition or as of a column."""
+        keys = self._keys(link, 0)[: self.random.choice([0, 1, 1, 2])]
+        rest = [name for name in link.columns if name not in keys]
+        other = self.random.choice([link, self.source(dict(link.columns))])
+        other = self._renamed(other, {name: name for name in link.columns})
+        suffix, how = (
+            f"_{next(self._numbers)}",
+            self.random.choice(["inner", "left", "right", "full", "semi", "anti"]),
+        )
+        tests, right, options = [f"l.{quoted(k)} = r.{quoted(k)}" for k in keys], other, {}
+        compared = self.random.choice(rest) if rest else None
+        if compared and link.columns[compared] in TIMES and self._chance(0.5):
+            how, options = self.random.choice(["inner", "left"]), {"asof": compared}
+            order = ", ".join(f"{quoted(name)} DESC" for name in other.columns)
+            latest = f"DISTINCT ON ({listed([*keys, compared])})"
+            right = f"(SELECT {latest} * FROM {other} ORDER BY {order})"
+            tests.append(f"l.{quoted(compared)} >= r.{quoted(compared)}")
+        elif compared and self._chance(0.7):
+            sign = self.random.choice(["<", ">=", "<>", "is distinct from"])
+            options = {"where": f"{quoted(compared)} {sign} {quoted(compared + suffix)}"}
+            tests.append(f"l.{quoted(compared)} {sign} r.{quoted(compared)}")
+        elif not keys:
+            how = "inner"
+        own = {"full": "coalesce(l.{0}, r.{0}) AS {0}", "right": "r.{0}"}.get(how, "l.{0}")
+        added = {} if how in ("semi", "anti") else {name + suffix: name for name in rest}
+        selected = [
+            (own if name in keys else "l.{0}").format(quoted(name)) for name in link.columns
+        ]
+        selected += [f"r.{quoted(old)} AS {quoted(new)}" for new, old in added.items()]
+        joined = f"{link} l {'ASOF' * ('asof' in options)} {how} JOIN {right} r"
+        joined += f" ON {' AND '.join(tests) or 'true'}"
+        query = f"SELECT {', '.join(selected)}, 0 {RANK} FROM {joined}"
+        columns = link.columns | {new: link.columns[old] for new, old in added.items()}
+        options |= {"suffix": suffix, "broadcast": self._hint(how)}
+        how = how if tests else "cross"
+        return (
+            self.then(link, query, columns, "join", other, keys, how, **options)
+            if len(columns) < 12
+            else None
+        )
+
+    def group_by_expression(self, link):
+        name, count = (
+            self.random.choice([*link.columns, *self._names(1, link.columns)]),
+            self._names(1, link.columns)[0],
+        )
+        texts, kinds, (made,) = self._results(link, [name], expressions)
+        counted = f"count({quoted(name if name in link.columns else next(iter(link.columns)))})"
+        query = f"SELECT {made}, {counted} AS {quoted(count)}, 0 {RANK} FROM {link} GROUP BY 1"
+        groups = Link(link.dataset.group_by(**texts), f"{link}.group_by(**{texts})", link.columns)
+        return (
+            None
+            if name == count
+            else self.then(groups, query, kinds | {count: "int"}, "agg", **{count: counted})
+        )
+
     def function(self, link):
         name, is_bare = self.random.choice([*link.columns]), [*link.columns] == ["value"]
         query, options = f"FROM {link}", self._resources()
@@ -292,8 +402,35 @@ class Chain:
 
     def _moves(self):
         moves = [self.filter, self.project, self.aggregate, self.join, self.function] * 3
-        moves += [self.join, self.unnest, self.persist]
+        moves += [self.join, self.unnest, self.persist, self.split, self.group_by_expression]
+        moves += [self.window, self.best, self.limit, self.tidy, self.free_join] * 2
         return moves + [self.union, self.distinct, self.sort, self.map_groups] * 2
+
+    def _window(self, link, *, may_see_ties):
+        """The SQL of a window function, and the kind of its result."""
+        name, kind = self.random.choice([*link.columns.items()])
+        by_peers = dict.fromkeys(["rank()", "dense_rank()", "count({0})"], "int") | {
+            "max({0})": kind
+        }
+        by_rows = dict.fromkeys(["lag({0})", "lead({0}, 2)", "last_value({0})", "min({0})"], kind)
+        by_rows |= dict.fromkeys(["row_number()", "ntile(3)"], "int")
+        sees_ties = may_see_ties and self._chance(0.5)
+        call, made = self.random.choice([*(by_rows if sees_ties else by_peers).items()])
+        order = link.columns if sees_ties else self._some(link.columns, 0, 2)
+        frames = [
+            "",
+            "",
+            " rows between 2 preceding and 1 following" if sees_ties else " groups 1 preceding",
+        ]
+        frame = self.random.choice(frames) if order else ""
+        return f"{call.format(self._spelt(name))} over ({self._over(link, order)}{frame})", made
+
+    def _over(self, link, order):
+        keys = [
+            quoted(key) + self.random.choice(["", "", " is null"]) for key in self._keys(link, 0)
+        ]
+        partitions = f"partition by {', '.join(keys)} " * bool(keys)
+        return partitions + f"order by {', '.join(self._order(order))}" * bool(order)
 
     def _hint(self, how):
         return self.random.choice([None, False, False, how != "full"])

@@ -33,9 +33,7 @@ class Rows:
     lines: Sequence[Sequence[str]] = ()
 
     def text(self) -> str:
-        widths = [max(map(len, column)) for column in zip(*self.lines, strict=True)]
-        lines = ("  ".join(map(str.ljust, line, widths)).rstrip() for line in self.lines)
-        return "\n".join([f"<Records: {self.caption}>", *lines])
+        return "\n".join([f"<Records: {self.caption}>", *_aligned(self.lines)])
 
     def html(self) -> str:
         rows = "".join(
@@ -102,6 +100,17 @@ def _table(rows: Iterator[dict[str, Any]]) -> Rows:
         del names[COLUMNS_MAX:]
     lines: list[Iterable[object]] = [names, *(map(row.get, names) for row in first)]
     return Rows(caption, [list(map(_cell, line)) for line in lines])
+
+
+def whole_table(rows: Sequence[dict[str, Any]]) -> Iterator[str]:
+    """The lines that show all of some rows, which have the same keys."""
+    lines: list[Iterable[object]] = [*rows[:1], *(row.values() for row in rows)]
+    return _aligned([list(map(_cell, line)) for line in lines])
+
+
+def _aligned(lines: Sequence[Sequence[str]]) -> Iterator[str]:
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    return ("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines)
 
 
 def _cell(value: object) -> str:

@@ -9,11 +9,12 @@ from __future__ import annotations
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain, count, groupby, islice
+from itertools import chain, count, groupby
 from typing import Any
 
 import pyarrow as pa
 
+from peerdisco.dataset.execution.drawing import drawn
 from peerdisco.dataset.execution.learning import Bindings, noting, noting_shapes, settled
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
@@ -29,7 +30,7 @@ from peerdisco.dataset.plan.python_steps import (
     Tabulate,
     without_misfits,
 )
-from peerdisco.dataset.plan.sql_steps import Join, SqlStep, over
+from peerdisco.dataset.plan.sql_steps import SqlStep, over
 from peerdisco.dataset.sql.engine import Query, Stream
 from peerdisco.dataset.tables.rows import PICKLES, pickled, rows_of, unpickled
 from peerdisco.dataset.tables.schemas import UNKNOWN, conformed, empty, narrowed, unified
@@ -37,6 +38,7 @@ from peerdisco.functions.bad_records import are_allowed, set_aside
 from peerdisco.functions.findings import findings
 from peerdisco.functions.task import values_with
 from peerdisco.worker.failed_record import VALUE_CHARACTERS_MAX, record_text
+from peerdisco.worker.inputs.reduce_input import ReduceInput
 
 
 class Evaluation:
@@ -46,7 +48,7 @@ class Evaluation:
         running: The operators that get rows in this task; all others have none.
         sent: The exchanges whose rows will be asked for.
         entries: What the reader of the task's source gives.
-        point_at: Says which row of the last entry an error is about.
+        places: Knows where in their file these are.
         spools: They have the tables that have arrived, by their exchanges.
     """
 
@@ -57,11 +59,11 @@ class Evaluation:
         running: Sequence[Operator],
         sent: Sequence[Operator],
         entries: Iterable[Any],
-        point_at: Callable[[int | None], None],
+        places: ReduceInput,
         spools: Spools,
     ) -> None:
         self._session, self._spools = session, spools
-        self._entries, self._point_at = entries, point_at
+        self._entries, self._places = entries, places
         self._bindings = Bindings(session.engine, graph, values_with, findings)
         self._running = set(running)
         self._readers = Counter(one for node in (*running, *sent) for one in node.inputs)
@@ -133,7 +135,7 @@ class Evaluation:
     def _computed(self, node: Operator) -> Iterable[Any]:
         step, reject = node.step, partial(self._reject, node)
         if isinstance(step, Read):
-            read = step.decode(iter(self._entries))
+            read = self._decoded(step)
             return map(partial(self._as_read, node, step), read) if node.is_typed else read
         given = node.inputs[0]
         match step:
@@ -158,9 +160,13 @@ class Evaluation:
                 return noting(node, tables) if node.is_learning else tables
             case Limit():
                 read = self._read(given)
-                return islice(read, step.count) if node.gives_rows else step.of_tables(read)
+                return step.of_rows(read) if node.gives_rows else step.of_tables(read)
         tables = chain.from_iterable(map(self._read, node.inputs))
         return map(partial(conformed, schema=self._schema(node)), tables)
+
+    def _decoded(self, step: Read) -> Iterable[Any]:
+        decoded = step.decode(iter(self._entries))
+        return drawn(step, decoded, self._places.numbering) if step.draws else decoded
 
     def _as_read(self, node: Operator, step: Read, table: pa.Table) -> pa.Table:
         schema = self._schema(node)
@@ -218,12 +224,12 @@ class Evaluation:
 
     def _query(self, node: Operator) -> Query:
         """The statement of a node, with those of its inputs that nothing else reads."""
-        binding, step = self._binding(node), node.step
+        binding = self._binding(node)
         inputs = list(map(self._subquery, node.inputs, binding.inputs))
         # DuckDB holds the second side in memory, and cannot know the sizes of streams.
-        is_symmetric = isinstance(step, Join) and step.how in ("inner", "full")
-        swapped = is_symmetric and inputs[0].size < inputs[1].size
-        text = over(binding.statement, [one.as_input for one in inputs], swapped=swapped)
+        is_mirrored = binding.mirrored and inputs[0].size < inputs[1].size
+        statement = binding.mirrored if is_mirrored else binding.statement
+        text = over(statement, [one.as_input for one in inputs])
         return Query(binding.schema, text, {k: v for one in inputs for k, v in one.streams.items()})
 
     def _subquery(self, node: Operator, schema: pa.Schema) -> Query:
@@ -248,7 +254,7 @@ class Evaluation:
         is_as_stored = isinstance(step, Read) and node.is_typed and not step.declared
         if is_only_reader and is_as_stored and self._schema(node).equals(schema):
             assert isinstance(step, Read)
-            return step.decode(iter(self._entries))
+            return self._decoded(step)
         return self._read(node)
 
     def _by_types(self, node: Operator) -> Iterator[pa.Table]:
@@ -273,7 +279,8 @@ class Evaluation:
         first = node
         while isinstance(first.step, RowFunction) and self._readers[first.inputs[0]] == 1:
             first = first.inputs[0]
-        self._point_at(self._row if isinstance(first.step, Read) else None)
+        is_whole = isinstance(step := first.step, Read) and (step.gives_rows or not step.draws)
+        self._places.point_at(self._row if is_whole else None)
         rows = len(record) if isinstance(record, pa.Table) else 1
         record = next(rows_of(record[:1])) if isinstance(record, pa.Table) else record
         try:
@@ -282,4 +289,4 @@ class Evaluation:
             which = "row" if rows == 1 else f"the first of {rows} rows"
             error.add_note(f"{which} = {record_text(record, VALUE_CHARACTERS_MAX)}")
             raise
-        self._point_at(None)
+        self._places.point_at(None)

@@ -29,7 +29,7 @@ from peerdisco.dataset.tables.rows import (
     packed,
     unpickled,
 )
-from peerdisco.dataset.tables.schemas import FILLER, conformed, narrowed, unified
+from peerdisco.dataset.tables.schemas import FILLER, conformed, empty, narrowed, unified
 from peerdisco.functions.task import put
 
 SCHEMAS_MAX = 32
@@ -96,8 +96,12 @@ def noting_shapes(node: Operator, given: Iterable[Any]) -> Iterator[pa.Table]:
     seen: list[Shapes] = []
 
     def table_of(chunk: Chunk) -> pa.Table:
-        found = {name: shape_and_array(name, values) for name, values in chunk.columns.items()}
+        found = _shapes_and_arrays(chunk)
         seen[:] = [_merged([*seen, {name: shape for name, (shape, _) in found.items()}])]
+        if chunk.kept is not None:
+            if not (chunk := chunk.sample()):
+                return empty(unified([]))
+            found = _shapes_and_arrays(chunk)
         arrays = {name: found[name][1] for name in sorted(found)}
         if any(array is None for array in arrays.values()):
             return packed([chunk], len(chunk))
@@ -109,6 +113,10 @@ def noting_shapes(node: Operator, given: Iterable[Any]) -> Iterator[pa.Table]:
         yield from map(table_of, filter(len, given))
     for shapes in seen:
         _put(node, msgspec.msgpack.encode(shapes))
+
+
+def _shapes_and_arrays(chunk: Chunk) -> dict[str, tuple[Shape, Any]]:
+    return {name: shape_and_array(name, values) for name, values in chunk.columns.items()}
 
 
 def settled(table: pa.Table, schema: pa.Schema) -> Iterator[pa.Table]:

@@ -74,7 +74,8 @@ class Sender:
 
     def _label(self, step: Exchange, is_partitioned: bool) -> int | None:
         """The label of all rows; None if their keys choose it."""
-        if is_partitioned and step.keys is not None:
+        is_partitioned |= step.keeps_order and self._program.shuffles
+        if is_partitioned and (step.keys is not None or step.keeps_order):
             return None if step.keys else 0
         assert Task.unasked is not None
         # Any task may take these rows.

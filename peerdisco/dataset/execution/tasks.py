@@ -29,7 +29,7 @@ from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Sharing, SmallSide
 from peerdisco.dataset.plan.programs import NO_ROWS, Operator, Program
 from peerdisco.dataset.plan.python_steps import Function, Read
-from peerdisco.dataset.plan.sql_steps import EVERY
+from peerdisco.dataset.plan.sql_steps import EVERY, shown_keys
 from peerdisco.dataset.tables.schemas import lowered
 from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings, report_finding
@@ -97,7 +97,7 @@ class DatasetTask:
         given = self._scanned(name) if name else self._received(share)
         running, sent = self._reached(given)
         entries = () if name.endswith(NO_ROWS) else self._records
-        rows = evaluation(running, sent, entries, self._records.point_at, self._spools)
+        rows = evaluation(running, sent, entries, self._records, self._spools)
         try:
             for node in sent:
                 self._sender.send(node.exchange, rows.sent(node), partial(rows.without_rows, node))
@@ -163,7 +163,7 @@ class DatasetTask:
         for node in given:
             if isinstance(node.step, Exchange) and (keys := node.step.keys) and keys != EVERY:
                 for key, rows in _heaviest(self._spools.read(node), lowered(keys)):
-                    yield f"About {rows:,} rows of this task have {', '.join(keys)} = {key}."
+                    yield f"About {rows:,} rows of this task have {shown_keys(keys)} = {key}."
 
 
 def _heaviest(tables: Iterable[pa.Table], keys: frozenset[str]) -> Iterable[tuple[str, int]]:

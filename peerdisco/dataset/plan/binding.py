@@ -7,7 +7,7 @@ rules, once an earlier stage has learnt the types.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import cache
 from operator import attrgetter
@@ -25,6 +25,7 @@ from peerdisco.dataset.plan.python_steps import Read, Settle, Tabulate
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     Aggregate,
+    Join,
     PartialAggregate,
     Project,
     SqlStep,
@@ -36,6 +37,7 @@ from peerdisco.dataset.sql.types import AS_TEXT, result_type
 from peerdisco.dataset.sql.uses import check_uses, computable, is_function
 from peerdisco.dataset.tables.schemas import (
     FILLER,
+    HIDDEN,
     UNKNOWN,
     WAS_ENUM,
     lowered,
@@ -52,13 +54,15 @@ SchemaOf = Callable[[Any], pa.Schema | None]
 class Binding(NamedTuple):
     """The schema of a node; for SQL also its statement, and the schemas that this reads.
 
-    It `is_fusible` if the statement gives its columns as DuckDB would get them from a table.
+    It `is_fusible` if the statement gives its columns as DuckDB would get them from a table. A join
+    that is symmetric also has the `mirrored` statement.
     """
 
     schema: pa.Schema
     statement: str = ""
     inputs: tuple[pa.Schema, ...] = ()
     is_fusible: bool = True
+    mirrored: str = ""
 
 
 def node_of(step: Step, *inputs: Node, **fields: Any) -> Node:
@@ -129,7 +133,8 @@ def _bound_sql(
         columns = columns_of(engine, statement, *typed)
         if isinstance(step, Aggregate) and step.division:
             statement = step.merging(engine, *typed)
-        results = {one.name: _result(step, one, kind, written_for) for one, kind in columns}
+        named = step.named(*written_for)
+        results = {one.name: _result(step, one, kind, named) for one, kind in columns}
         made = [one for one, _ in results.values()]
         check_uses(step.uses(0), [*made, *typed[0]])  # a result may use those before it
         schema = narrowed(unified([pa.schema(made)]), node.wanted)
@@ -141,8 +146,10 @@ def _bound_sql(
         f"{'NULL' if name == FILLER else results[name][1]} AS {quoted(name)}"
         for name in schema.names
     )
-    statement = f"SELECT {', '.join(selected)} FROM ({statement})"
-    return Binding(schema, statement, inputs, is_fusible=typed == written_for)
+    outer, mirrored = f"SELECT {', '.join(selected)} FROM ", ""
+    if isinstance(step, Join) and step.is_symmetric:
+        mirrored = f"{outer}({step.statement(engine, *typed, is_mirrored=True)})"
+    return Binding(schema, f"{outer}({statement})", inputs, typed == written_for, mirrored)
 
 
 def _check_columns(step: SqlStep, inputs: tuple[pa.Schema, ...]) -> None:
@@ -176,7 +183,7 @@ def _with_asked(step: Step, side: int, schema: pa.Schema) -> pa.Schema:
 
 
 def _result(
-    step: SqlStep, made: pa.Field, sql_type: DuckDBPyType, inputs: tuple[pa.Schema, ...]
+    step: SqlStep, made: pa.Field, sql_type: DuckDBPyType, inputs: Sequence[pa.Schema]
 ) -> tuple[pa.Field, str]:
     """A column and its SQL, with the same type whether or not the next step runs in this task."""
     name, origin, kind = quoted(made.name), step.origin(made.name), str(sql_type)
@@ -213,11 +220,11 @@ def _explained(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> Itera
     is_own = missing and missing[1] in results and missing[1] not in step.reads(0)
     if missing and is_own and results[missing[1]].unnests:
         yield (
-            "unnest makes several columns of a struct, and each result is one: take its fields "
-            "one by one, as in city='home.city'"
+            "unnest makes several columns of a struct, and each result is one: call the method, "
+            "as in unnest('home'), or take its fields one by one, as in city='home.city'"
         )
     elif missing:
-        known = [name for schema in inputs for name in names_of(schema)]
+        known = [n for schema in inputs for n in names_of(schema) if not n.startswith(HIDDEN)]
         yield f"there is no column {missing[1]!r}{did_you_mean(missing[1], known) or '.'}"
         if quoted(missing[1]) in str(step):
             yield "A text needs 'single quotes'."

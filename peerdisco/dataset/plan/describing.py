@@ -4,9 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Ranges, Result, SmallSide
+from peerdisco.dataset.plan.exchanges import (
+    Exchange,
+    JoinSide,
+    LargeSide,
+    Ranges,
+    Result,
+    SmallSide,
+)
 from peerdisco.dataset.plan.python_steps import Read, Settle
-from peerdisco.dataset.plan.sql_steps import EVERY, Join
+from peerdisco.dataset.plan.sql_steps import Join, shown_keys
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.messages import Decision
 from peerdisco_common.units import format_size
@@ -43,6 +50,7 @@ class Description:
         for node in stage.nodes:
             if (read := self._plan.reads.get(node.name)) and read.source:
                 yield read.source.described(node.wanted)
+                yield from map(str, node.step.draws if isinstance(node.step, Read) else ())
             elif isinstance(node.step, Exchange):
                 if not isinstance(node.step, Result):
                     yield f"  {self._destination(node.step)}"
@@ -74,9 +82,9 @@ class Description:
         stage = f"stage {self.names[step.arrival]}"
         if isinstance(step, Ranges):
             return f"shuffle by sampled ranges to {stage}"
-        if not step.keys:
+        if step.keys is None or not (step.keys or isinstance(step, JoinSide)):
             return f"go to {stage}" if step.keys is None else f"go to one task of {stage}"
-        shuffle = f"shuffle by {'all columns' if step.keys == EVERY else ', '.join(step.keys)}"
+        shuffle = f"shuffle by {shown_keys(step.keys)}" if step.keys else "send all"
         if isinstance(step, SmallSide) and step.limits.rows is not None:
             return f"broadcast up to {format_size(step.limits.rows)}, else {shuffle} to {stage}"
         if isinstance(step, LargeSide) and step.limits.keys is not None:

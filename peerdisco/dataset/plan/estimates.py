@@ -11,8 +11,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from peerdisco.dataset.plan.nodes import Node
-from peerdisco.dataset.plan.python_steps import Function, Union
-from peerdisco.dataset.plan.sql_steps import EVERY, Aggregate, Distinct, Filter, Join, Project
+from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Union
+from peerdisco.dataset.plan.reshaping import Rename
+from peerdisco.dataset.plan.sql_steps import EVERY, Aggregate, Distinct, Filter, Join, Project, Sort
 from peerdisco.dataset.sources.statistics import OTHERS, Column, Statistics, as_number
 from peerdisco.dataset.sql.conditions import bounds, conjuncts, is_negation
 from peerdisco.dataset.sql.expressions import Expression
@@ -80,13 +81,24 @@ class Estimates:
 def _estimate(node: Node, inputs: list[Estimate]) -> Estimate:
     if node.source is not None:
         known = node.source.statistics or Statistics()
-        return Estimate(known.rows, known.columns, known.rows, known.is_counted)
+        whole = Estimate(known.rows, known.columns, known.rows, known.is_counted)
+        draws = node.step.draws if isinstance(node.step, Read) else ()
+        return whole.reduced(whole.rows * math.prod(one.share for one in draws)) if draws else whole
     given = inputs[0]
     match step := node.step:
         case Filter():
             return given.reduced(given.rows * _kept_share(step.condition, node, given))
         case Project():
             return replace(given, columns=_projected(step, given.columns))
+        case Rename():
+            named = {
+                new.lower(): given.columns.get(old.lower(), COMPUTED)
+                for new, old in step.names.items()
+            }
+            others = {name: one for name, one in given.columns.items() if step.keeps(name)}
+            return replace(given, columns=others | named)
+        case Limit(count=count) | Sort(count=int(count)):
+            return given.reduced(count)
         case Aggregate() | Distinct():
             groups = given.rows if step.keys == EVERY else math.prod(map(given.values, step.keys))
             made = step.results if isinstance(step, Aggregate) else ()
@@ -110,7 +122,7 @@ def joined(step: Join, left: Estimate, right: Estimate) -> Estimate:
     pairs = zip(*step.keys, strict=True)
     combinations = math.prod(min(left.values(one), right.values(other)) for one, other in pairs)
     keys = max(1, min(combinations, left.table_rows, right.table_rows))
-    matches = left.rows * right.rows / keys
+    matches = left.rows if step.asof else left.rows * right.rows / keys
     is_counted = left.is_counted and right.is_counted
     if step.only_filters:
         kept = left.reduced(matches if step.how == "semi" else left.rows)

@@ -30,6 +30,7 @@ class Exchange(Step):
         keys: As `Step.shuffle_keys` returns them.
         drops_nulls: Whether rows with a null key are not needed, since they join nothing.
         arrival: The number of the stage in which it ends.
+        keeps_order: Whether rows with equal keys must stay in their order while they are carried.
     """
 
     name: str
@@ -37,6 +38,7 @@ class Exchange(Step):
     drops_nulls: bool = False
     arrival: int = 0
     sharing: Sharing = Sharing.FIRST
+    keeps_order: bool = False
 
     def partitioning(self, *_: Partitioning) -> Partitioning:
         return None if self.keys is None else tuple(lowered([key]) for key in self.keys)

@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from peerdisco.dataset.plan.nodes import Node, readers_in, rewritten, walk
 from peerdisco.dataset.plan.python_steps import Read, Union
+from peerdisco.dataset.plan.reshaping import Drop, Rename, Unnest
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     Aggregate,
@@ -20,6 +21,7 @@ from peerdisco.dataset.plan.sql_steps import (
     Project,
     Sort,
     SqlStep,
+    Window,
 )
 from peerdisco.dataset.sql.conditions import conjunction, conjuncts, may_raise
 from peerdisco.dataset.sql.expressions import Expression
@@ -95,17 +97,20 @@ def _open_sides(node: Node, condition: Expression, shared: Container[Node]) -> S
     match step:
         case Filter():
             is_open = bool(_open_sides(node.inputs[0], condition, shared))
-        case Project():
+        case Project() | Rename() | Drop() | Unnest():
             is_open = all(map(step.keeps, names))
-        case Aggregate() | Distinct():
+        case Aggregate() | Distinct() | Window():
             is_open = step.keys == EVERY or names <= lowered(step.keys)
         case Sort():
             is_open = True
         case Join():
             if 0 in having:
-                return [] if step.how == "full" else [0]
-            # A key that both sides have is that of the left one, whose type may differ.
-            is_open = step.how == "inner" and not names & lowered(step.keys[0])
+                return [] if step.keeps_unmatched(1) else [0]
+            # A name that both sides have is that of the left one.
+            left = node.inputs[0]
+            is_own = not names & (left.names | lowered(step.keys[0]))
+            is_open = is_own and step.how in ("inner", "right") and not step.asof
+            is_open &= left.schema is not None or not step.suffix
         case Union():
             is_open = len(having) == len(node.inputs) and _keeps_types(node, names)
         case _:

@@ -14,6 +14,7 @@ from typing import Any
 from peerdisco.dataset.plan.exchanges import Exchange, Ranges, Result, Sharing
 from peerdisco.dataset.plan.joins import JoinPlanner
 from peerdisco.dataset.plan.nodes import Node, rewritten
+from peerdisco.dataset.plan.order import relying_on_order
 from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.plan.sql_steps import (
@@ -59,7 +60,8 @@ class Fragments:
         self._partitioning: dict[Node, Partitioning] = {}
         self.joins = JoinPlanner(root, may_thin=may_thin)
         self._numbers = count(1)
-        last = rewritten(root, lambda node, inputs: self._cut(node.over(*inputs)))
+        ordered = relying_on_order(root)
+        last = rewritten(root, lambda node, inputs: self._cut(node.over(*inputs), node in ordered))
         self.root = Node(Result("result", None), (last,))
         self.of[last].outgoing.append(self.root)
 
@@ -81,7 +83,7 @@ class Fragments:
             visit(fragment)
         return list(found)
 
-    def _cut(self, node: Node) -> Node:
+    def _cut(self, node: Node, keeps_order: bool = False) -> Node:
         step = node.step
         if isinstance(step, Sort) and step.count is None and not self._is_in_place(node, 0):
             wanted = None if node.wanted is None else [*node.wanted, KEY]
@@ -94,7 +96,9 @@ class Fragments:
         if isinstance(step, Partition) and not in_place[0]:
             return self._add(node, [Exchange(self._name(), step.keys, sharing=Sharing.PART)])
         exchanges = [
-            None if is_in_place else Exchange(self._name(), step.shuffle_keys(side))
+            None
+            if is_in_place
+            else Exchange(self._name(), step.shuffle_keys(side), keeps_order=keeps_order)
             for side, is_in_place in enumerate(in_place)
         ]
         return self._add(node, exchanges)

@@ -70,7 +70,9 @@ def _is_free(node: Node) -> bool:
     """Whether a node is an inner join with known columns, of which the user has said nothing."""
     is_known = node.schema is not None and UNKNOWN not in node.names
     step = node.step
-    return is_known and isinstance(step, Join) and step.how == "inner" and step.broadcast is None
+    if not (is_known and isinstance(step, Join)):
+        return False
+    return step.how == "inner" and step.is_plain and step.broadcast is None
 
 
 def _reordered(top: Node, inner: Container[Node], estimates: Estimates) -> Node:

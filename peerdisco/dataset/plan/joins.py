@@ -40,8 +40,13 @@ class _Kind(NamedTuple):
 _KINDS = {
     "inner": _Kind(broadcast=(LEFT, RIGHT), shared=(LEFT, RIGHT)),
     "full": _Kind(broadcast=(), shared=()),
+    "right": _Kind(broadcast=(LEFT,), shared=(RIGHT,)),
     **dict.fromkeys(("left", "semi", "anti"), _Kind(broadcast=(RIGHT,), shared=(LEFT,))),
 }
+
+
+def _kind(step: Join) -> _Kind:
+    return _KINDS["left" if step.asof else step.how]
 
 
 class _Side(NamedTuple):
@@ -75,7 +80,7 @@ class JoinPlanner:
             self.small_sides[name] = node.inputs[small.number]
         if in_place[large.number] and not step.broadcast:  # a broadcast would save nothing
             limits = None
-        shared = _KINDS[step.how].shared
+        shared = _kind(step).shared
         divided = [large.number] if large.number in shared else shared
 
         def exchange(side: int) -> Exchange | None:
@@ -100,9 +105,10 @@ class JoinPlanner:
             _Side(side, estimate, estimate.size(node.needs(side)))
             for side, estimate in enumerate(map(self._estimates.of, node.inputs))
         )
-        is_only_choice = _KINDS[step.how].broadcast == (RIGHT,) and right.size <= BROADCAST_BYTES
-        is_right = step.broadcast or is_only_choice or right.size <= left.size
-        return (right, left) if is_right else (left, right)
+        first, second = (left, right) if step.how == "right" else (right, left)
+        is_only_choice = len(_kind(step).broadcast) == 1 and first.size <= BROADCAST_BYTES
+        is_first = step.broadcast or is_only_choice or first.size <= second.size
+        return (first, second) if is_first else (second, first)
 
     def _limits(self, step: Join, small: _Side, large: _Side, name: str) -> Limits | None:
         """None if measuring the small side cannot pay."""
@@ -110,10 +116,10 @@ class JoinPlanner:
         own = small.estimate
         # The size of a whole table is known well if footers give it, and roughly otherwise.
         is_too_large = own.is_whole and small.size > 2 * (limit if own.is_counted else LARGE_BYTES)
-        broadcasts = small.number in _KINDS[step.how].broadcast and (
+        broadcasts = small.number in _kind(step).broadcast and (
             bool(step.broadcast) or not is_too_large
         )
-        thins = self._may_thin and not step.keeps_unmatched(large.number)
+        thins = self._may_thin and bool(step.keys[0]) and not step.keeps_unmatched(large.number)
         if is_too_large and own.rows > min(THINNING_ROWS, large.estimate.rows / THINNING_RATIO):
             thins = False
         if not (broadcasts or thins):

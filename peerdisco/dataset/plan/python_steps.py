@@ -13,10 +13,17 @@ from pyarrow import compute
 
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataflow.snapshot_records import copied
-from peerdisco.dataset.plan.sql_steps import KEY, Step
+from peerdisco.dataset.plan.sql_steps import KEY, Keys, Partitioning, Step
 from peerdisco.dataset.sql.engine import BATCH_ROWS
 from peerdisco.dataset.tables.batches import FORMATS, Batch
-from peerdisco.dataset.tables.rows import chunk_of, concatenated, fitted, in_tables, table_of
+from peerdisco.dataset.tables.rows import (
+    chunk_of,
+    concatenated,
+    fitted,
+    in_batches,
+    in_tables,
+    table_of,
+)
 from peerdisco.dataset.tables.schemas import Wanted, conformed, empty, lowered, names_of, narrowed
 from peerdisco.errors import BadQuery
 from peerdisco.functions.bad_records import are_allowed
@@ -27,6 +34,25 @@ Reject = Callable[[Exception, Any], None]
 """Sets a row or a table aside as a bad record, or raises the error."""
 Decode = Callable[[Iterator[Any]], Iterable[Any]]
 """Makes rows or tables of a task's entries."""
+
+
+DRAW_BITS = 53
+"""Those of the number that a sample gives each row."""
+
+
+@dataclass(frozen=True)
+class Draw:
+    """Keeps the rows whose numbers, as they follow from a seed, are among these."""
+
+    seed: str
+    numbers: range
+
+    def __str__(self) -> str:
+        return f"sample {100 * self.share:.4g}%"
+
+    @property
+    def share(self) -> float:
+        return len(self.numbers) / (1 << DRAW_BITS)
 
 
 class Guess(Protocol):
@@ -46,6 +72,7 @@ class Read(Step):
 
     Attributes:
         declared: The columns that the reader gives in other types than `schema=` has named.
+        draws: It gives only the rows that all of these keep.
     """
 
     decode: Decode
@@ -53,6 +80,7 @@ class Read(Step):
     schema: pa.Schema | None = None
     guess: Guess | None = None
     declared: tuple[str, ...] = ()
+    draws: tuple[Draw, ...] = ()
 
     @property
     def unseen(self) -> Collection[str]:
@@ -150,7 +178,7 @@ class BatchFunction(Function):
 
     def apply(self, tables: Iterable[pa.Table], reject: Reject) -> Iterator[pa.Table]:
         tables = (table.select(names_of(table.schema)) for table in tables if len(table))
-        for batch in _groups(tables) if self.rows is None else _batches(tables, self.rows):
+        for batch in _groups(tables) if self.rows is None else in_batches(tables, self.rows):
             yield from self._call(batch, reject)
 
     def _call(self, batch: pa.Table, reject: Reject) -> Iterator[pa.Table]:
@@ -174,19 +202,6 @@ class BatchFunction(Function):
         counts.update(counted)
         yield from self._call(batch[: len(batch) // 2], reject)
         yield from self._call(batch[len(batch) // 2 :], reject)
-
-
-def _batches(tables: Iterable[pa.Table], rows: int) -> Iterator[pa.Table]:
-    held: list[pa.Table] = []
-    count = 0
-    for table in tables:
-        held.append(table)
-        if (count := count + len(table)) >= rows:
-            whole, end = concatenated(held), count - count % rows
-            yield from (whole.slice(start, rows) for start in range(0, end, rows))
-            held, count = [whole[end:]], count - end
-    if count:
-        yield concatenated(held)
 
 
 def _groups(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
@@ -291,16 +306,30 @@ class Settle(Step):
 
 @dataclass(frozen=True)
 class Limit(Step):
-    """The first rows of each task."""
+    """The first rows of each task; or, if it `is_final`, of all, after `offset` others."""
 
     count: int
+    offset: int = 0
+    is_final: bool = False
 
     def __str__(self) -> str:
-        return f"stop after {self.count}"
+        if not self.is_final:
+            return f"stop after {self.count}"
+        return f"limit {self.count}" + f", after {self.offset}" * bool(self.offset)
+
+    def shuffle_keys(self, _side: int) -> Keys | None:
+        return () if self.is_final else None
+
+    def partitioning(self, *inputs: Partitioning) -> Partitioning:
+        return inputs[0]
+
+    def of_rows(self, rows: Iterable[Any]) -> Iterator[Any]:
+        return islice(rows, self.offset, self.offset + self.count)
 
     def of_tables(self, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-        left = self.count
+        start, end = self.offset, self.offset + self.count
         for table in tables:
-            yield table[:left]
-            if (left := left - len(table)) <= 0:
+            yield table[max(start, 0) : end]
+            start, end = start - len(table), end - len(table)
+            if end <= 0:
                 return

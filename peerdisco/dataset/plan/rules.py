@@ -16,6 +16,7 @@ from peerdisco.dataset.plan.filters import push_filters
 from peerdisco.dataset.plan.join_order import order_joins
 from peerdisco.dataset.plan.nodes import Node, readers_in, rewritten, walk
 from peerdisco.dataset.plan.python_steps import Limit, Read, Settle, Tabulate
+from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import (
     Aggregate,
     Distinct,
@@ -27,11 +28,11 @@ from peerdisco.dataset.plan.sql_steps import (
     Step,
     drawn_once,
 )
-from peerdisco.dataset.sources.json_lines import json_chunks
+from peerdisco.dataset.plan.windows import best_rows
+from peerdisco.dataset.sources.json_lines import is_json, json_chunks
 from peerdisco.dataset.sql.conditions import bounds
 from peerdisco.dataset.sql.expressions import divided
 from peerdisco.dataset.tables.schemas import Wanted
-from peerdisco.functions.readers import json_reader
 
 SCANS_MAX = 3
 """A source with more readers is read once for all."""
@@ -69,7 +70,7 @@ def count_cheaply(root: Node) -> Node:
         (rows,) = inputs
         if not node.step.reads(0) and isinstance(rows.step, Sort):
             (rows,) = rows.inputs
-        if not node.step.reads(0) and isinstance(rows.step, Settle):
+        if not node.step.reads(0) and isinstance(rows.step, Settle) and _gets_rows(rows):
             rows = Node(Tabulate(), rows.inputs[0].inputs)
         return node.over(rows)
 
@@ -77,18 +78,24 @@ def count_cheaply(root: Node) -> Node:
 
 
 def keep_best_rows(root: Node) -> Node:
-    """Let a sort before `take` keep only the first rows, within each task and then among all."""
+    """Let a sort before a limit keep only the first rows, within each task and then among all."""
 
     def best(node: Node, count: int) -> Node | None:
         step = node.step
         if isinstance(step, Sort):
             steps = map(_in_two_rounds, drawn_once(replace(step, count=count)))
             return _chained(node, chain.from_iterable(steps), *node.inputs)
-        if isinstance(step, Project) and not any(one.unnests for one in step.results.values()):
+        is_row_by_row = isinstance(step, Project) and not any(n.unnests for n in step.expressions)
+        if is_row_by_row or isinstance(step, Rename | Drop):
             return (given := best(node.inputs[0], count)) and node.over(given)
         return None
 
-    return (isinstance(root.step, Limit) and best(root.inputs[0], root.step.count)) or root
+    def rewrite(node: Node, inputs: Inputs) -> Node:
+        if isinstance(step := node.step, Limit) and not step.is_final:
+            return best(inputs[0], step.count) or node.over(*inputs)
+        return node.over(*inputs)
+
+    return rewritten(root, rewrite)
 
 
 def skip_row_groups(root: Node) -> Node:
@@ -98,6 +105,8 @@ def skip_row_groups(root: Node) -> Node:
     def rewrite(node: Node, inputs: Inputs) -> Node:
         if node.source is None or node.source.stored is None:
             return node.over(*inputs)
+        if isinstance(node.step, Read) and node.step.draws:  # they count the rows of a file
+            return node
         found: list[tuple[str, str, Any]] = []
         following = readers[node]
         while len(following) == 1 and isinstance(step := following[0].step, Filter):
@@ -112,9 +121,12 @@ def skip_row_groups(root: Node) -> Node:
 
 def begin_before_shuffles(root: Node) -> Node:
     """Let each task aggregate its own rows, or choose among them, before they are shuffled."""
+    readers = readers_in(root)
 
     def rewrite(node: Node, inputs: Inputs) -> Node:
         step = node.step
+        if best := best_rows(node, readers):
+            return _chained(node, [best, step], *inputs)
         if isinstance(step, Distinct):
             return _chained(node, _in_two_rounds(step), *inputs)
         if isinstance(step, Aggregate) and _is_divisible(step):
@@ -142,7 +154,7 @@ def read_json_as_columns(root: Node) -> Node:
 
     def rewrite(node: Node, inputs: Inputs) -> Node:
         step, source = node.step, node.source
-        if not (isinstance(step, Read) and source and source.reader is json_reader):
+        if not (isinstance(step, Read) and source and is_json(source)):
             return node.over(*inputs)
         if [one.step for one in readers[node]] != [Tabulate(is_irregular=True)]:
             return node
@@ -163,6 +175,10 @@ RULES: tuple[Callable[[Node], Node], ...] = (
     prune_columns,
     read_json_as_columns,
 )
+
+
+def _gets_rows(settle: Node) -> bool:
+    return settle.inputs[0].inputs[0].gives_rows
 
 
 def _is_plain_parquet(node: Node) -> bool:

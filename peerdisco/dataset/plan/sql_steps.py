@@ -6,6 +6,7 @@ A step is a value that knows nothing of its inputs. Next: `nodes.py`, which join
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import chain
@@ -15,10 +16,12 @@ from duckdb.sqltypes import DuckDBPyType
 
 from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.sql.engine import Engine, quoted
-from peerdisco.dataset.sql.expressions import JOIN, Division, Expression, Use, column
+from peerdisco.dataset.sql.expressions import JOIN, ORDER, Division, Expression, Use, column
 from peerdisco.dataset.sql.types import fed_type
+from peerdisco.dataset.sql.uses import check_uses, is_function
 from peerdisco.dataset.tables.schemas import (
     FILLER,
+    HIDDEN,
     UNKNOWN,
     Wanted,
     common_of,
@@ -38,15 +41,17 @@ DRAWN = "peerdisco: drawn"
 """The column of a random term of an order."""
 EVERY = ("peerdisco: every column",)
 """The keys of a step that compares whole rows."""
+BY_VALUES = Expression("row(*COLUMNS(*))", "all values", EVERY, order="ASC NULLS LAST")
+"""The last term of an order in which only equal rows tie."""
 
 Keys = tuple[str, ...]
 Partitioning = tuple[frozenset[str], ...] | None
 """For each key of the last shuffle, the columns that still hold it; None if rows are anywhere."""
 
 
-def over(statement: str, inputs: Sequence[str], *, swapped: bool = False) -> str:
+def over(statement: str, inputs: Sequence[str]) -> str:
     """Put tables or subqueries in the places of a statement's inputs."""
-    for place, one, alias in zip(INPUTS[:: -1 if swapped else 1], inputs, ALIASES, strict=False):
+    for place, one, alias in zip(INPUTS, inputs, ALIASES, strict=False):
         statement = statement.replace(place, f"{one} AS {alias}")
     return statement
 
@@ -68,7 +73,8 @@ class Step:
 
     def needs(self, side: int, wanted: Wanted) -> Wanted:
         """The columns of an input from which the wanted ones can be made."""
-        return None if wanted is None else lowered(chain(wanted, self.reads(side)))
+        needed = None if wanted is None else lowered(chain(wanted, self.reads(side)))
+        return None if needed is None or needed >= {*EVERY} else needed
 
     def shuffle_keys(self, side: int) -> Keys | None:
         """The columns whose equal values must be in one task; None if rows need not meet."""
@@ -103,6 +109,10 @@ class SqlStep(Step):
         """What a column of the result is made of."""
         return column(name)
 
+    def named(self, *schemas: pa.Schema) -> Sequence[pa.Schema]:
+        """The columns of its inputs, under the names by which `origin` calls them."""
+        return schemas
+
     def keeps(self, name: str) -> bool:
         """Whether a column, named in lower case, comes out as it went in."""
         return True
@@ -115,8 +125,14 @@ def _listed(names: Iterable[str]) -> str:
     return ", ".join(map(quoted, names))
 
 
+def shown_keys(keys: Keys) -> str:
+    """The keys of a shuffle, in words."""
+    return "all columns" if keys == EVERY else ", ".join(key.removeprefix(HIDDEN) for key in keys)
+
+
 def _assignments(results: Mapping[str, Expression]) -> str:
-    return ", ".join(n if one == column(n) else f"{n} = {one.shown}" for n, one in results.items())
+    named = ((name.removeprefix(HIDDEN), one) for name, one in results.items())
+    return ", ".join(name if one.shown == name else f"{name} = {one.shown}" for name, one in named)
 
 
 def _order(terms: Iterable[Expression]) -> str:
@@ -154,13 +170,12 @@ class Project(SqlStep):
     drops: Keys = ()
 
     def __str__(self) -> str:
-        if self.drops:
-            return ""
         if DRAWN in self.results:
             return f"draw {self.results[DRAWN].shown}"
         if KEY in self.results:
             return f"prepare the sort by {self.results[KEY].shown}"
-        return f"{'with_columns' if self.keeps_others else 'select'} {_assignments(self.results)}"
+        method = "with_columns" if self.keeps_others else "select"
+        return f"{method} {_assignments(self.results)}" if self.results else ""
 
     @property
     def expressions(self) -> Sequence[Expression]:
@@ -175,7 +190,9 @@ class Project(SqlStep):
 
     def keeps(self, name: str) -> bool:
         own = next((one for key, one in self.results.items() if key.lower() == name), None)
-        return self.keeps_others if own is None else own.text.lower() == quoted(name)
+        if own is None:
+            return self.keeps_others and name not in lowered(self.drops)
+        return own.text.lower() == quoted(name)
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
         passed = [n for n in schemas[0].names if self.keeps_others and n not in self.drops]
@@ -217,7 +234,7 @@ class Aggregate(SqlStep):
 
     @property
     def by(self) -> str:
-        return f" by {', '.join(self.keys)}" if self.keys else ""
+        return f" by {shown_keys(self.keys)}" if self.keys else ""
 
     @property
     def expressions(self) -> Sequence[Expression]:
@@ -434,42 +451,137 @@ class Group(SqlStep):
         return f"SELECT *, create_sort_key({terms}) AS {key} FROM {FIRST} ORDER BY {key}"
 
 
+class Ties(enum.Enum):
+    """What orders the rows of a window that tie; see `order.py`."""
+
+    BY_PLACE = "the order in which they come"
+    BY_VALUES = "their other columns"
+
+
+@dataclass(frozen=True)
+class Window(SqlStep):
+    """Adds the results of window functions that have the same partitions and order.
+
+    Attributes:
+        ties: None if no result depends on them.
+        best: If set, it runs within each task, adds nothing, and keeps the rows up to this rank.
+    """
+
+    keys: Keys
+    order: Sequence[Expression]
+    results: Mapping[str, Expression]
+    ties: Ties | None
+    only_ranks: bool
+    best: int | None = None
+
+    def __str__(self) -> str:
+        if self.best is not None:
+            group = f" of each {shown_keys(self.keys)}" * bool(self.keys)
+            return f"best {self.best}{group}, within each task"
+        alone = ", without partitions: one task gets all rows, and may spill them"
+        return f"window {_shown(self.expressions)}{'' if self.keys else alone}"
+
+    @property
+    def expressions(self) -> Sequence[Expression]:
+        return list(self.results.values())
+
+    def reads(self, side: int) -> Iterable[str]:
+        return [*super().reads(side), *(EVERY if self.ties is Ties.BY_VALUES else ())]
+
+    def shuffle_keys(self, _side: int) -> Keys | None:
+        return self.keys if self.best is None else None
+
+    def origin(self, name: str) -> Expression:
+        if (call := self.results.get(name)) is None:
+            return column(name)
+        arguments = (use.column for use in call.uses if use.within[-1:] not in ((), (ORDER,)))
+        return replace(call, columns=tuple(arguments))
+
+    def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
+        names, rows = schemas[0].names, FIRST
+        results = [f"{one.text} AS {quoted(name)}" for name, one in self.results.items()]
+        conditions = []
+        if self.best is not None:
+            results, conditions = [], [f"{one.text} <= {self.best}" for one in self.expressions]
+        ties = [name for name in names if name.lower() not in lowered(self.keys)]
+        if self.ties is Ties.BY_PLACE:
+            ties = [f"{HIDDEN}place"]
+            rows = f"(SELECT *, row_number() OVER () AS {_listed(ties)} FROM {FIRST})"
+        if self.ties and ties and (self.keys or self.order):
+            # Windows share the sort of one whose order extends theirs, and keep their own peers.
+            order = ", ".join(filter(None, [_order(self.order), _listed(ties)]))
+            partitions = f"PARTITION BY {_listed(self.keys)}" * bool(self.keys)
+            conditions.append(f"row_number() OVER ({partitions} ORDER BY {order}) > 0")
+        elif self.ties is Ties.BY_VALUES and ties:
+            rows = f"(FROM {FIRST} ORDER BY {_listed(ties)})"
+        kept = f" QUALIFY {' AND '.join(conditions)}" * bool(conditions)
+        return f"SELECT {', '.join([*map(quoted, names), *results])} FROM {rows}{kept}"
+
+
 @dataclass(frozen=True)
 class Join(SqlStep):
-    """Rows of two inputs with equal keys; `broadcast` is what the user has asked for."""
+    """Rows of two inputs with equal keys; `broadcast` is what the user has asked for.
+
+    Attributes:
+        suffix: For the names of the right side that the left one has too.
+        where: What must also hold for two rows to be partners.
+        asof: A column of each side: a row's partner is the latest that is not later.
+    """
 
     keys: tuple[Keys, Keys]
     how: str
     broadcast: bool | None
+    suffix: str = ""
+    where: Expression | None = None
+    asof: tuple[str, str] | None = None
 
     def __str__(self) -> str:
-        pairs = (a if a == b else f"{a} = {b}" for a, b in zip(*self.keys, strict=True))
-        return f"{self.how} join on {', '.join(pairs)}"
+        pairs = [a if a == b else f"{a} = {b}" for a, b in zip(*self.keys, strict=True)]
+        details = [f"on {', '.join(pairs)}"] * bool(pairs)
+        details += [f"as of {self.asof[0]}"] if self.asof else []
+        details += [f"where {self.where.shown}"] if self.where else []
+        return " ".join([self.how if details else "cross", "join", *details])
 
     @property
     def only_filters(self) -> bool:
         return self.how in ("semi", "anti")
 
+    @property
+    def is_plain(self) -> bool:
+        """Whether it has keys and nothing else, and its columns keep their names."""
+        return bool(self.keys[0]) and not (self.suffix or self.where or self.asof)
+
+    @property
+    def is_symmetric(self) -> bool:
+        """Whether either side may be the one that DuckDB holds in memory."""
+        return self.how in ("inner", "full", "right") and not self.asof
+
     def keeps_unmatched(self, side: int) -> bool:
-        return self.how == "full" or (not side and self.how in ("left", "anti"))
+        return self.how in (("full", "right") if side else ("full", "left", "anti"))
 
     def reads(self, side: int) -> Iterable[str]:
-        return self.keys[side]
+        return (*self.keys[side], *(self.asof[side : side + 1] if self.asof else ()))
 
     def uses(self, side: int) -> list[Use]:
-        return [Use(key, within=(JOIN,)) for key in self.keys[side]]
+        times = [Use(self.asof[side], within=("compare_lessthan",))] if self.asof else []
+        return [*(Use(key, within=(JOIN,)) for key in self.keys[side]), *times]
 
     def needs(self, side: int, wanted: Wanted) -> Wanted:
-        return super().needs(side, () if side and self.only_filters else wanted)
+        wanted = () if side and self.only_filters else wanted
+        if wanted is None or (side and self.asof):  # all its columns decide ties
+            return None
+        names = lowered([*wanted, *(self.where.columns if self.where else ())])
+        # A column gets the suffix only if both sides still have it.
+        return super().needs(side, names | {n.removesuffix(self.suffix.lower()) for n in names})
 
     def shuffle_keys(self, side: int) -> Keys:
         return self.keys[side]
 
     def partitioning(self, *inputs: Partitioning) -> Partitioning:
         left, right = inputs
-        if self.how in ("left", "full"):
+        if self.how in ("left", "right", "full"):
             return None
-        if self.how == "inner" and left and right:
+        if self.how == "inner" and left and right and self.is_plain:
             return tuple(a | b for a, b in zip(left, right, strict=True))
         return left
 
@@ -477,49 +589,109 @@ class Join(SqlStep):
         is_merged = self.how == "full" and name.lower() in self._common_keys
         return Expression("", name, (name,), is_column=not is_merged)
 
-    @property
-    def _common_keys(self) -> frozenset[str]:
-        return lowered(a for a, b in zip(*self.keys, strict=True) if a.lower() == b.lower())
-
-    def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
+    def named(self, *schemas: pa.Schema) -> Sequence[pa.Schema]:
         left, right = schemas
-        padded = {"left": [right], "full": schemas}.get(self.how, ())
-        if any(UNKNOWN in schema.names for schema in padded):
+        added = [right.field(old).with_name(new) for old, new in self._added(left, right).items()]
+        keys = [one for one in right if one.name.lower() in self._common_keys]
+        sides = [left, pa.schema([*added, *keys])]
+        return sides[::-1] if self.how == "right" else sides
+
+    @property
+    def _common_keys(self) -> dict[str, int]:
+        """The place of each key that both sides call alike, and that the result has once."""
+        pairs = enumerate(zip(*self.keys, strict=True))
+        return {a.lower(): place for place, (a, b) in pairs if a.lower() == b.lower()}
+
+    def _added(self, left: pa.Schema, right: pa.Schema) -> dict[str, str]:
+        """The new name for each column of the right side that the result or `where` has."""
+        shared, taken = set(self._common_keys), lowered(left.names)
+        if self.asof and not self.suffix:
+            shared |= lowered(self.asof[:1]) & lowered(self.asof[1:])
+        names = (name for name in names_of(right) if name.lower() not in shared)
+        added = {name: name + self.suffix * (name.lower() in taken) for name in names}
+        if self.only_filters:
+            used = lowered(self.where.columns if self.where else ())
+            added = {old: new for old, new in added.items() if new.lower() in used}
+        new = [name.lower() for name in added.values()]
+        clashes = [n for n in added.values() if n.lower() in taken or new.count(n.lower()) > 1]
+        if clashes:
+            remedy = "another suffix=" if self.suffix else 'suffix="_r"'
+            raise BadQuery(
+                f"both sides have the column {' and '.join(map(repr, dict.fromkeys(clashes)))}: "
+                f"pass {remedy}, or drop or rename it on one side"
+            )
+        return added
+
+    def statement(self, engine: Engine, *schemas: pa.Schema, is_mirrored: bool = False) -> str:
+        """With `is_mirrored`, DuckDB holds the left side in memory, and not the right one."""
+        left, right = schemas
+        needed = (
+            one for side, one in enumerate(schemas) if self.where or self.keeps_unmatched(1 - side)
+        )
+        if any(UNKNOWN in one.names for one in needed) and (self.where or not self.only_filters):
             raise BadQuery(
                 "one side has no rows, so its columns are unknown: pass schema= where it is read "
                 "or made"
             )
-        condition = " AND ".join(
-            _equality(engine, field_of(left, one), field_of(right, other))
-            for one, other in zip(*self.keys, strict=True)
-        )
-        added = [] if self.only_filters else names_of(right)
-        added = [name for name in added if name.lower() not in self._common_keys]
-        if clashes := [name for name in added if name.lower() in lowered(left.names)]:
-            raise BadQuery(
-                f"both sides have the column {' and '.join(map(repr, clashes))}: leave it out or "
-                "rename it on one side, with select"
-            )
+        added = self._added(left, right)
+        columns = [self._left_column(name) for name in left.names]
+        columns += [f"{RIGHT}.{quoted(new)}" for new in added.values() if not self.only_filters]
         if UNKNOWN in right.names and UNKNOWN not in left.names and self.how != "anti":
-            added.append(UNKNOWN)
-        columns = [
-            f"{LEFT}.{name}"
-            if self.origin(plain).is_column
-            else f"coalesce({LEFT}.{name}, {RIGHT}.{name}) AS {name}"
-            for plain, name in zip(left.names, map(quoted, left.names), strict=True)
-        ] + [("NULL AS " if one == UNKNOWN else f"{RIGHT}.") + quoted(one) for one in added]
-        return f"SELECT {', '.join(columns)} FROM {FIRST} {self.how} JOIN {SECOND} ON {condition}"
+            columns.append(f"NULL AS {quoted(UNKNOWN)}")
+        sides, how = [FIRST, self._right_side(right, added)], self.how
+        if is_mirrored:
+            sides, how = sides[::-1], how.replace("right", "left")
+        joined = f" {'ASOF ' * bool(self.asof)}{how} JOIN ".join(sides)
+        return f"SELECT {', '.join(columns)} FROM {joined} ON {self._condition(engine, *schemas)}"
+
+    def _left_column(self, name: str) -> str:
+        own, place = f"{LEFT}.{quoted(name)}", self._common_keys.get(name.lower())
+        if place is None or not self.keeps_unmatched(1):
+            return own
+        other = f"{RIGHT}.{_right_key(place)}"
+        return f"{f'coalesce({own}, {other})' if self.how == 'full' else other} AS {quoted(name)}"
+
+    def _right_side(self, schema: pa.Schema, added: Mapping[str, str]) -> str:
+        """Its keys get names of their own, so that none in `where` is ambiguous."""
+        keys = [f"{quoted(name)} AS {_right_key(n)}" for n, name in enumerate(self.reads(1))]
+        columns = [*keys, *(f"{quoted(old)} AS {quoted(new)}" for old, new in added.items())]
+        latest = ""
+        if self.asof:
+            order = ", ".join(f"{RIGHT}.{quoted(name)} DESC" for name in schema.names)
+            keys = [f"{RIGHT}.{quoted(name)}" for name in self.reads(1)]
+            latest = (
+                f"QUALIFY row_number() OVER (PARTITION BY {', '.join(keys)} ORDER BY {order}) = 1"
+            )
+        return f"(SELECT {', '.join(columns) or 'NULL'} FROM {SECOND} {latest}) AS {RIGHT}"
+
+    def _condition(self, engine: Engine, left: pa.Schema, right: pa.Schema) -> str:
+        tests = []
+        for place, (one, other) in enumerate(zip(self.reads(0), self.reads(1), strict=True)):
+            operands = _operands(engine, field_of(left, one), field_of(right, other), place)
+            tests.append((" = " if place < len(self.keys[0]) else " >= ").join(operands))
+        if self.where:
+            fields = [field for schema in self.named(left, right) for field in schema]
+            check_uses(self.where.uses, fields)
+            known = lowered(field.name for field in fields)
+            for name in filter(is_function, lowered(use.column for use in self.where.uses) - known):
+                raise BadQuery(f'column "{name}" not found')
+            tests.append(f"({self.where.text})")
+        return " AND ".join(tests) or "true"
 
 
-def _equality(engine: Engine, left: pa.Field, right: pa.Field) -> str:
-    """Compare two keys so that only those are equal which a shuffle brings together."""
+def _right_key(place: int) -> str:
+    return quoted(f"{KEY} {place}")
+
+
+def _operands(engine: Engine, left: pa.Field, right: pa.Field, place: int) -> list[str]:
+    """Two keys in such types that only those are equal which a shuffle brings together."""
     kinds = left.type, right.type
     if not _can_match(*kinds):
         raise BadQuery(
             f"{left.name} is {left.type} and {right.name} is {right.type}, so they never match: "
             "convert one with with_columns"
         )
-    sides = [f"{LEFT}.{quoted(left.name)}", f"{RIGHT}.{quoted(right.name)}"]
+    sides = [f"{LEFT}.{quoted(left.name)}", f"{RIGHT}.{_right_key(place)}"]
     has_floats = any(pa.types.is_floating(one) for kind in kinds for one in types_within(kind))
     if left.type != right.type and has_floats:  # DuckDB would compare integers as the narrower
         common = "DOUBLE"
@@ -530,7 +702,7 @@ def _equality(engine: Engine, left: pa.Field, right: pa.Field) -> str:
             f"{side}{'::VARCHAR' * pa.types.is_decimal(kind)}::{common}"
             for side, kind in zip(sides, kinds, strict=True)
         ]
-    return " = ".join(sides)
+    return sides
 
 
 def _can_match(left: pa.DataType, right: pa.DataType) -> bool:

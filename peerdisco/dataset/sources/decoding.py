@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from itertools import repeat
 from typing import Any
@@ -29,6 +30,12 @@ def files(entries: Iterator[tuple[str, bytes]]) -> Iterator[dict[str, Any]]:
 def tables(entries: Iterator[pa.RecordBatch]) -> Iterator[pa.Table]:
     """The batches of Parquet, of CSV, or of another job's results."""
     return (pa.Table.from_batches([batch]) for batch in entries)
+
+
+def first_item(name: str) -> int | None:
+    """Where in its list the input of this name begins; None if it is no part of one."""
+    part = re.fullmatch(r"raw://(\d+)-\d+", name)
+    return int(part[1]) if part else None
 
 
 def items(whole: Sequence[Any], entries: Iterator[str]) -> Iterator[Any]:

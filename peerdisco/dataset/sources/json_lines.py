@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import filterfalse, islice
 from operator import attrgetter
 from typing import Any, BinaryIO, TypeVar
@@ -23,10 +24,11 @@ from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.row_watcher import at_lines, skipping_watcher
 from peerdisco.dataflow.texts.decoding import origin_of
+from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.rows import Chunk, chunk_of, fitted
 from peerdisco.dataset.tables.schemas import Wanted, conformed, is_wanted, lowered, narrowed
 from peerdisco.errors import BadQuery
-from peerdisco.functions.readers import json_lines, json_problem
+from peerdisco.functions.readers import json_lines, json_problem, json_reader
 from peerdisco.native import types_of
 
 T = TypeVar("T")
@@ -42,6 +44,14 @@ def json_chunks(
 ) -> Iterator[Chunk]:
     """Yield the values of the wanted columns, whose types are not known yet. Raises BadRow."""
     return _blocks(fd, url, _Parser(wanted).chunk)
+
+
+ALL_CHUNKS = partial(json_chunks, wanted=None)
+
+
+def is_json(source: Source | None) -> bool:
+    """Whether a source reads JSON lines whose types are learnt."""
+    return source is not None and source.reader in (json_reader, ALL_CHUNKS)
 
 
 @reads(ReaderKind.LINES)
@@ -81,10 +91,12 @@ def _blocks(fd: BinaryIO, url: str, convert: Callable[[list[bytes]], T]) -> Iter
     name, before = origin_of(url)
     watcher, lines, count = skipping_watcher(), json_lines(fd, name), 1
     block: list[bytes] = []
+    numbers: list[int] = []
 
     def line_of(row: int = 0) -> int:
-        numbers = (number for number, line in enumerate(block, before + 1) if not line.isspace())
-        return next(islice(numbers, row, None), before + 1)
+        if not numbers:
+            numbers.extend(n for n, line in enumerate(block, before + 1) if not line.isspace())
+        return numbers[row] if row < len(numbers) else before + 1
 
     with at_lines(url, line_of):
         while whole := list(islice(lines, count)):
@@ -92,6 +104,7 @@ def _blocks(fd: BinaryIO, url: str, convert: Callable[[list[bytes]], T]) -> Iter
             count = max(1, min(8 * count, BLOCK_LINES, BLOCK_BYTES * count // max(1, size)))
             while waiting:
                 block = waiting.pop()
+                numbers.clear()
                 try:
                     made = convert(block)
                 except (BadRow, ValueError, RecursionError) as error:

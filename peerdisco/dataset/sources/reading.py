@@ -62,6 +62,8 @@ def source_of(
         raise BadInput(f"unknown format {form!r}: use one of {', '.join(FORMATS)}")
     if dialect and form != "csv":
         raise BadInput(f"{' and '.join(dialect)} is for the format csv, and {name} is {form}")
+    if dialect.get("header") is True:
+        dialect = {"skip": 0} | {key: one for key, one in dialect.items() if key != "header"}
     source = Source(name, inputs, Read(decoding.as_read, True), encoding=encoding or "")
     declared = types_of({} if columns is None else columns)
     if form == "csv":

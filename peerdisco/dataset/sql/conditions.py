@@ -180,6 +180,12 @@ def bounds(condition: Expression, schema: pa.Schema) -> Iterator[tuple[str, str,
                     yield field.name, operator, value
 
 
+def most_of(condition: Expression, rank: str) -> int | None:
+    """The greatest value of a column of integers for which a condition may hold, if it has one."""
+    found = bounds(condition, pa.schema({rank: pa.int64()}))
+    return min((value - (sign == "<") for _, sign, value in found if ">" not in sign), default=None)
+
+
 def _comparisons(node: Tree) -> Iterator[tuple[Tree, str, Tree]]:
     if node["type"] == "CONJUNCTION_AND":
         for child in node["children"]:

@@ -50,6 +50,8 @@ _Columns = list[tuple[pa.Field, DuckDBPyType]]
 
 _OPTIMIZERS = "expression_rewriter unused_columns column_lifetime common_subexpressions top_n"
 """The others would reorder the user's steps, or scan a stream twice."""
+_LOOPS = ("asof_loop_join_threshold", "nested_loop_join_threshold", "merge_join_threshold")
+"""DuckDB takes every stream for tiny, and below these sizes would compare all pairs of rows."""
 _MACROS = """
 CREATE MACRO sortable(x) AS x, (x INTERVAL) AS normalized_interval(x);
 CREATE MACRO in_days(x) AS if(year(x) = 0 AND month(x) = 0,
@@ -94,6 +96,11 @@ def quoted(name: str) -> str:
     return '"' + fed_name(name).replace('"', '""') + '"'
 
 
+def literal(text: str) -> str:
+    """A text as a constant of SQL."""
+    return "'" + text.replace("'", "''").replace("\0", "' || chr(0) || '") + "'"
+
+
 def batch_rows(sample: pa.Table) -> int:
     """How many rows like these make a batch."""
     if not (size := sample.nbytes) or not len(sample):
@@ -133,7 +140,8 @@ class Engine:
         known = (name for (name,) in self._database.execute("FROM duckdb_optimizers()").fetchall())
         others = ",".join(name for name in known if name not in _OPTIMIZERS.split())
         self._database.execute(
-            f"SET GLOBAL disabled_optimizers = '{others}'; SET GLOBAL TimeZone = 'UTC'; {_MACROS}"
+            "".join(f"SET GLOBAL {name} = 0; " for name in _LOOPS)
+            + f"SET GLOBAL disabled_optimizers = '{others}'; SET GLOBAL TimeZone = 'UTC'; {_MACROS}"
         )
 
     def limit(self, memory_bytes: int, folder: str) -> None:

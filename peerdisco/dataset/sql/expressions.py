@@ -25,10 +25,9 @@ ORDER, JOIN = "order by", "join on"
 REMEMBERED_MAX = 128
 """How many syntax trees and divisions are remembered, from a method's call until the planning."""
 
-_ONE_PART = "would see only the rows of one task: use group_by and join, or map_groups"
 _REFUSED = {
-    "WINDOW": f"a window function {_ONE_PART}",
-    "SUBQUERY": f"a subquery {_ONE_PART}",
+    "WINDOW": "a window belongs in with_columns, select or filter, and not within another",
+    "SUBQUERY": "a subquery would see only the rows of one task: use a window, or a join",
     "STAR": "name each column; with_columns keeps all the others",
     "POSITIONAL_REFERENCE": "call the column by its name",
     "COLLATE": "tasks compare texts by their bytes: use lower() or strip_accents()",
@@ -121,33 +120,41 @@ def column(name: str) -> Expression:
 
 def expression(given: str | Sql, *, aggregates: bool = False) -> Expression:
     """Parse and check an expression. Raises BadQuery and TypeError."""
-    given = _as_sql(given)
-    return _checked(parsed(given.text), given, aggregates=aggregates)
+    given = as_sql(given)
+    return checked(parsed(given.text), given, aggregates=aggregates)
 
 
 def order_terms(given: str | Sql) -> list[Expression]:
     """Parse what may follow `ORDER BY`. Raises BadQuery and TypeError."""
-    given = _as_sql(given)
+    given = as_sql(given)
     node = _statement(f"SELECT 1 ORDER BY {given.text}", given.text)["statements"][0]["node"]
     if len(node["modifiers"]) > 1:
-        raise BadQuery(f"{given.text!r} is more than an order: take(n) gives the first rows")
+        raise BadQuery(f"{given.text!r} is more than an order: limit(n) gives the first rows")
     terms = []
     for one in node["modifiers"][0]["orders"]:
         if one["expression"]["class"] in ("CONSTANT", "PARAMETER"):
             raise BadQuery(f"{given.text!r} orders by a constant: name a column, as in 'n desc'")
-        direction = "DESC" if one["type"] == "DESCENDING" else "ASC"
-        nulls = "FIRST" if one["null_order"] == "NULLS FIRST" else "LAST"
-        terms.append(_checked(one["expression"], given, order=f"{direction} NULLS {nulls}"))
+        terms.append(checked(one["expression"], given, order=direction(one)))
     return terms
 
 
-def _as_sql(given: object) -> Sql:
+def direction(term: Tree) -> str:
+    """The `Expression.order` for a term of a syntax tree."""
+    nulls = "FIRST" if term["null_order"] == "NULLS FIRST" else "LAST"
+    return f"{'DESC' if term['type'] == 'DESCENDING' else 'ASC'} NULLS {nulls}"
+
+
+def as_sql(given: object) -> Sql:
+    """A text as SQL without values. Raises TypeError for anything else."""
     if not isinstance(given, str | Sql):
         raise TypeError(f"expected SQL, as a string or sql(...); got {given!r:.100}")
     return Sql(given, {}) if isinstance(given, str) else given
 
 
-def _checked(tree: Tree, given: Sql, *, aggregates: bool = False, order: str = "") -> Expression:
+def checked(
+    tree: Tree, given: Sql, *, aggregates: bool = False, order: str = "", is_window: bool = False
+) -> Expression:
+    """The expression for the syntax tree of some SQL, or of a part of it. Raises BadQuery."""
     columns: dict[str, None] = {}
     unnests, is_random = False, _is_random(tree)
     for node in nodes_of(tree):
@@ -155,7 +162,8 @@ def _checked(tree: Tree, given: Sql, *, aggregates: bool = False, order: str = "
         path = node.get("column_names") or node.get("qualified_name", {}).get("path", [])[:-1]
         columns |= dict.fromkeys(path[:1])  # `name.lower()` refers to a column, too
         unnests |= function in _functions("unnest")
-        problem = _REFUSED.get(node["class"])
+        is_own_window = is_window and node is tree
+        problem = None if is_own_window else _REFUSED.get(node["class"])
         word = function or "".join(path).lower()
         is_until_today = function == "age" and len(node["arguments"]) + len(path[:1]) == 1
         if (
@@ -167,12 +175,15 @@ def _checked(tree: Tree, given: Sql, *, aggregates: bool = False, order: str = "
         is_macro = function in _functions("aggregate") and function in _functions("macro")
         if is_macro and node["arguments"][1:] and _is_random(node):
             problem = f"{function} would draw twice for a row: draw before, with with_columns"
-        if not problem and not aggregates and function in _functions("aggregate"):
-            problem = "an aggregate belongs in group_by(...).agg(...), which needs no keys"
+        if not (problem or aggregates or is_own_window) and function in _functions("aggregate"):
+            problem = (
+                "an aggregate belongs in group_by(...).agg(...), which needs no keys, or in a "
+                "window, as in sum(x) over ()"
+            )
         if problem:
             raise BadQuery(f"cannot use {given.text!r}: {problem}")
-    whole = _replaced(tree, lambda node: _value(node, given))
-    text = printed(_replaced(whole, _drawing_once) if is_random else whole)
+    whole = replaced(tree, lambda node: _value(node, given))
+    text = printed(replaced(whole, _drawing_once) if is_random else whole)
     shown = " ".join(given.text.split())
     uses = tuple(uses_in(tree, (ORDER,) if order else ()))
     return Expression(
@@ -195,8 +206,8 @@ def _drawing_once(node: Tree) -> Tree | None:
     if operand is None:
         return None
     name = quoted(f"peerdisco: drawn {operand['query_location']}")
-    body = _replaced(node, lambda one: parsed(name) if one == operand else None)
-    own, rest = (printed(_replaced(one, _drawing_once)) for one in (operand, body))
+    body = replaced(node, lambda one: parsed(name) if one == operand else None)
+    own, rest = (printed(replaced(one, _drawing_once)) for one in (operand, body))
     return parsed(f"list_transform([{own}], lambda {name}: {rest})[1]")
 
 
@@ -224,6 +235,8 @@ def _uses_in_node(node: Tree, within: tuple[str, ...]) -> Iterator[Use]:
         yield Use(path[0], (*path[1:], *keys), within)
     elif keys:
         yield from uses_in(inner, (word, *within))
+    elif node["class"] == "WINDOW":
+        yield from _uses_in_window(node, word)
     elif node.get("syntax_type") == "SINGLE_ARROW":
         yield from uses_in([node["lhs"], node["expr"]], ("->", *within))
     elif word == "lambda":
@@ -235,6 +248,17 @@ def _uses_in_node(node: Tree, within: tuple[str, ...]) -> Iterator[Use]:
         if word in _BY_ORDER:
             yield from uses_in(node["arguments"][1:], (ORDER, *within))
         yield from uses_in(list(node.values()), (word, *within))
+
+
+def _uses_in_window(node: Tree, word: str) -> Iterator[Use]:
+    subtracts = any(re.fullmatch(r"EXPR_\w+_RANGE", node[bound]) for bound in ("start", "end"))
+    arguments = node["arguments"]
+    yield from (Use(name, (), (word,)) for name in node["qualified_name"]["path"][:-1][:1])
+    yield from uses_in(arguments, (word,))
+    yield from uses_in(node["partitions"], ())
+    yield from uses_in(node["orders"], ("-",) if subtracts or word == "fill" else (ORDER,))
+    yield from uses_in([node["arg_orders"], arguments[1:] * (word in _BY_ORDER)], (ORDER,))
+    yield from uses_in([node["filter_expr"], node["start_expr"], node["end_expr"]], ("frame",))
 
 
 def _value(node: Tree, given: Sql) -> Tree | None:
@@ -263,7 +287,7 @@ def divided(results: tuple[Expression, ...]) -> Division | None:
         calls[text := printed(node)] = node
         return parsed(quoted(f"peerdisco: aggregate {list(calls).index(text)}"))
 
-    texts = tuple(printed(_replaced(parsed(one.text), reference)) for one in results)
+    texts = tuple(printed(replaced(parsed(one.text), reference)) for one in results)
     found, is_plain = [], True
     for text, node in calls.items():
         function = node["function_name"].lower().replace("mean", "avg")
@@ -336,14 +360,15 @@ def nodes_of(part: Any) -> Iterator[Tree]:
             yield from nodes_of(child)
 
 
-def _replaced(part: Any, replacement: Callable[[Tree], Tree | None]) -> Any:
+def replaced(part: Any, replacement: Callable[[Tree], Tree | None]) -> Any:
+    """A copy of a syntax tree, with other nodes where `replacement` returns one."""
     if isinstance(part, list):
-        return [_replaced(child, replacement) for child in part]
+        return [replaced(child, replacement) for child in part]
     if not isinstance(part, dict):
         return part
     if "class" in part and (other := replacement(part)) is not None:
         return other | {"alias": part["alias"]}
-    return {key: _replaced(child, replacement) for key, child in part.items()}
+    return {key: replaced(child, replacement) for key, child in part.items()}
 
 
 @cache

@@ -18,6 +18,7 @@ from peerdisco.errors import BadQuery
 
 _MOVING = frozenset(
     {"first", "last", "any_value", "arbitrary", "arg_min", "arg_max", "min_by", "max_by"}
+    | {"lag", "lead", "first_value", "last_value", "nth_value"}
     | {"list", "array_agg", "unnest", "unlist", "list_value", "struct_pack", "row", "map_values"}
     | {"struct_extract", "array_extract", "list_extract", "array_slice", "->", "json_extract"}
 )

@@ -6,7 +6,7 @@ import dataclasses
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import chain, repeat
+from itertools import chain, compress, repeat
 from typing import Any
 
 import cloudpickle
@@ -48,10 +48,18 @@ class Chunk(ManyRecords):
 
     Attributes:
         bare: The first row that was no dictionary, and has become the column `value`.
+        kept: For each row whether it is in a sample; None for all. The others only show types.
     """
 
-    def __init__(self, columns: dict[str, Any], count: int, bare: object = None) -> None:
-        self.columns, self.count, self.bare = columns, count, bare
+    def __init__(
+        self, columns: dict[str, Any], count: int, bare: object = None, kept: Any = None
+    ) -> None:
+        self.columns, self.count, self.bare, self.kept = columns, count, bare, kept
+
+    def sample(self) -> Chunk:
+        """The rows that are `kept`."""
+        kept = self.kept.tolist()
+        return Chunk({n: list(compress(v, kept)) for n, v in self.columns.items()}, sum(kept))
 
     def __len__(self) -> int:
         return self.count
@@ -227,3 +235,17 @@ def concatenated(tables: Sequence[pa.Table]) -> pa.Table:
         return tables[0]
     schema = unified(table.schema for table in tables)
     return pa.concat_tables(conformed(table, schema) for table in tables)
+
+
+def in_batches(tables: Iterable[pa.Table], rows: int) -> Iterator[pa.Table]:
+    """Tables of so many rows each; the last may have fewer."""
+    held: list[pa.Table] = []
+    count = 0
+    for table in tables:
+        held.append(table)
+        if (count := count + len(table)) >= rows:
+            whole, end = concatenated(held), count - count % rows
+            yield from (whole.slice(start, rows) for start in range(0, end, rows))
+            held, count = [whole[end:]], count - end
+    if count:
+        yield concatenated(held)

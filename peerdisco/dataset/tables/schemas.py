@@ -15,6 +15,8 @@ from peerdisco.errors import BadQuery
 
 VALUE = "value"
 """The column of rows that are no dictionaries."""
+HIDDEN = "peerdisco: "
+"""Begins the names of columns that only steps see."""
 FILLER = "peerdisco: no column"
 """Stands in where no column is needed, since SQL has no tables without any."""
 UNKNOWN = "peerdisco: any column"

@@ -1,0 +1,75 @@
+"""The names that people bring from pandas, polars, Spark and Ray, and our way for each."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NoReturn
+
+from peerdisco.client.warnings import did_you_mean
+
+DATASET_WAYS = {
+    "head first show display glimpse take_all": "take(10) gives a list of the first rows, and "
+    "limit(10) a dataset; print(ds.limit(10).collect()) shows them as a table",
+    "tail": 'use sort("t desc").take(10)',
+    "slice offset": "use limit(10, offset=20)",
+    "top_k nlargest nsmallest": 'use sort("x desc").limit(10)',
+    "with_column assign add_column mutate select_expr": 'use with_columns(total="price * amount")',
+    "with_column_renamed with_columns_renamed rename_columns": 'use rename(new="old")',
+    "select_columns": 'use select("a", "b")',
+    "drop_columns exclude": 'use drop("a", "b")',
+    "astype cast": 'use with_columns(x="x::double")',
+    "where query loc iloc": 'use filter("x > 1")',
+    "groupby": 'use group_by("shop").agg(total="sum(amount)")',
+    "agg aggregate sum mean min max std median": 'use group_by().agg(total="sum(amount)")',
+    "value_counts": 'use group_by("shop").agg(n="count(*)")',
+    "nunique n_unique": 'use group_by().agg(n="count(distinct x)"), or describe()',
+    "pivot pivot_table": 'use group_by("id").agg(a="sum(x) filter (kind = \'a\')")',
+    "fillna fill_null na": 'use with_columns(x="coalesce(x, 0)")',
+    "dropna drop_nulls drop_null": 'use filter("x is not null")',
+    "explode": 'use unnest("items")',
+    "drop_duplicates unique": 'use distinct(), or distinct("url", keep="fetched desc")',
+    "sort_values order_by": 'use sort("n desc", "name")',
+    "merge": 'use join(other, on="id")',
+    "cross_join": 'use join(other, how="cross")',
+    "join_asof merge_asof": 'use join(other, on="id", asof="t")',
+    "join_where": 'use join(other, on="id", where="t < t_r", suffix="_r")',
+    "concat append vstack union_all union_by_name": "use union(other)",
+    "rank cumsum cum_sum shift diff rolling over with_row_index": "use a window, as in "
+    'with_columns(total="sum(x) over (partition by shop order by t)")',
+    "apply map_rows rdd": "use map(function)",
+    "map_partitions map_in_pandas": 'use map_batches(function, format="pandas")',
+    "random_split train_test_split": "use split(0.8, 0.2, seed=1)",
+    "random_sample": "use sample(0.1, seed=1)",
+    "shuffle random_shuffle": 'use sort("random()")',
+    "to_pandas compute": "use collect().to_pandas()",
+    "to_polars": "use collect().to_polars()",
+    "to_arrow": "use collect().to_arrow()",
+    "iterrows iter_rows to_dicts to_pylist": "iterate over collect()",
+    "batches iter_batches iter_slices": 'use collect().batches(1024, "numpy")',
+    "to_csv write_csv sink_csv to_parquet write_parquet sink_parquet to_json save": "use "
+    'write("tag://name"), or write("file.csv")',
+    "dtypes print_schema collect_schema": "use schema",
+    "summary info": "use describe()",
+    "shape height": "use count() and columns",
+    "cache materialize": "use persist(), or pass cache=True to an action",
+    "repartition coalesce": "tasks are sized by their data; an action takes partitions=",
+}
+GROUPS_WAYS = {
+    "count size len": 'use agg(n="count(*)")',
+    "aggregate sum mean avg min max std median nunique": 'use agg(total="sum(amount)")',
+    "apply apply_in_pandas": 'use map_groups(function, format="pandas")',
+    "head first last": 'use distinct("key", keep="t desc"), or '
+    'filter("row_number() over (partition by key order by t) <= 3"), on the dataset',
+    "transform rank cumsum shift": "use a window on the dataset, as in "
+    'with_columns(total="sum(x) over (partition by shop order by t)")',
+}
+"""Our way, for names of which neither underscores nor letter case count."""
+
+
+def refuse_attribute(owner: object, name: str, ways: Mapping[str, str], other: str) -> NoReturn:
+    """Raise the AttributeError for a name, with our way; `other` is said if there is none."""
+    plain = name.replace("_", "").lower() if not name.startswith("_") else ""
+    way = next((way for names, way in ways.items() if plain in names.replace("_", "").split()), "")
+    own = [one for one in dir(type(owner)) if not one.startswith("_")]
+    hint = f": {way}" if way else did_you_mean(name, own) or other
+    raise AttributeError(f"{type(owner).__name__} has no {name!r}{hint}")

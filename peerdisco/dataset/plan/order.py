@@ -1,0 +1,63 @@
+"""Where rows have an order that no number of tasks changes, and `limit`, which depends on it.
+
+Rows keep the order of their source or of a sort until they are shuffled: a task gets its tables in
+the order of the tasks that sent them. Where they have none, their values stand in for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from peerdisco.dataset.plan.binding import node_of
+from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.python_steps import Limit
+from peerdisco.dataset.plan.sql_steps import BY_VALUES, Keys, Sort, SqlStep, Ties, Window
+from peerdisco.dataset.tables.schemas import lowered
+
+
+def in_order(node: Node, keys: Keys = (), *, as_written: bool = False) -> Node | None:
+    """A node's rows, of which those with equal keys come in a fixed order; None if they do not.
+
+    With `as_written`, that is the order of a source or a sort, and not that of a window.
+    """
+    step = node.step
+    if not node.inputs or (isinstance(step, Limit) and step.is_final):
+        return node
+    if isinstance(step, Sort):
+        is_total = BY_VALUES in step.order
+        return node if is_total else replace(node, step=Sort([*step.order, BY_VALUES]))
+    if isinstance(step, Window):
+        if step.ties is None or not lowered(step.keys) <= lowered(keys):
+            return None
+        if not as_written:
+            return node
+        return None if step.order else in_order(node.inputs[0], keys, as_written=True) and node
+    if len(node.inputs) > 1 or step.shuffle_keys(0) is not None:
+        return None
+    kept = tuple(key for key in keys if isinstance(step, SqlStep) and step.keeps(key.lower()))
+    given = in_order(node.inputs[0], kept, as_written=as_written)
+    return given and node.over(given)
+
+
+def limited(rows: Node, table: Node, count: int, offset: int) -> Node:
+    """Some of a dataset's rows, by their places; `table` has the same rows with their types."""
+    ordered = in_order(rows) or node_of(Sort([BY_VALUES]), table)
+    first = node_of(Limit(count + offset), ordered)
+    return node_of(Limit(count, offset, is_final=True), first)
+
+
+def relying_on_order(root: Node) -> set[Node]:
+    """The nodes that must get their rows in the order in which these were made."""
+
+    def back_from(node: Node) -> Iterator[Node]:
+        yield node
+        while len((node := node.inputs[0]).inputs) == 1 and node.step.shuffle_keys(0) is None:
+            yield node
+
+    def relies(node: Node) -> bool:
+        if isinstance(node.step, Window):
+            return node.step.ties is Ties.BY_PLACE
+        return isinstance(node.step, Limit) and node.step.is_final
+
+    return {one for node in filter(relies, walk(root)) for one in back_from(node)}
