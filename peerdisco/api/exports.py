@@ -24,6 +24,7 @@ from peerdisco.api.storage.tags import ENTRY_BYTES, TagsApi
 from peerdisco.coordination import Coordination
 from peerdisco.coordination.state.messages import DoneBatch, DoneRequest
 from peerdisco.spec.export_messages import IMAGE_BYTES_MAX, IMAGE_HEAD_BYTES, Export, image_type
+from peerdisco.spec.table_changes import parsed
 from peerdisco.spec.written_output import COMMIT, EXTENSIONS, FORMATS, is_part
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
@@ -345,8 +346,12 @@ def _listed(entries: Sequence[Sequence[str]], attributes: Mapping[str, str]) -> 
 
 
 def _are_parts(files: Sequence[StoredFile]) -> bool:
+    """Whether files are one job's parts, and those appended since. Partitions would be lost."""
     names = [file.content_name for file in files]
-    return all(map(is_part, names)) and len({name.rpartition("-")[2] for name in names}) == 1
+    parts = [part for name in names if is_part(name) and (part := parsed(name))]
+    marks = {part.mark for part in parts if not part.write}
+    forms = {name.rpartition(".")[2] for name in names}
+    return len(parts) == len(names) and len(marks) <= 1 and len(forms) == 1
 
 
 def _of_files(tag: str, files: Sequence[StoredFile]) -> Exported:

@@ -60,6 +60,8 @@ from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.parquet_folders import EXTENSION, Folder, LongFolders, folder_of
 from peerdisco.client.storage.parts import PartCache, TagFile
+from peerdisco.spec.table_folders import is_partition
+from peerdisco.spec.written_output import is_part
 from peerdisco_common.addresses import format_address
 from peerdisco_common.rest.messages import BlobView, TagView
 
@@ -244,14 +246,17 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         """
         with suppress(NoFile, BadInput, TokenNeeded):
             names = self._folder(path, tag).files if path and _shows_folders.get() else {}
-            if len(names) > 1 and not self._has_children(path):
+            has_partitions = any("/" in name and not path.endswith(name) for name in names)
+            if (len(names) > 1 or has_partitions) and not self._has_children(path):
                 return [f"{path}/{name}" for name in names]
         return []
 
     def _file_of_folder(self, path: str) -> TagView | None:
         """A Parquet file in a tag, as if it were the tag's only entry; None if there is none."""
-        parent, _, name = path.rpartition("/")
-        if parent and name.endswith(EXTENSION):
+        *folders, name = path.split("/")
+        while folders and is_partition(folders[-1]) and is_part(name.rpartition("/")[2]):
+            name = f"{folders.pop()}/{name}"
+        if (parent := "/".join(folders)) and name.endswith(EXTENSION):
             with suppress(NoFile, BadInput, TokenNeeded):
                 tag, files = self._long_folders.having(parent, name) or self._folder(parent)
                 if name in files:
@@ -324,8 +329,8 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         """Copy a file to this machine, or a folder of Parquet files."""
         super().get_file(rpath, lpath, *args, **kwargs)
         if isinstance(lpath, str | os.PathLike) and os.path.isdir(lpath):
-            for file in self._files_in(self._strip_protocol(rpath)):
-                super().get_file(file, os.path.join(lpath, file.rpartition("/")[2]))
+            for file in self._files_in(folder := self._strip_protocol(rpath)):
+                super().get_file(file, os.path.join(lpath, file.removeprefix(f"{folder}/")))
 
     @_folders(shown=False)
     def put(

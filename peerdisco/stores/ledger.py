@@ -19,6 +19,11 @@ from peerdisco.stores.store import Store
 
 LISTINGS_MAX = 8
 """How often a folder is listed while jobs commit into it."""
+COPIED = (
+    f"which was copied there, or whose {SUCCESS} or {WRITES} is gone. Nothing was written: read "
+    "the files, and write them to a new folder first"
+)
+"""Refuses a part that no failed job has left, and whose rows a ledger would hide."""
 
 
 class Ledger(NamedTuple):

@@ -133,6 +133,7 @@ def _options(spec: JobSpec) -> Iterator[tuple[str, str]]:
     yield "sort", "total" if spec.by_ranges else ""
     yield "output", spec.output
     yield "output_format", spec.output_format
+    yield "mode", spec.output_change.mode if spec.output_change else ""
     yield "save", "yes" if spec.save_results else ""
     yield "temporary", "yes" if spec.temporary else ""
     yield "retries", "" if options.retries is None else str(options.retries)

@@ -39,7 +39,7 @@ from peerdisco.spec.written_output import (
     shown,
     without_credentials,
 )
-from peerdisco.stores.ledger import Ledger, read_ledger
+from peerdisco.stores.ledger import COPIED, Ledger, read_ledger
 from peerdisco.stores.urls import locate, open_store
 from peerdisco_common.codec import decode
 from peerdisco_common.plural import plural
@@ -148,11 +148,15 @@ def _entries(cluster: Cluster, name: str) -> tuple[int, Sequence[Sequence[str]]]
 
 
 def parts_in(cluster: Cluster, output: str) -> dict[str, Sequence[str]]:
-    """The URLs of each committed part of an output, by its path. Raises BadInput."""
+    """The URLs of each committed part of an output, by its path. Raises BadInput, BadJob."""
     if is_tag(output):
         entries = _entries(cluster, tag_name(output))[1]
         return {file.name: one for one in entries if (file := file_name(one))}
-    return {path: (_within(output, path),) for path in _ledger(output).parts}
+    ledger = _ledger(output)
+    is_copy = ledger.uncommitted and TEMPORARY not in _files(f"{output.rstrip('/')}/")[0]
+    if is_copy and not _ledger(output).records:  # as the commit would find, after all the work
+        raise BadJob(f"the output {shown(output)} has {ledger.uncommitted[0]}, {COPIED}")
+    return {path: (_within(output, path),) for path in ledger.parts}
 
 
 def written_table(entry: str | Path) -> list[str] | None:

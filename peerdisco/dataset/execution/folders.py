@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import pairwise
 
 import pyarrow as pa
-from pyarrow import compute, types
+from pyarrow import compute, parquet, types
 
 from peerdisco.dataflow.columns.folders import folder_of, note_of, noted
+from peerdisco.dataflow.columns.tables import for_parquet
 from peerdisco.dataset.tables.schemas import (
     UNKNOWN,
     common_of,
     conformed,
+    empty,
     field_of,
     lowered,
     names_of,
+    unified,
     visible,
 )
 from peerdisco.errors import BadQuery
@@ -38,11 +43,11 @@ class Layout:
 
     def note(self, schema: pa.Schema, *, has_rows: bool) -> bytes:
         """The note of the parts for rows of a schema. Raises BadQuery."""
+        own = _as_stored(visible(schema), lowered(self.partition_by))
         if self.target:
             if UNKNOWN not in schema.names:
-                _check_fits(visible(schema), noted(self.target)[0])
+                _check_fits(own, noted(self.target)[0])
             return self.target
-        own = visible(schema)
         fields = [field_of(own, name) for name in self.partition_by]
         if len(fields) == len(own):
             if UNKNOWN not in schema.names:
@@ -70,6 +75,24 @@ class Layout:
             # A slice would hold all the table's memory, and count as that.
             is_whole = end - start == len(table)
             yield folder, note, others if is_whole else others.take(pa.arange(start, end))
+
+
+@lru_cache(1)
+def _as_stored(schema: pa.Schema, keys: frozenset[str]) -> pa.Schema:
+    """A schema with the types that `read` will give: Parquet has no seconds, for example."""
+
+    def as_stored(field: pa.Field) -> pa.Field:
+        if field.name.lower() in keys or not (
+            types.is_temporal(field.type) or field.type.num_fields
+        ):
+            return field
+        file = pa.BufferOutputStream()
+        with suppress(ValueError, pa.ArrowException):  # the writer explains it
+            parquet.write_table(for_parquet(empty(pa.schema([field]))), file)
+            return unified([parquet.read_schema(pa.BufferReader(file.getvalue()))]).field(0)
+        return field
+
+    return pa.schema(map(as_stored, schema))
 
 
 def _folder(column: str, value: pa.Scalar) -> str:

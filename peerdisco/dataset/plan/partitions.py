@@ -74,6 +74,8 @@ def skip_folders(root: Node, listed: Callable[[Source], list[File]]) -> Node:
         excluded = _excluded(source.folders, schema, conjunction(conditions))
         files = listed(source)  # as for any action; those that have come since `read` are kept
         kept = [file.given for file in files if file.name not in excluded]
+        if len(kept) == len(files):
+            return node
         names = ", ".join(dict.fromkeys(name for one in conditions for name in one.columns))
         skipped = f"skip {len(files) - len(kept)} of {len(files)} files by the folders of {names}"
         return replace(node, source=replace(source, inputs=kept, skipped=skipped))

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from peerdisco.spec.table_changes import APPEND, REPLACE, Misfit, PartName, Write, parsed
 from peerdisco.spec.written_output import SUCCESS, TEMPORARY, WRITES, is_mark, mark_of, shown
-from peerdisco.stores.ledger import Ledger, read_ledger
+from peerdisco.stores.ledger import COPIED, Ledger, read_ledger
 from peerdisco.worker.loading import BadFunctions, WorkerFailed
 from peerdisco.worker.output.folder import Folder, batches
 from peerdisco_common.codec import Message, decode, encode
@@ -61,8 +61,8 @@ class ChangedFolder(Folder):
             yield from self._apply(claim, parts, prepared, attempt)
         except Exception:
             if not self._is_done():  # else another attempt was first
-                with suppress(WorkerFailed):
-                    self.remove(f"{CLAIM}{attempt}")
+                with suppress(WorkerFailed):  # the file stays, to say whose the moved parts are
+                    self._save(f"{self._own}/{CLAIM}{attempt}", b"", attempt)
                 raise
         ledger = self._ledger()
         if self._record not in ledger.records:
@@ -82,7 +82,7 @@ class ChangedFolder(Folder):
     ) -> Iterator[None]:
         # In this order, since a job claims before it moves parts, and until it has its record.
         left = self._ledger().uncommitted
-        claims = self._claims()
+        staging, claims = self._names(TEMPORARY), self._claims()
         ledger = self._ledger()
         if self._is_done():
             return
@@ -100,8 +100,12 @@ class ChangedFolder(Folder):
                     f"it has died, resume or purge it, or delete {TEMPORARY}/{mark} in the folder"
                 )
         for path in sorted(set(left) & set(ledger.uncommitted)):
-            if (part := parsed(path)) and part.mark not in claims and self._is_stale(part, claim):
+            if (part := parsed(path)) is None or part.mark in claims:
+                continue
+            if self._is_stale(part, claim):
                 removed.add(path)
+            elif part.mark not in staging:
+                raise BadFunctions(f"the output {shown(self._url)} has {path}, {COPIED}")
         yield from self._move_in({path: parts[path] for path in added}, prepared)
         self._require(added, self._present())
         if not self._is_done():
@@ -135,7 +139,8 @@ class ChangedFolder(Folder):
             for name in self._names(f"{TEMPORARY}/{mark}") if is_other else ():
                 if name.startswith(CLAIM):
                     with self._explained(), suppress(FileNotFoundError):
-                        found[mark] = decode(self._store.read(f"{TEMPORARY}/{mark}/{name}"), Claim)
+                        if data := self._store.read(f"{TEMPORARY}/{mark}/{name}"):
+                            found[mark] = decode(data, Claim)
         return found
 
     def _unclaimed(self) -> list[str]:

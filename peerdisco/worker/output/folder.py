@@ -298,7 +298,7 @@ def _is_known(path: str) -> bool:
     if first == WRITES or any(name.startswith(".") for name in (first, *rest)):
         return True
     if first == TEMPORARY:
-        return is_mark(rest[0])
+        return not rest or is_mark(rest[0])
     return parsed(path) is not None or (not rest and is_marker(first))
 
 

@@ -2,6 +2,7 @@
 
 import datetime as dt
 import os
+import shutil
 import warnings
 from decimal import Decimal
 
@@ -124,6 +125,23 @@ def test_rows_that_fit_get_the_columns_of_the_target(tmp_path):
     write([{"note": None, "N": 2, "day": DAYS[1]}], tmp_path, mode="append")
     assert 1 == len({parquet.read_schema(one) for one in tmp_path.rglob("*.parquet")})
     assert [0.5, 2.0] == numbers(tmp_path)
+
+
+def test_types_that_parquet_changes_fit_as_written_and_as_read(tmp_path):
+    times = {"s": pa.array([1], pa.timestamp("s")), "d": pa.array([0], pa.date64())}
+    table = pa.table({"day": pa.array(["a"]).dictionary_encode(), "n": [1], "l": [[1]], **times})
+    write(table, tmp_path)
+    write(read(tmp_path), tmp_path, mode="append")
+    write(table, tmp_path, mode="append")
+    assert [1, 1, 1] == numbers(tmp_path)
+
+
+def test_parts_that_were_copied_into_a_folder_are_not_hidden_by_an_append(tmp_path):
+    write(days((0, 1)), tmp_path / "t")
+    shutil.copytree(tmp_path / "t/day=2026-01-01", tmp_path / "copy/day=2026-01-01")
+    with pytest.raises(BadJob, match="which was copied there"):
+        write(days((1, 2)), tmp_path / "copy", mode="append")
+    assert [1] == seen_by_others(tmp_path / "copy") == numbers(tmp_path / "copy")
 
 
 @pytest.mark.parametrize("is_learnt", [False, True])

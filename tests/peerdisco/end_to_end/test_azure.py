@@ -9,7 +9,7 @@ from peerdisco.stores.urls import open_store
 from peerdisco.worker.loading import WorkerFailed
 from peerdisco.worker.output.folder import Folder
 from tests.azurite import PROGRAM, azurite
-from tests.peerdisco.end_to_end.test_object_stores import run, write
+from tests.peerdisco.end_to_end.test_object_stores import check_partitions_and_appends, run, write
 
 pytestmark = pytest.mark.slow
 PART = "part-00000-0123abcd.txt"
@@ -154,3 +154,8 @@ def test_a_commit_goes_on_with_the_copy_that_another_gave_up(place, copies, monk
     copies.ending = "success"
     commit()
     assert {"_SUCCESS": f"{PART}\n".encode(), PART: b"rows"} == place.contents()
+
+
+def test_a_table_is_partitioned_and_added_to(place):
+    check_partitions_and_appends(place.url)
+    assert 4 == sum(not name.startswith(("_SUCCESS", "_writes/")) for name in place.contents())

@@ -7,6 +7,7 @@ import uuid
 
 import pytest
 
+import peerdisco
 from peerdisco import DDFS, Backups, Job, PeerdiscoError
 from peerdisco.client.backup.folders import BackupTarget
 from peerdisco.stores.urls import open_store
@@ -99,6 +100,27 @@ def test_an_output_is_written_replaced_read_and_saved(place, name):
     assert [("ada\t1", 1), ("ben\t1", 1)] == [(line.strip(), n) for line, n in read.result()]
     run(["raw://x"]).result().save(f"{place.url}/{name}.txt")
     assert b"x\t1\n" == place.read(f"{name}.txt")
+
+
+def check_partitions_and_appends(url):
+    pytest.importorskip("duckdb")
+    rows = [{"n": n, "shop": shop} for n, shop in enumerate(["007", "a/b %", None, ""])]
+    steps = [
+        ("replace", None, rows[:1], rows[:1]),
+        ("append", None, rows[1:2], rows[:2]),
+        ("replace", "shop", rows[1:], rows[1:]),
+        ("append", "shop", rows[:2], [*rows[:2], *rows[1:]]),
+        ("replace_partitions", "shop", rows[1:2], rows),
+    ]
+    for mode, by, written, expected in steps:
+        peerdisco.from_items(written).write(url, partition_by=by, mode=mode, runner="inline")
+        assert expected == list(peerdisco.read(f"{url}/").sort("n").collect(runner="inline"))
+    assert 1 == peerdisco.read(f"{url}/").filter("shop = 'a/b %'").count(runner="inline")
+
+
+def test_a_table_is_partitioned_and_added_to(place):
+    check_partitions_and_appends(f"{place.url}/out")
+    assert 4 == sum(not name.startswith(("_SUCCESS", "_writes/")) for name in place.objects("out/"))
 
 
 @pytest.mark.parametrize("breaks", [False, True])

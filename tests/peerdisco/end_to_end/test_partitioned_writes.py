@@ -10,6 +10,7 @@ import pytest
 pytest.importorskip("duckdb")
 
 import duckdb
+import fsspec
 
 from peerdisco import DDFS, BadInput, JobError, from_items, read
 from tests.peerdisco.end_to_end.test_written_output import as_one_file
@@ -39,6 +40,10 @@ def test_a_tag_is_partitioned_added_to_and_read_by_others(cluster, three, peerdi
     peerdisco("ddfs", "pull", "parted:shops", str(tmp_path), peer=three[0].http)
     pulled = duckdb.sql(f"FROM '{tmp_path}/**/*.parquet' ORDER BY n").to_arrow_table()
     assert expected == pulled.to_pylist()
+    with duckdb.connect() as connection:
+        connection.register_filesystem(fsspec.filesystem("ddfs", peer=three[0].http))
+        found = connection.sql("FROM 'ddfs://parted/shops/**/*.parquet' ORDER BY n")
+        assert expected == found.to_arrow_table().to_pylist()
     with pytest.raises(BadInput, match="one of several Parquet files"):
         as_one_file(DDFS(cluster), "parted:shops")
 
