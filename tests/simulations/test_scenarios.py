@@ -7,7 +7,7 @@ from peerdisco_gossip.detector import Detector
 from peerdisco_sim.campaign.campaign import scenario_runs
 from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.campaign.runner import digest_elsewhere
-from peerdisco_sim.run.schedule import WorkloadSpec
+from peerdisco_sim.run.schedule import Fault, WorkloadSpec
 
 
 def schedule(name, seed, nodes=None):
@@ -22,6 +22,15 @@ def test_an_output_is_written_once_although_its_coordinator_is_killed():
     outcome = execute(replace(plain, workloads=(work,), faults=(kill,)))
     assert () == outcome.failures
     assert {"kill": 1} == outcome.fired
+    assert outcome.operations
+
+
+def test_two_writers_append_once_although_coordinators_die_amid_their_commits():
+    work = WorkloadSpec("appends", {"jobs_max": 4, "pause_s": 0.01})
+    kills = [Fault(at, "kill", "coordinator:committing", {"back_s": 0.3}) for at in (0.1, 1.0)]
+    outcome = execute(replace(schedule("mapreduce", 1, 3), workloads=(work,), faults=tuple(kills)))
+    assert () == outcome.failures
+    assert outcome.fired["kill"]
     assert outcome.operations
 
 

@@ -71,8 +71,7 @@ async def _change(
             raise
         kept = [one for one, path in zip(present, names, strict=True) if path not in removed]
         try:
-            if added:
-                await _replace(tags, spec, [*kept, *entries(added)], version)
+            await _replace(tags, spec, [*kept, *(entries(added) if added else ())], version)
             return
         except Conflict:
             if tries == RACES_MAX:
