@@ -150,7 +150,7 @@ def test_each_selector_finds_a_node_at_work():
     ]
     faults = [Fault(0.5, "join"), *pauses, Fault(2.5, "kill", "leader:layout")]
     work = (WorkloadSpec("ingest", {"jobs_max": 3}), WorkloadSpec("tags"))
-    work += (WorkloadSpec("dirty", {"jobs_max": 3, "pause_s": 0.1}),)
+    work += (WorkloadSpec("scatter", {"jobs_max": 3, "pause_s": 0.1}),)
     outcome = run(*faults, work=work, nodes=5)  # enough for a `source`, which must be idle
     assert len(SELECTORS) == outcome.fired.get("pause", 0), outcome.missed
 

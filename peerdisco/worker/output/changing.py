@@ -3,7 +3,7 @@
 An attempt *claims* what it will change, moves its parts in, writes its record, and deletes what it
 replaces. Any step can be repeated, also by two attempts at once, since nothing is ever moved out.
 A claim is written before those of others are read, so of two jobs in conflict at least one gives
-way. It lasts as long as the attempt, or if that dies, as the job's temporary files.
+way. It lasts as long as the job's temporary files, but is emptied if the job is refused.
 """
 
 from __future__ import annotations
@@ -56,12 +56,16 @@ class ChangedFolder(Folder):
     ) -> Iterator[None]:
         new = [one for one in map(parsed, parts) if one]
         claim = Claim(self._write, new[0].kind, tuple(dict.fromkeys(one.folder for one in new)))
+        # Listed before the record, after which the folder may have the next job's files.
+        unclaimed = self._unclaimed() if self._write.change.mode == REPLACE else []
+        if self._is_done():
+            unclaimed = []
         try:
             self._save(f"{self._own}/{CLAIM}{attempt}", encode(claim), attempt)
             yield from self._apply(claim, parts, prepared, attempt)
-        except Exception:
+        except Exception as error:
             if not self._is_done():  # else another attempt was first
-                with suppress(WorkerFailed):  # the file stays, to say whose the moved parts are
+                if isinstance(error, BadFunctions):  # no retry will need the parts that are moved
                     self._save(f"{self._own}/{CLAIM}{attempt}", b"", attempt)
                 raise
         ledger = self._ledger()
@@ -69,7 +73,6 @@ class ChangedFolder(Folder):
             warn(ALREADY_DONE)
         yield from self._tidy(ledger, attempt)
         try:
-            unclaimed = self._unclaimed() if self._write.change.mode == REPLACE else ()
             self._clear([*self._earlier, *unclaimed, self._mark])
         except WorkerFailed as error:
             warn(f"the output is complete, but its {TEMPORARY} stays and takes space: {error}")

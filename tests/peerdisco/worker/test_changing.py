@@ -11,6 +11,7 @@ pytest.importorskip("fsspec")
 
 from fsspec.implementations.local import LocalFileSystem
 
+from peerdisco.jobpack import new_spec
 from peerdisco.messages import TableChange
 from peerdisco.spec.table_changes import APPEND, MODES, REPLACE, REPLACE_PARTITIONS, Write, parsed
 from peerdisco.stores.ledger import read_ledger
@@ -119,6 +120,11 @@ def turns(monkeypatch):
         monkeypatch.setattr(Store, name, waiting)
     monkeypatch.setattr("os.fsync", lambda _: None)
     return turns, draws
+
+
+def test_nodes_that_would_take_an_append_for_a_replacement_do_not_get_it():
+    options = {"output": "tag://t", "output_change": TableChange(APPEND)}
+    assert 5 <= new_spec("append", (), options).wire
 
 
 def test_two_writes_and_their_backups_leave_what_one_order_of_them_would(tmp_path, turns):
