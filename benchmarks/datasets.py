@@ -26,6 +26,8 @@ says how the peers are installed. The last line is one JSON object, with null fo
     csv        csv_x_duckdb             a filter and a group-by over 1 GB of orders, without
                                         schema=, over DuckDB alone on the same file
     jsonl      jsonl_x_duckdb           the same over 1 GB of JSON lines
+    window     window_x_duckdb          the top 3, and a running total, for each of a million keys
+                                        in 30 million rows, over DuckDB alone: the larger ratio
 """
 
 from __future__ import annotations
@@ -47,6 +49,7 @@ from common_parts.session import summary
 from common_parts.system import WORK_S_MAX, System, SystemFailed
 from common_parts.usage import Usage
 from datasets_parts.data import TIMED, generate
+from datasets_parts.events import WINDOWS, make_events
 from datasets_parts.orders import make_orders, make_three_orders
 from datasets_parts.queries import WORST_ORDER
 from datasets_parts.statements import STATEMENTS
@@ -60,7 +63,7 @@ TINY_TIMES = 5
 KEYS = ("tpch_equal", "tpch_x_peer", "tpch_x_duckdb", "tpch_x_duckdb_unhinted")
 KEYS += ("tpch_x_dask_unhinted", "tpch_x_sail", "tpch22_x_sail")
 KEYS += ("worst_order_x_best", "tiny_query_x_job")
-KEYS += ("words_x_job", "spill_worker_mb", "csv_x_duckdb", "jsonl_x_duckdb")
+KEYS += ("words_x_job", "spill_worker_mb", "csv_x_duckdb", "jsonl_x_duckdb", "window_x_duckdb")
 Figures = dict[str, Any]
 
 
@@ -162,6 +165,15 @@ def jsonl(options: Any) -> Figures:
     return _orders(options, "jsonl")
 
 
+def window(options: Any) -> Figures:
+    """Rank and sum within many small partitions."""
+    make_once(folder := options.inputs / f"events-{options.size:g}", make_events, options.size)
+    works = dict.fromkeys(WINDOWS, "")
+    runs = compare(PACKAGE, folder, works, (JUDGE, OURS), options.rounds, options.limit)
+    ratios = [ratio(runs, work, [JUDGE]) for work in works]
+    return {"window_x_duckdb": max(ratios) if all(ratios) else None}
+
+
 def _orders(options: Any, form: str) -> Figures:
     make_once(folder := options.inputs / f"orders-{options.size:g}", make_orders, options.size)
     runs = compare(PACKAGE, folder, {form: ""}, (JUDGE, OURS), options.rounds, options.limit)
@@ -205,7 +217,7 @@ def _mean(runs: Runs, others: Sequence[str]) -> float | None:
 
 def main() -> None:
     """Measure and print the results."""
-    every = equal, tpch, unhinted, all22, worst, tiny, words, spill, csv, jsonl
+    every = equal, tpch, unhinted, all22, worst, tiny, words, spill, csv, jsonl, window
     parts = {part.__name__: part for part in every}
     parser = comparison_parser(__doc__, parts, PEERS, WORK_S_MAX)
     parser.add_argument("--queries", type=among(STATEMENTS), default=list(STATEMENTS))

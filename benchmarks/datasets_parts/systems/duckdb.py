@@ -12,6 +12,7 @@ import duckdb
 from common_parts.clusters import PROCESSORS
 from common_parts.session import Work
 from datasets_parts.data import TABLES, cells
+from datasets_parts.events import CHECKS, WINDOWS
 from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
 from datasets_parts.statements import STATEMENTS
 
@@ -28,6 +29,10 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         source = f"'{path_of(data, form)}'"
         return answer(f"from {source} select {columns} where {CONDITION} group by all order by all")
 
+    def window(text: str, kept: str) -> list[Any]:
+        found = f"from '{data}/events-*.parquet' select *, {text} as result qualify {kept}"
+        return answer(f"from ({found}) select {', '.join(CHECKS.values())}")
+
     with duckdb.connect(config={"threads": PROCESSORS}) as database:
         database.execute("set enable_progress_bar = false")
         for table in TABLES:
@@ -36,4 +41,5 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         yield {
             **{name: partial(answer, text) for name, text in STATEMENTS.items()},
             **{form: partial(orders, form) for form in ROW_BYTES},
+            **{name: partial(window, *texts) for name, texts in WINDOWS.items()},
         }

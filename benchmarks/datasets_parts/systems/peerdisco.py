@@ -13,6 +13,7 @@ from common_parts.clusters import peerdisco_cluster
 from common_parts.readme_program import map, reduce  # noqa: A004
 from common_parts.session import Work
 from datasets_parts.data import cells
+from datasets_parts.events import CHECKS, WINDOWS
 from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
 from datasets_parts.queries import QUERIES, WORST_ORDER, Database
 from jobs_parts.data import files
@@ -49,6 +50,11 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         kept = read(f"file://{path_of(data, form)}", peer=peers).filter(CONDITION)
         return cells(sorted(kept.group_by(*KEYS).agg(**AGGREGATES).collect().rows()))
 
+    def window(text: str, kept: str) -> list[Any]:
+        urls = [path.as_uri() for path in sorted(data.glob("events-*.parquet"))]
+        found = read(urls, peer=peers).with_columns(result=text).filter(kept)
+        return cells(found.group_by().agg(**CHECKS).collect().rows())
+
     def words() -> dict[str, int]:
         every = read(WORDS, "text", peer=peers).flat_map(str.split)
         return dict(every.group_by("value").agg(n="count(*)").collect().rows())
@@ -66,6 +72,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
             **{f"{name}_unhinted": partial(query, name, False) for name in QUERIES},
             **{form: partial(orders, form) for form in ROW_BYTES},
             **{f"{name}_worst": partial(worst, name) for name in WORST_ORDER},
+            **{name: partial(window, *texts) for name, texts in WINDOWS.items()},
             "tiny_query": tiny_query,
             "tiny_job": tiny_job,
             "words": words,

@@ -15,6 +15,7 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.dataset.execution.drawing import drawn
+from peerdisco.dataset.execution.keys import count_keys
 from peerdisco.dataset.execution.learning import Bindings, noting, noting_shapes, settled
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
@@ -30,15 +31,18 @@ from peerdisco.dataset.plan.python_steps import (
     Tabulate,
     without_misfits,
 )
-from peerdisco.dataset.plan.sql_steps import SqlStep, over
+from peerdisco.dataset.plan.sql_steps import SqlStep, Window, over
 from peerdisco.dataset.sql.engine import Query, Stream
-from peerdisco.dataset.tables.rows import PICKLES, pickled, rows_of, unpickled
+from peerdisco.dataset.tables.rows import PICKLES, beginning, pickled, rows_of, unpickled
 from peerdisco.dataset.tables.schemas import UNKNOWN, conformed, empty, narrowed, unified
 from peerdisco.functions.bad_records import are_allowed, set_aside
 from peerdisco.functions.findings import findings
 from peerdisco.functions.task import values_with
 from peerdisco.worker.failed_record import VALUE_CHARACTERS_MAX, record_text
 from peerdisco.worker.inputs.reduce_input import ReduceInput
+
+TRIAL_BYTES, KEPT_SHARE_MAX = 32 << 20, 0.5
+"""Before a shuffle, a task chooses the best rows only if of its first ones at most half stay."""
 
 
 class Evaluation:
@@ -139,6 +143,8 @@ class Evaluation:
             return map(partial(self._as_read, node, step), read) if node.is_typed else read
         given = node.inputs[0]
         match step:
+            case Window(best=int()):
+                return self._best_rows(node, step)
             case SqlStep():
                 return self._by_types(node) if node.is_learning else self._run(self._query(node))
             case RowFunction() if not node.gives_rows:
@@ -257,6 +263,20 @@ class Evaluation:
             return self._decoded(step)
         return self._read(node)
 
+    def _best_rows(self, node: Operator, step: Window) -> Iterator[pa.Table]:
+        """Keep the best rows of each group; or all, if the first show that a sort would not pay."""
+        binding, tables = self._binding(node), iter(self._read(node.inputs[0]))
+        first, _ = beginning(tables, TRIAL_BYTES)
+        best, rows, tables = step.best or 0, sum(map(len, first)), chain(first, tables)
+        if step.keys and best * count_keys(first, step.keys) > KEPT_SHARE_MAX * rows:
+            yield from map(partial(conformed, schema=binding.schema), tables)
+        else:
+            yield from self._statement(binding, tables)
+
+    def _statement(self, binding: Binding, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
+        streams = {"t": Stream(binding.inputs[0], tables)}
+        return self._run(Query(binding.schema, over(binding.statement, ["t"]), streams))
+
     def _by_types(self, node: Operator) -> Iterator[pa.Table]:
         """Aggregate rows whose types are still being learnt, and begin anew when these widen."""
         schema = seen = pa.schema([])
@@ -271,8 +291,7 @@ class Evaluation:
             given = {node.inputs[0]: known.append(pa.field(UNKNOWN, pa.null()))}
             binding = bound(node, self._session.engine, given.get)
             assert binding is not None
-            streams = {"t": Stream(binding.inputs[0], tables)}
-            yield from self._run(Query(binding.schema, over(binding.statement, ["t"]), streams))
+            yield from self._statement(binding, tables)
 
     def _reject(self, node: Operator, error: Exception, record: Any) -> None:
         """Set a record aside, or raise; with its line or row, unless a step has read ahead."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from decimal import Decimal
 from itertools import chain
 from typing import Any
@@ -42,6 +43,12 @@ def without_null_keys(table: pa.Table, keys: list[str]) -> pa.Table:
 def hashes_of(table: pa.Table, names: Keys | None) -> Any:
     """For each row 32 bits that are equal if the keys are, in an array of numpy."""
     return partitions_of(*keyed(table, names), 1 << 32)
+
+
+def count_keys(tables: Iterable[pa.Table], names: Keys) -> int:
+    """About how many different keys some tables have."""
+    hashes = (hashes_of(table, names) for table in filter(len, tables))
+    return len(pa.chunked_array(map(pa.array, hashes), pa.uint32()).unique())
 
 
 def _hash(value: Any) -> int | None:

@@ -18,6 +18,7 @@ import pyarrow as pa
 from peerdisco.dataset.execution.keys import hashes_of
 from peerdisco.dataset.execution.spool import deserialized, serialized
 from peerdisco.dataset.plan.exchanges import LargeSide, Limits, SmallSide
+from peerdisco.dataset.tables.rows import beginning
 from peerdisco.functions.contributions import contribute, contributions, room, total
 
 SPARED_BYTES = 1 << 20
@@ -46,7 +47,7 @@ def contributing(side: SmallSide, tables: Iterable[pa.Table]) -> Iterator[pa.Tab
     """
     limits, tables = side.limits, iter(tables)
     most = min(limits.rows or 0, limits.task) if is_broadcast(limits) else 0
-    held, size = _beginning(tables, most)
+    held, size = beginning(tables, most)
     if not held:
         return
     if is_broadcast(limits) and size <= most and _fits(data := _encoded(held)):
@@ -55,15 +56,6 @@ def contributing(side: SmallSide, tables: Iterable[pa.Table]) -> Iterator[pa.Tab
     else:
         _pass_limit(limits.rows_name, limits.rows)
         yield from _contributing_keys(side, chain(held, tables))
-
-
-def _beginning(tables: Iterator[pa.Table], most: int) -> tuple[list[pa.Table], int]:
-    """Take tables until they are larger than this, or all; return them and their size."""
-    held, size = [], 0
-    while size <= most and (table := next(tables, None)) is not None:
-        held.append(table)
-        size += table.nbytes
-    return held, size
 
 
 def _contributing_keys(side: SmallSide, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:

@@ -249,3 +249,12 @@ def in_batches(tables: Iterable[pa.Table], rows: int) -> Iterator[pa.Table]:
             held, count = [whole[end:]], count - end
     if count:
         yield concatenated(held)
+
+
+def beginning(tables: Iterator[pa.Table], most: int) -> tuple[list[pa.Table], int]:
+    """Take tables until they are larger than this, or all; return them and their size."""
+    held, size = [], 0
+    while size <= most and (table := next(tables, None)) is not None:
+        held.append(table)
+        size += table.nbytes
+    return held, size

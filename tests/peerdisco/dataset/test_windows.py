@@ -128,6 +128,13 @@ def test_the_best_of_each_group_begin_before_the_shuffle(moved, rank):
     assert sum(moved) < 50
 
 
+def test_groups_that_are_too_small_to_choose_from_are_shuffled_at_once(moved):
+    rows = from_items(TABLE, tasks=1).with_columns(pair="place // 3")
+    best = rows.filter("row_number() over (partition by pair order by place) <= 2").select("place")
+    assert [(n,) for n in range(300) if n % 3 < 2] == sorted(rows_of(best))
+    assert sum(moved) == len(TABLE)
+
+
 @pytest.mark.parametrize(
     "query",
     [

@@ -1,0 +1,33 @@
+"""Events of a million keys in no order, and two questions that need a window."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import duckdb
+
+ROWS, KEYS, FILES = 30_000_000, 1_000_000, 6
+WINDOWS = {
+    "top": ("row_number() over (partition by key order by amount desc, t)", "result <= 3"),
+    "running": ("sum(amount) over (partition by key order by t)", "true"),
+}
+"""The SQL of `result`, and the rows that are kept."""
+CHECKS = {"rows": "count(*)", "check_sum": "sum(result * (key % 97) + t % 89)"}
+
+_ROWS = """
+select (hash(n, 1) % {keys})::bigint as key, (n * 1000003) % {rows} as t,
+    (hash(hash(n, 2)) % 100000)::bigint as amount
+from range({start}, {end}) as numbers(n)
+"""
+
+
+def make_events(folder: Path, size: float) -> None:
+    """Write the files; no two events have the same time."""
+    folder.mkdir(parents=True)
+    rows, keys = round(size * ROWS), round(size * KEYS)
+    with duckdb.connect() as database:
+        database.execute("set enable_progress_bar = false")
+        for number in range(FILES):
+            start, end = (rows * one // FILES for one in (number, number + 1))
+            part = database.sql(_ROWS.format(keys=keys, rows=rows, start=start, end=end))
+            part.write_parquet(str(folder / f"events-{number}.parquet"))
