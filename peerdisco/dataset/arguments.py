@@ -13,8 +13,8 @@ from typing import Any, Literal
 
 import numpy as np
 
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.python_steps import DRAW_BITS, Draw
-from peerdisco.dataset.plan.sql_steps import Join
 from peerdisco.dataset.sql.expressions import Sql, column, expression
 from peerdisco.dataset.tables.batches import FORMATS
 from peerdisco.dataset.tables.schemas import lowered

@@ -33,6 +33,7 @@ REPEATED = "peerdisco status\n"
 
 @pytest.mark.slow
 def test_the_tutorial_prints_what_it_shows(shell, tmp_path):
+    pytest.importorskip("duckdb")
     steps = list(STEP.finditer(with_free_ports(TUTORIAL.read_text(encoding="utf-8"))))
     assert {"sh", "python", None} == {step["language"] for step in steps}
     for step in steps:

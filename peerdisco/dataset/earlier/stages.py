@@ -19,6 +19,7 @@ from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.spool import Spools, deserialized
 from peerdisco.dataset.execution.tasks import HELD_SHARE, DatasetTask
 from peerdisco.dataset.plan.exchanges import Exchange, Result
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Settle
 from peerdisco.dataset.plan.sql_steps import KEY, Step
@@ -100,6 +101,7 @@ CHANGED: Mapping[str, object] = {
     "Broadcast": Broadcast,
     "DatasetStage": DatasetStage,
     "Exchange": Exchange,
+    "Join": Join,
     "Node": Operator,
     "Write": Settle,
     "objects": _objects,

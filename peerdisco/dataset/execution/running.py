@@ -28,12 +28,13 @@ from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.tasks import Process
 from peerdisco.dataset.plan.describing import Description
 from peerdisco.dataset.plan.exchanges import Exchange, Sharing
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, rewritten, walk
 from peerdisco.dataset.plan.partitions import skip_folders
 from peerdisco.dataset.plan.programs import NO_ROWS
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.plan.rules import optimized
-from peerdisco.dataset.plan.sql_steps import Group, Join
+from peerdisco.dataset.plan.sql_steps import Group
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage, lower
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.files import files_of

@@ -20,12 +20,12 @@ from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.plan.exchanges import Exchange
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, has_unseen
 from peerdisco.dataset.plan.python_steps import Read, Settle, Tabulate
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     Aggregate,
-    Join,
     PartialAggregate,
     Project,
     SqlStep,

@@ -12,8 +12,9 @@ from peerdisco.dataset.plan.exchanges import (
     Result,
     SmallSide,
 )
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.python_steps import Read, Settle
-from peerdisco.dataset.plan.sql_steps import Join, shown_keys
+from peerdisco.dataset.plan.sql_steps import shown_keys
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.messages import Decision
 from peerdisco_common.units import format_size

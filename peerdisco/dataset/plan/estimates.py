@@ -10,10 +10,11 @@ import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Union
 from peerdisco.dataset.plan.reshaping import Rename
-from peerdisco.dataset.plan.sql_steps import EVERY, Aggregate, Distinct, Filter, Join, Project, Sort
+from peerdisco.dataset.plan.sql_steps import EVERY, Aggregate, Distinct, Filter, Project, Sort
 from peerdisco.dataset.sources.statistics import OTHERS, Column, Statistics, as_number
 from peerdisco.dataset.sql.conditions import bounds, conjuncts, is_negation
 from peerdisco.dataset.sql.expressions import Expression

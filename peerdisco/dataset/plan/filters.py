@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Container, Sequence
 from dataclasses import replace
 
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, readers_in, rewritten, walk
 from peerdisco.dataset.plan.python_steps import Read, Union
 from peerdisco.dataset.plan.reshaping import Drop, Rename, Unnest
@@ -17,7 +18,6 @@ from peerdisco.dataset.plan.sql_steps import (
     Aggregate,
     Distinct,
     Filter,
-    Join,
     Project,
     Sort,
     SqlStep,

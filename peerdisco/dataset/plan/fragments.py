@@ -12,6 +12,7 @@ from itertools import count
 from typing import Any
 
 from peerdisco.dataset.plan.exchanges import Exchange, Ranges, Result, Sharing
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.joins import JoinPlanner
 from peerdisco.dataset.plan.nodes import Node, rewritten
 from peerdisco.dataset.plan.order import relying_on_order
@@ -20,7 +21,6 @@ from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     KEY,
-    Join,
     PartialAggregate,
     Partitioning,
     Sort,

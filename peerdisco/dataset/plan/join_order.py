@@ -18,8 +18,9 @@ from pyarrow import types
 
 from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.estimates import Estimate, Estimates, joined
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, readers_in, rewritten
-from peerdisco.dataset.plan.sql_steps import Arrange, Join
+from peerdisco.dataset.plan.sql_steps import Arrange
 from peerdisco.dataset.tables.schemas import UNKNOWN, field_of, lowered, names_of
 
 TABLES_MAX = 9

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 from peerdisco.dataset.plan.estimates import Estimate, Estimates
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Limits, Sharing, SmallSide
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, walk
-from peerdisco.dataset.plan.sql_steps import Join
 
 BROADCAST_BYTES, ASKED_BROADCAST_BYTES = 32 << 20, 64 << 20
 """The largest side that is broadcast: unasked, and with `broadcast=True`."""

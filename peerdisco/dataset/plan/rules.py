@@ -14,6 +14,7 @@ from typing import Any
 
 from peerdisco.dataset.plan.filters import push_filters
 from peerdisco.dataset.plan.join_order import order_joins
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, readers_in, rewritten, walk
 from peerdisco.dataset.plan.python_steps import Limit, Read, Settle, Tabulate
 from peerdisco.dataset.plan.reshaping import Drop, Rename
@@ -21,7 +22,6 @@ from peerdisco.dataset.plan.sql_steps import (
     Aggregate,
     Distinct,
     Filter,
-    Join,
     PartialAggregate,
     Project,
     Sort,
