@@ -199,3 +199,27 @@ def test_a_cached_small_side_stays_when_the_large_side_changes(cluster, facts):
     rows = facts.filter("k > 1").join(small, "k").collect(cache=True)
     assert ([{"k": 2}], 1) == (list(rows), rows.jobs[0].status().stages[0].reused)
     assert not [line for line in rows.jobs[0].status().cache_changes if "nothing of it" in line]
+
+
+@pytest.mark.parametrize("form", ["csv", "jsonl", "text", "parquet"])
+def test_a_sample_is_the_same_however_its_file_is_cut(cluster, tmp_path, monkeypatch, form):
+    path, numbers = tmp_path / f"numbers.{form}", range(9000)
+    if form == "parquet":
+        parquet.write_table(pa.table({"value": numbers}), path, row_group_size=500)
+    else:
+        line = {"csv": '{},"two\nlines"\n\n', "jsonl": '{{"value": {}}}\n\n', "text": "{}\n"}[form]
+        path.write_text("value,note\n" * (form == "csv") + "".join(map(line.format, numbers)))
+    monkeypatch.setattr(type(cluster), "chunk_bytes", lambda *_: path.stat().st_size // 3)
+    sample = read(path, peer=cluster).sample(0.1, seed=1).select("value")
+    cut = sample.collect(split_size=path.stat().st_size // 3)
+    assert cut.jobs[0].status().stages[0].done > 1
+    assert list(sample.collect(runner="inline", split_size=1 << 30)) == list(cut)
+    assert 800 < len(list(cut)) < 1000
+
+
+def test_ties_and_limits_keep_the_order_of_the_input_through_a_wide_shuffle(cluster):
+    rows = table(cluster, 12, part=range(12)).select(n="part * 20_000 + unnest(range(20_000))")
+    before = rows.with_columns(before="lag(n) over (partition by n % 997 order by n < 0)")
+    wrong = before.filter("before is distinct from if(n < 997, null, n - 997)")
+    assert wrong.count(partitions=20) == 0
+    assert [(n,) for n in range(99_990, 100_010)] == list(rows.limit(20, 99_990).collect().rows())
