@@ -39,10 +39,10 @@ from peerdisco.dataset.arguments import (
     with_constants,
 )
 from peerdisco.dataset.execution.running import Run, explained
-from peerdisco.dataset.habits import DATASET_WAYS, GROUPS_WAYS, refuse_attribute
+from peerdisco.dataset.habits import DATASET_WAYS, GROUPS_WAYS, refuse_attribute, showing_ways
 from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.nodes import Node, has_unseen, rewritten, walk
-from peerdisco.dataset.plan.order import limited
+from peerdisco.dataset.plan.order import check_sort_lasts, limited
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
     Draw,
@@ -65,6 +65,7 @@ from peerdisco.dataset.plan.sql_steps import (
     Sort,
     SqlStep,
     Step,
+    Window,
     drawn_once,
 )
 from peerdisco.dataset.plan.windows import filtered, projected
@@ -222,6 +223,7 @@ class Dataset:
         new, old = (unique("rename", *(pair[side] for pair in pairs)) for side in (0, 1))
         return self._then(Rename(dict(zip(new, old, strict=True))))
 
+    @showing_ways
     def drop(self, *names: Names) -> Dataset:
         """All columns but these."""
         step = Drop(unique("drop", *names))
@@ -241,6 +243,7 @@ class Dataset:
         node = limited(_shallow(self._node), self._table, count, offset)
         return Dataset(node, self._peer, self._table.schema)
 
+    @showing_ways
     def sample(self, fraction: float, *, seed: int | None = None) -> Dataset:
         """About this share of the rows: the same in every action, whatever its number of tasks.
 
@@ -249,12 +252,12 @@ class Dataset:
         (draw,) = draws_of([fraction], seed)
         return self._drawn(draw)
 
+    @showing_ways
     def split(self, *fractions: float, seed: int | None = None) -> tuple[Dataset, ...]:
         """Samples with these shares, which add up to 1; each row is in exactly one of them."""
-        draws = draws_of(fractions := spread(fractions), seed)
-        if not math.isclose(total := float(sum(fractions)), 1):
+        if not math.isclose(total := float(sum(fractions := spread(fractions))), 1):
             raise ValueError(f"the shares must add up to 1, as in split(0.8, 0.2); got {total:g}")
-        return tuple(map(self._drawn, draws))
+        return tuple(map(self._drawn, draws_of(fractions, seed)))
 
     def map(
         self, function: Callable[[Any], Any], *, schema: Columns | None = None, **resources: Any
@@ -304,6 +307,7 @@ class Dataset:
             unique("group_by", *keys, *named)
         return Groups(self, spread(keys), with_constants(named))
 
+    @showing_ways
     def distinct(self, *keys: Names, keep: str | Sql | None = None) -> Dataset:
         """One row for each value of these columns, or of all: the first in the order `keep`."""
         keys = spread(keys)
@@ -315,6 +319,7 @@ class Dataset:
         step = Distinct(unique("distinct", *keys) if keys else EVERY, order, is_final=True)
         return reduce(Dataset._then, drawn_once(step), self)
 
+    @showing_ways
     def join(
         self,
         other: Dataset,
@@ -352,6 +357,7 @@ class Dataset:
         peer = next((one._peer for one in (self, *others) if one._peer), None)
         return Dataset(_node(Union(), *flat), peer)
 
+    @showing_ways
     def sort(self, *order: Names | Sql) -> Dataset:
         """The rows in an order of SQL, such as `sort("n desc", "name")`; nulls come last."""
         if not (terms := [term for given in spread(order) for term in self._terms(given)]):
@@ -388,6 +394,7 @@ class Dataset:
         """The first rows. It reads as few files as it can, and after `sort` sorts only the best."""
         if not (count := counted("count", count, 0)):
             return []
+        check_sort_lasts(self._node, "take", Window)
         _note_draws(self._table)
         root = _node(Limit(count), self._node)
         if not root.is_typed:

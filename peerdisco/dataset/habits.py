@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import NoReturn
+from collections.abc import Callable, Mapping
+from functools import wraps
+from typing import NoReturn, ParamSpec, TypeVar
 
 from peerdisco.client.warnings import did_you_mean
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 DATASET_WAYS = {
     "head first show display glimpse take_all": "take(10) gives a list of the first rows, and "
@@ -63,13 +67,40 @@ GROUPS_WAYS = {
     "transform rank cumsum shift": "use a window on the dataset, as in "
     'with_columns(total="sum(x) over (partition by shop order by t)")',
 }
+ARGUMENT_WAYS = {
+    "columns labels axis subset by": "pass the names of the columns by themselves",
+    "frac weights": "pass the share by itself, as in sample(0.1) or split(0.8, 0.2)",
+    "n": 'for a number of rows, use sort("random()").limit(n)',
+    "random_state": "use seed=",
+    "ascending descending": 'the direction is SQL, as in sort("x desc")',
+    "left_on right_on": 'use on={"name here": "name there"}',
+    "suffixes lsuffix rsuffix": 'use suffix="_r", which is for the other side',
+    "inplace": "a dataset never changes: use the one that is returned",
+}
 """Our way, for names of which neither underscores nor letter case count."""
 
 
 def refuse_attribute(owner: object, name: str, ways: Mapping[str, str], other: str) -> NoReturn:
     """Raise the AttributeError for a name, with our way; `other` is said if there is none."""
-    plain = name.replace("_", "").lower() if not name.startswith("_") else ""
-    way = next((way for names, way in ways.items() if plain in names.replace("_", "").split()), "")
+    way = "" if name.startswith("_") else _way(name, ways)
     own = [one for one in dir(type(owner)) if not one.startswith("_")]
     hint = f": {way}" if way else did_you_mean(name, own) or other
     raise AttributeError(f"{type(owner).__name__} has no {name!r}{hint}")
+
+
+def showing_ways(method: Callable[P, T]) -> Callable[P, T]:
+    """Let a method raise a TypeError with our way for another library's argument."""
+
+    @wraps(method)
+    def checked(*arguments: P.args, **named: P.kwargs) -> T:
+        for name in named:
+            if way := _way(name, ARGUMENT_WAYS):
+                raise TypeError(f"{method.__name__} has no argument {name!r}: {way}")
+        return method(*arguments, **named)
+
+    return checked
+
+
+def _way(name: str, ways: Mapping[str, str]) -> str:
+    plain = name.replace("_", "").lower()
+    return next((way for names, way in ways.items() if plain in names.replace("_", "").split()), "")

@@ -70,7 +70,12 @@ def act(chain, link, action, folder, options):
         dataset.write(target.as_uri() if "peer" in options else target, **options)
         rows = parquet.read_table(target).to_pylist()
     else:
-        rows = dataset.take(limit := chain.random.choice([1, 5, 30]), **options)
+        try:
+            rows = dataset.take(limit := chain.random.choice([1, 5, 30]), **options)
+        except BadQuery as error:
+            if "a sort, which is lost in the window" not in str(error):
+                raise
+            return
         rows = [{"value": row} for row in rows] if [*link.columns] == ["value"] else rows
     chain.check(link, rows, limit)
 

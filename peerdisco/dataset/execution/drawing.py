@@ -13,11 +13,12 @@ import pyarrow as pa
 from peerdisco.dataset.plan.python_steps import DRAW_BITS, Draw, Read
 from peerdisco.dataset.sources.decoding import first_item
 from peerdisco.dataset.tables.rows import Chunk
+from peerdisco_common.urls import BLOB, blob_id
 
 ROWS_AT_ONCE = 4096
 """For rows that are objects, so many numbers are made in advance."""
 
-Numbering = Callable[[], tuple[str, Callable[..., int] | int]]
+Numbering = Callable[[], tuple[str, str, Callable[..., int] | int]]
 """See `ReduceInput.numbering`."""
 
 
@@ -25,9 +26,11 @@ def drawn(step: Read, decoded: Iterable[Any], numbering: Numbering) -> Iterator[
     """The rows or tables that a source's draws keep. A chunk of JSON only has them marked."""
     if not (first := list(islice(decoded := iter(decoded), 1))):
         return
-    decoded, (file, start) = chain(first, decoded), numbering()
+    decoded, (url, file, start) = chain(first, decoded), numbering()
     if (item := first_item(file)) is not None:
         file, start = "", item
+    if step.draws[0].by_blob and url.startswith(BLOB):
+        file += f" {blob_id(url)}"
     if step.gives_rows:
         yield from _rows(step.draws, decoded, file, start)
         return

@@ -21,8 +21,8 @@ from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, has_unseen
-from peerdisco.dataset.plan.python_steps import Read, Settle, Tabulate
+from peerdisco.dataset.plan.nodes import Node, has_unseen, walk
+from peerdisco.dataset.plan.python_steps import Limit, Read, Settle, Tabulate
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     Aggregate,
@@ -141,7 +141,8 @@ def _bound_sql(
         if isinstance(step, PartialAggregate):
             _check_parts(step, node.inputs[0], made)
     except BadQuery as error:
-        raise BadQuery(f"{step}: {' '.join(_explained(str(error), step, typed))}") from None
+        words = [*_explained(str(error), step, typed), *_learnt_from_few(node)]
+        raise BadQuery(f"{step}: {' '.join(words)}") from None
     selected = (
         f"{'NULL' if name == FILLER else results[name][1]} AS {quoted(name)}"
         for name in schema.names
@@ -213,6 +214,12 @@ def _result(
     return made, f"in_days({name})" if kind == "INTERVAL" else name
 
 
+def _learnt_from_few(node: Node) -> Iterator[str]:
+    limits = (one for one in walk(node) if isinstance(one.step, Limit) and one.step.is_final)
+    if not all(one.is_typed for one in limits):
+        yield "\nAfter limit, columns and types are those of its rows, unless you pass schema=."
+
+
 def _explained(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> Iterator[str]:
     """Put what DuckDB says about our statement into words about the user's step."""
     missing = re.search(r"""olumn ["'](.*?)["']( not found| referenced that exists|$)""", message)
@@ -229,7 +236,8 @@ def _explained(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> Itera
         if quoted(missing[1]) in str(step):
             yield "A text needs 'single quotes'."
         elif not missing[1].replace(" ", "").isidentifier():
-            yield "An expression needs a name, as in with_columns(total='a + b')."
+            method = "group_by" if isinstance(step, Aggregate) else "with_columns"
+            yield f"An expression needs a name, as in {method}(total='a + b')."
     elif re.search(r"""[&|~]"?\(BOOLEAN""", message):
         yield "SQL writes &, | and ~ of conditions as and, or and not."
     else:

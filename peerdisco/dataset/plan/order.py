@@ -12,8 +12,22 @@ from dataclasses import replace
 from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Limit
-from peerdisco.dataset.plan.sql_steps import BY_VALUES, Keys, Sort, SqlStep, Ties, Window
+from peerdisco.dataset.plan.sql_steps import (
+    BY_VALUES,
+    Aggregate,
+    Group,
+    Keys,
+    Sort,
+    SqlStep,
+    Step,
+    Ties,
+    Window,
+)
 from peerdisco.dataset.tables.schemas import lowered
+from peerdisco.errors import BadQuery
+
+ROWS_MAX = 1 << 60
+"""More than any dataset has, and less than DuckDB takes as a limit."""
 
 
 def in_order(node: Node, keys: Keys = (), *, as_written: bool = False) -> Node | None:
@@ -40,8 +54,24 @@ def in_order(node: Node, keys: Keys = (), *, as_written: bool = False) -> Node |
     return given and node.over(given)
 
 
+def check_sort_lasts(node: Node, what: str, losing: type[Step] = Step) -> None:
+    """Refuse what would seem to go by a sort, if a step of this kind has undone that since."""
+    undoing = None
+    while node.inputs and not isinstance(step := node.step, Sort | Aggregate | Group | Limit):
+        if isinstance(step, losing) and step.shuffle_keys(0) is not None and not in_order(node):
+            undoing = step
+        node = node.inputs[0]
+    if undoing and isinstance(node.step, Sort):
+        raise BadQuery(
+            f"{what} would not see the order of a sort, which is lost in the {undoing}: sort "
+            "after that"
+        )
+
+
 def limited(rows: Node, table: Node, count: int, offset: int) -> Node:
     """Some of a dataset's rows, by their places; `table` has the same rows with their types."""
+    check_sort_lasts(rows, "limit")
+    count, offset = min(count, ROWS_MAX), min(offset, ROWS_MAX)
     ordered = in_order(rows) or node_of(Sort([BY_VALUES]), table)
     first = node_of(Limit(count + offset), ordered)
     return node_of(Limit(count, offset, is_final=True), first)

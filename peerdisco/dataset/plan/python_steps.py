@@ -42,10 +42,14 @@ DRAW_BITS = 53
 
 @dataclass(frozen=True)
 class Draw:
-    """Keeps the rows whose numbers, as they follow from a seed, are among these."""
+    """Keeps the rows whose numbers, as they follow from a seed, are among these.
+
+    It goes `by_blob` as well as by a file's name in a tag, where many files may have one name.
+    """
 
     seed: str
     numbers: range
+    by_blob: bool = False
 
     def __str__(self) -> str:
         return f"sample {100 * self.share:.4g}%"

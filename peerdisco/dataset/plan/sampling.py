@@ -33,7 +33,7 @@ from peerdisco.dataset.sql.engine import Engine, literal, quoted
 from peerdisco.dataset.sql.windows import Windows
 from peerdisco.dataset.tables.schemas import HIDDEN, names_of
 
-VALUES = f"{HIDDEN}a hash of their values"
+VALUES, RANK = f"{HIDDEN}a hash of their values", f"{HIDDEN}rank"
 
 
 @dataclass(frozen=True)
@@ -94,50 +94,48 @@ def independent(draw: Draw, node: Node) -> Draw:
     return replace(draw, seed=f"{draw.seed}/{before}")
 
 
-def sampled(table: Node, draw: Draw) -> Node:
-    """The rows that a draw keeps, with the columns and types that all rows have."""
-    return _by_identity(table, draw) or _by_values(table, draw)
+def sampled(node: Node, draw: Draw) -> Node:
+    """The rows of a table that a draw keeps, with the columns and types that all rows have."""
+    match step := node.step:
+        case Read():
+            return reading_sample(node, draw)
+        case Aggregate(keys=columns) | DrawByColumns(columns=columns):
+            return node_of(DrawByColumns(draw, columns), node)
+        case Union():
+            own = (replace(draw, seed=f"{draw.seed}.{n}") for n in range(len(node.inputs)))
+            return node.over(*map(sampled, node.inputs, own))
+        case Settle() if is_json((learning := node.inputs[0]).inputs[0].source):
+            return node.over(learning.over(reading_sample(_as_chunks(*learning.inputs), draw)))
+        case Tabulate():
+            passes = step.schema is not None and isinstance(node.inputs[0].step, Read)
+        case Project():
+            passes = not any(one.unnests for one in step.expressions)
+        case _:
+            passes = isinstance(step, Filter | Rename | Drop | Sort)
+    return node.over(sampled(node.inputs[0], draw)) if passes else _by_values(node, draw)
 
 
 def reading_sample(read: Node, draw: Draw) -> Node:
     """A source that gives only the rows that a draw keeps."""
     assert isinstance(read.step, Read)
-    return replace(read, step=replace(read.step, draws=(*read.step.draws, draw)))
+    own = replace(draw, by_blob=read.source is not None and read.source.is_stored)
+    return replace(read, step=replace(read.step, draws=(*read.step.draws, own)))
 
 
-def _by_identity(node: Node, draw: Draw) -> Node | None:
-    match step := node.step:
-        case Read():
-            return reading_sample(node, draw)
-        case Aggregate():
-            return node_of(DrawByColumns(draw, step.keys), node)
-        case Union():
-            own = (replace(draw, seed=f"{draw.seed}.{n}") for n in range(len(node.inputs)))
-            return node.over(*map(sampled, node.inputs, own))
-        case Tabulate(is_irregular=True) if is_json((read := node.inputs[0]).source):
-            # As chunks, whose rows are all seen before some are dropped: types are learnt from all.
-            assert read.source is not None
-            assert isinstance(read.step, Read)
-            source = replace(read.source, reader=ALL_CHUNKS)
-            read = replace(read, step=replace(read.step, gives_rows=False), source=source)
-            return node.over(reading_sample(read, draw))
-        case Tabulate():
-            passes = step.schema is not None
-        case Project():
-            passes = not any(one.unnests for one in step.expressions)
-        case _:
-            passes = isinstance(step, Filter | DrawByColumns | Rename | Drop | Sort | Settle)
-    given = _by_identity(node.inputs[0], draw) if passes else None
-    return given and node.over(given)
+def _as_chunks(read: Node) -> Node:
+    """JSON lines in chunks, whose rows all show their types before some are dropped."""
+    assert read.source is not None
+    assert isinstance(read.step, Read)
+    source = replace(read.source, reader=ALL_CHUNKS)
+    return replace(read, step=replace(read.step, gives_rows=False), source=source)
 
 
 def _by_values(table: Node, draw: Draw) -> Node:
     windows = Windows()
-    (rank,) = windows.without(f"row_number() over (partition by {quoted(VALUES)})").columns
+    windows.without(f"row_number() over (partition by {quoted(VALUES)})")
     (call,) = windows.calls
-    windows.calls = [
-        replace(call, expression=replace(call.expression, shown="ranks of equal rows"))
-    ]
+    expression = replace(call.expression, shown="ranks of equal rows")
+    windows.calls = [replace(call, name=RANK, expression=expression)]
     ranked = with_windows(node_of(Fingerprint(), table), windows)
-    drawn = node_of(DrawByColumns(draw, (VALUES, rank)), ranked)
-    return node_of(Project({}, True, (VALUES, rank)), drawn)
+    drawn = node_of(DrawByColumns(draw, (VALUES, RANK)), ranked)
+    return node_of(Project({}, True, (VALUES, RANK)), drawn)

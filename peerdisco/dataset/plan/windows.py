@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.nodes import Node
-from peerdisco.dataset.plan.order import in_order
+from peerdisco.dataset.plan.order import check_sort_lasts, in_order
 from peerdisco.dataset.plan.sql_steps import Filter, Project, Ties, Window
 from peerdisco.dataset.sql.conditions import most_of
 from peerdisco.dataset.sql.engine import quoted
@@ -79,6 +79,8 @@ def with_windows(node: Node, windows: Windows) -> Node:
     for calls in _by_sort(windows.calls):
         keys, order = calls[0].keys, calls[0].order
         for call in calls:
+            if call.sees_ties and not order and not in_order(node, keys):
+                check_sort_lasts(node, call.expression.shown)
             if call.needs_order and not in_order(node, keys, as_written=True):
                 raise BadQuery(
                     f"cannot use {call.expression.shown!r}: after a join, a union, a group or "

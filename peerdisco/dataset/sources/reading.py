@@ -65,6 +65,7 @@ def source_of(
     if dialect.get("header") is True:
         dialect = {"skip": 0} | {key: one for key, one in dialect.items() if key != "header"}
     source = Source(name, inputs, Read(decoding.as_read, True), encoding=encoding or "")
+    source = replace(source, is_stored=not any(isinstance(file.place, Path) for file in files))
     declared = types_of({} if columns is None else columns)
     if form == "csv":
         return csv_source(cluster, source, files, declared, dialect)

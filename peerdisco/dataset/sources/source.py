@@ -33,6 +33,7 @@ class Source:
         selects: Whether the reader takes `columns`.
         spellings: The names that some files have for its columns, in another letter case.
         is_files: Whether `inputs` are the user's, and may be patterns, folders or tags.
+        is_stored: Whether its files stay where they are, and are not uploaded for each action.
         statistics: None until a join needs them.
         bounds: Comparisons that hold for all rows which the query uses.
         folders: The values that each file gets from its folders, by its name.
@@ -49,6 +50,7 @@ class Source:
     selects: bool = False
     spellings: Sequence[str] = ()
     is_files: bool = True
+    is_stored: bool = False
     statistics: Statistics | None = None
     bounds: Sequence[tuple[str, str, Any]] = ()
     folders: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)

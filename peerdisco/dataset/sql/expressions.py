@@ -26,7 +26,8 @@ REMEMBERED_MAX = 128
 """How many syntax trees and divisions are remembered, from a method's call until the planning."""
 
 _REFUSED = {
-    "WINDOW": "a window belongs in with_columns, select or filter, and not within another",
+    "WINDOW": "a window belongs in with_columns, select or filter, and not in agg, a key, an order "
+    "or another window",
     "SUBQUERY": "a subquery would see only the rows of one task: use a window, or a join",
     "STAR": "name each column; with_columns keeps all the others",
     "POSITIONAL_REFERENCE": "call the column by its name",

@@ -192,10 +192,10 @@ class Entries:
             return Place(place.file, row=place.row + self.pointed)
         return place
 
-    def numbering(self) -> tuple[str, Callable[..., int] | int]:
+    def numbering(self) -> tuple[str, str, Callable[..., int] | int]:
         """See `ReduceInput.numbering`."""
         place = self._position.of_entry(1)
-        return place.file, self._position.line or place.line or place.row
+        return self.url, place.file, self._position.line or place.line or place.row
 
     def follow(self, name: str, line: Callable[[], int] | None) -> None:
         """See `RowWatcher`. A function may use a reader for other files, too."""

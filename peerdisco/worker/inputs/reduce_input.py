@@ -128,8 +128,8 @@ class ReduceInput:
         """Say which row of the last entry errors are about; None if they are about none."""
         self._entries.pointed = -1 if row is None else row
 
-    def numbering(self) -> tuple[str, Callable[..., int] | int]:
-        """The file of the first entry, just after it is read, and the number of its line or row.
+    def numbering(self) -> tuple[str, str, Callable[..., int] | int]:
+        """Just after the first entry is read: its URL, its file, and its line or row there.
 
         If the reader knows its lines, that is the function of `at_lines`, for all its entries.
         """

@@ -183,7 +183,7 @@ def test_nothing_runs_before_an_action():
         ('x = "ada"', "needs 'single quotes'"),
         ("(x > 1) & (x < 3)", "as and, or and not"),
         ("lower(x)", "No function matches"),
-        ("sum(rank() over ()) over ()", "not within another"),
+        ("sum(rank() over ()) over ()", "or another window"),
         ("unnest([x]) + rank() over ()", "unnest in a call before"),
         ("x in (select 1)", "subquery would see only"),
         ("sum(x)", "belongs in group_by"),

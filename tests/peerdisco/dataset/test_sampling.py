@@ -74,6 +74,14 @@ def test_a_filter_before_the_draw_changes_no_row_of_it(tmp_path):
     assert drawn == ids(rows.filter("id >= 1450").rename(y="x").sample(0.5, seed=2))
 
 
+@pytest.mark.parametrize("source", ["function", "join"])
+def test_steps_of_single_rows_change_no_draw_by_values_and_a_sort_lasts(source):
+    rows = SOURCES[source](None, 3).with_columns(n="count(*) over (partition by k)")
+    drawn = ids(rows.sample(0.3, seed=1))
+    later = rows.with_columns(z="id + 1").sort("id desc").select("id", "z").sample(0.3, seed=1)
+    assert drawn[:-4:-1] == [row["id"] for row in later.limit(3).collect(**HERE)]
+
+
 def test_a_sample_of_a_source_needs_no_shuffle_and_keeps_the_order():
     sample = from_items(ROWS).sample(0.1, seed=3)
     assert sample.explain().count("stage") == 1

@@ -100,6 +100,21 @@ def test_neighbours_without_any_order_are_refused():
         numbered.with_columns(z="lag(x) over ()")
 
 
+def test_a_sort_that_a_shuffle_has_undone_is_not_relied_on():
+    best = from_items(TABLE).sort("x desc")
+    shares = best.with_columns(share="x / sum(x) over (partition by k)")
+    for call in (
+        lambda: shares.limit(3),
+        lambda: shares.take(3),
+        lambda: shares.with_columns(n="row_number() over ()"),
+        lambda: best.distinct().limit(3),
+    ):
+        with pytest.raises(BadQuery, match="would not see the order of a sort"):
+            call()
+    rest = best.with_columns(all="sum(x) over ()").limit(1 << 64, offset=2).select("x")
+    assert judged("SELECT x FROM given ORDER BY x DESC OFFSET 2") == rows_of(rest)
+
+
 def test_equal_rows_stay_in_their_session():
     clicks = shuffled(from_items([{"user": 1, "t": t} for t in (1, 2, 50, 99)]))
     over = "over (partition by user order by t rows unbounded preceding)"

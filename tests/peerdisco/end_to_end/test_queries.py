@@ -18,7 +18,7 @@ pytest.importorskip("duckdb")
 import pyarrow as pa
 from pyarrow import parquet
 
-from peerdisco import Job, from_items, increment_counter, read
+from peerdisco import DDFS, Job, from_items, increment_counter, read
 from peerdisco.dataset.plan import joins
 from peerdisco.functions import Task
 
@@ -223,3 +223,15 @@ def test_ties_and_limits_keep_the_order_of_the_input_through_a_wide_shuffle(clus
     wrong = before.filter("before is distinct from if(n < 997, null, n - 997)")
     assert wrong.count(partitions=20) == 0
     assert [(n,) for n in range(99_990, 100_010)] == list(rows.limit(20, 99_990).collect().rows())
+
+
+def test_files_of_one_name_in_a_tag_get_draws_of_their_own(cluster, tmp_path):
+    for day in "ab":
+        (path := tmp_path / "export.csv").write_text(
+            "day,n\n" + "".join(f"{day},{n}\n" for n in KEYS)
+        )
+        DDFS(cluster).push("exports", [path])
+    sample = read("tag://exports", peer=cluster).sample(0.5, seed=1)
+    rows = list(sample.collect().rows())
+    assert len({n for _, n in rows}) > 0.65 * len(KEYS)
+    assert rows == list(sample.collect(runner="inline").rows())
