@@ -4,22 +4,26 @@ An attempt *claims* what it will change, moves its parts in, writes its record, 
 replaces. Any step can be repeated, also by two attempts at once, since nothing is ever moved out.
 A claim is written before those of others are read, so of two jobs in conflict at least one gives
 way. It lasts as long as the job's temporary files, but is emptied if the job is refused.
+Attempts of one job may find different things, so they vote before one commits or fails the job.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import count
+from typing import NamedTuple
 
 from peerdisco.spec.table_changes import APPEND, REPLACE, Misfit, PartName, Write, parsed
 from peerdisco.spec.written_output import SUCCESS, TEMPORARY, WRITES, is_mark, mark_of, shown
 from peerdisco.stores.ledger import COPIED, Ledger, read_ledger
-from peerdisco.worker.loading import BadFunctions, WorkerFailed
+from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed
 from peerdisco.worker.output.folder import Folder, batches
 from peerdisco_common.codec import Message, decode, encode
 
 CLAIM = "_claim-"
 ALREADY_DONE = "the job that this one resumes has appended the rows already, so nothing is added"
+REFUSED_BEFORE = "another attempt of this job was refused. Nothing was written: run it again"
 
 
 class Claim(Message, frozen=True, array_like=True):
@@ -36,6 +40,14 @@ class Claim(Message, frozen=True, array_like=True):
             return True
         overlap = REPLACE in modes or not set(self.folders).isdisjoint(other.folders)
         return overlap and APPEND not in modes
+
+
+class Plan(NamedTuple):
+    """The paths that a commit would remove and add, and why it should be refused, if so."""
+
+    removed: set[str]
+    added: list[str]
+    objection: str = ""
 
 
 class ChangedFolder(Folder):
@@ -65,8 +77,9 @@ class ChangedFolder(Folder):
             yield from self._apply(claim, parts, prepared, attempt)
         except Exception as error:
             if not self._is_done():  # else another attempt was first
-                if isinstance(error, BadFunctions):  # no retry will need the parts that are moved
-                    self._save(f"{self._own}/{CLAIM}{attempt}", b"", attempt)
+                is_retried = isinstance(error, WorkerFailed | MissingHere)
+                if isinstance(error, BadFunctions) and not is_retried:
+                    self._withdraw(attempt)
                 raise
         ledger = self._ledger()
         if self._record not in ledger.records:
@@ -83,37 +96,74 @@ class ChangedFolder(Folder):
     def _apply(
         self, claim: Claim, parts: Mapping[str, str], prepared: Callable[[str], str], attempt: int
     ) -> Iterator[None]:
+        plan = self._plan(claim, parts)
+        if self._is_done():
+            return
+        if not self._agree(attempt, is_for=not plan.objection):
+            raise BadFunctions(plan.objection or self._cannot(REFUSED_BEFORE))
+        if plan.objection:  # another attempt had none, and its claim has held since
+            plan = self._plan(claim, parts)
+            if self._is_done():
+                return
+            if plan.objection and not plan.added:
+                raise BadFunctions(plan.objection)
+        yield from self._move_in({path: parts[path] for path in plan.added}, prepared)
+        self._require(plan.added, self._present())
+        if not self._is_done():
+            listing = "".join(f"{path}\n" for path in sorted(plan.removed))
+            self._save(f"{WRITES}/{self._record}", listing.encode(), attempt)
+
+    def _plan(self, claim: Claim, parts: Mapping[str, str]) -> Plan:
+        """Look at the folder. The result is void if the job has committed by then."""
         # In this order, since a job claims before it moves parts, and until it has its record.
         left = self._ledger().uncommitted
         staging, claims = self._names(TEMPORARY), self._claims()
         ledger = self._ledger()
-        if self._is_done():
-            return
-        self._check_files(ledger.others)
+        objections = [self._foreign(ledger.others)]
         try:
             removed, added = self._write.applied(ledger.parts, list(parts))
         except Misfit as error:
-            raise BadFunctions(f"cannot write the output {shown(self._url)}: {error}") from None
+            return Plan(set(), [], objections[0] or self._cannot(str(error)))
         committed = {name.partition("-")[0] for name in ledger.records}
-        for mark, other in claims.items():
-            if mark not in committed and claim.excludes(other):
-                raise BadFunctions(
-                    f"job {other.write.job} is committing to {shown(self._url)}, and both writes "
-                    "cannot last. Nothing was written: run this one again when that has ended. If "
-                    f"it has died, resume or purge it, or delete {TEMPORARY}/{mark} in the folder"
-                )
+        objections += (
+            f"job {other.write.job} is committing to {shown(self._url)}, and both writes "
+            "cannot last. Nothing was written: run this one again when that has ended. If "
+            f"it has died, resume or purge it, or delete {TEMPORARY}/{mark} in the folder"
+            for mark, other in claims.items()
+            if mark not in committed and claim.excludes(other)
+        )
         for path in sorted(set(left) & set(ledger.uncommitted)):
             if (part := parsed(path)) is None or part.mark in claims:
                 continue
             if self._is_stale(part, claim):
                 removed.add(path)
             elif part.mark not in staging:
-                raise BadFunctions(f"the output {shown(self._url)} has {path}, {COPIED}")
-        yield from self._move_in({path: parts[path] for path in added}, prepared)
-        self._require(added, self._present())
-        if not self._is_done():
-            listing = "".join(f"{path}\n" for path in sorted(removed))
-            self._save(f"{WRITES}/{self._record}", listing.encode(), attempt)
+                objections.append(f"the output {shown(self._url)} has {path}, {COPIED}")
+        return Plan(removed, added, next(filter(None, objections), ""))
+
+    def _agree(self, attempt: int, *, is_for: bool) -> bool:
+        """Whether the job commits: the same for all attempts, and what one of them has wished.
+
+        The two answers race through rounds, and an attempt joins the one that is ahead. One wins
+        by a lead of two (Aspnes 2002, "Fast deterministic consensus in a noisy environment").
+        """
+        for turn in count(1):
+            votes = self._names(self._own)
+            if _vote(turn, is_for=is_for) not in votes and _vote(turn, is_for=not is_for) in votes:
+                is_for = not is_for
+            self._save(f"{self._own}/{_vote(turn, is_for=is_for)}", b"", attempt)
+            if turn > 1 and _vote(turn - 1, is_for=not is_for) not in self._names(self._own):
+                break
+        return is_for
+
+    def _withdraw(self, attempt: int) -> None:
+        """Empty the job's claims, also those of attempts that have died."""
+        for name in self._names(self._own):
+            if name.startswith(CLAIM):
+                self._save(f"{self._own}/{name}", b"", attempt)
+
+    def _cannot(self, reason: str) -> str:
+        return f"cannot write the output {shown(self._url)}: {reason}"
 
     def _is_stale(self, part: PartName, claim: Claim) -> bool:
         """Whether this write removes a part that a failed commit has left."""
@@ -172,3 +222,7 @@ class ChangedFolder(Folder):
         scratch = f"{self._own}/_scratch-{attempt}"
         with self._explained(), self._store.writing(path, scratch) as file:
             file.write(data)
+
+
+def _vote(turn: int, *, is_for: bool) -> str:
+    return f"_vote-{turn}-{'yes' if is_for else 'no'}"

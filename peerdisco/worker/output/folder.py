@@ -165,15 +165,18 @@ class Folder:
             with self._explained():
                 paths += (path for path in self._store.paths() if is_partition(path.split("/")[0]))
         staged = self._names(TEMPORARY) if TEMPORARY in names else []
-        self._check_files([*paths, *(f"{TEMPORARY}/{one}" for one in staged)])
+        if objection := self._foreign([*paths, *(f"{TEMPORARY}/{one}" for one in staged)]):
+            raise BadFunctions(objection)
         return list(filter(is_part, names))
 
-    def _check_files(self, paths: Sequence[str]) -> None:
-        if others := [path for path in paths if not _is_known(path)]:
-            raise BadFunctions(
-                f"the output {shown(self._url)} has {others[0]!r}, which no job has written: name "
-                "a new or empty folder, or one with only the output of a job, which is replaced"
-            )
+    def _foreign(self, paths: Sequence[str]) -> str:
+        """Why a folder with these files cannot be written to; empty if jobs have made them all."""
+        if not (others := [path for path in paths if not _is_known(path)]):
+            return ""
+        return (
+            f"the output {shown(self._url)} has {others[0]!r}, which no job has written: name "
+            "a new or empty folder, or one with only the output of a job, which is replaced"
+        )
 
     def commit(
         self,

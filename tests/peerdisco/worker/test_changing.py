@@ -74,6 +74,7 @@ class Commit:
     def __init__(self, folder, name, mode, days, kind="0" * 8, earlier=()):
         self.write, self.days = Write(name, TableChange(mode, earlier=earlier)), days
         self._url, self.attempts, self.has_succeeded = folder.as_uri(), 0, False
+        self.was_refused = False
         paths = self.write.paths("csv", kind, [f"day={day}/" for day in days], has_rows=True)
         self._parts = {path: f"0-0-{number}" for number, path in enumerate(paths)}
         for staged in self._parts.values():
@@ -81,9 +82,11 @@ class Commit:
 
     def __call__(self):
         self.attempts += 1
-        with suppress(BadFunctions, WorkerFailed):
+        try:
             list(ChangedFolder(self._url, self.write).commit(self._parts, str, self.attempts))
             self.has_succeeded = True
+        except BadFunctions as error:
+            self.was_refused |= not isinstance(error, WorkerFailed)
 
     def purge(self):
         ChangedFolder(self._url, self.write).discard()
@@ -150,6 +153,7 @@ def test_two_writes_and_their_backups_leave_what_one_order_of_them_would(tmp_pat
         for one in (a, b):  # the retries
             one()
         for one in (a, b):
+            assert one.has_succeeded != one.was_refused, seed
             one.purge()
         ledger, start = ledger_of(folder), first.rows
         done = [one for one in (a, b) if one.has_succeeded]
@@ -173,6 +177,39 @@ def test_of_two_first_appends_with_other_columns_one_at_most_lasts(tmp_path, tur
         rows = [row for one in (a, b) if one.has_succeeded for row in one.rows]
         assert len(rows) <= 2
         assert rows == table_in(Store(LocalFileSystem(), str(tmp_path / str(seed))).paths())
+
+
+def test_no_attempt_commits_after_one_was_refused_nor_is_refused_after_one_might(tmp_path, turns):
+    turns, _ = turns
+    outcomes = set()
+    for life in range(999):
+        folder = tmp_path / str(life)
+        ours = Commit(folder, "a", APPEND, [0])
+        first = ChangedFolder(folder.as_uri(), ours.write)
+        rival = Commit(folder, "b", APPEND, [0], "b" * 8)
+        turns.run((ours, life))
+        if first._is_done():
+            break
+        turns.run((rival, 12))  # it dies with a claim
+        assert first._claims()
+        ours()
+        rival.purge()
+        ours()
+        assert ours.has_succeeded != ours.was_refused, life
+        assert (ours.rows if ours.has_succeeded else []) == table_in(ledger_of(folder).parts)
+        outcomes.add(ours.has_succeeded)
+    assert {False, True} == outcomes
+
+
+def test_a_claim_outlasts_an_error_of_the_store(tmp_path, monkeypatch):
+    ours, rival = (Commit(tmp_path, name, REPLACE_PARTITIONS, [0]) for name in "ab")
+    with monkeypatch.context() as patch:
+        patch.setattr(Store, "move", lambda _, paths: dict.fromkeys(paths, OSError("busy")))
+        ours()
+    rival()
+    ours()
+    assert rival.was_refused
+    assert ours.rows == table_in(ledger_of(tmp_path).parts)
 
 
 def test_an_append_that_dies_at_any_request_and_is_resumed_is_there_once(tmp_path, turns):
