@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.output_stage import stored_outputs
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import ErrorKind, JobSpec, TaskError
-from peerdisco.spec.table_changes import Misfit, Write
+from peerdisco.spec.table_changes import APPEND, Misfit, Write
 from peerdisco.spec.written_output import PATHS, final_parts, part_names
 from peerdisco_common.codec import decode
 from peerdisco_common.rest.file_names import file_name, file_url
@@ -27,7 +28,8 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
     """Change the tag in one step; return a permanent error, if any. Raises storage errors.
 
     Every coordinator of the job sends the same operation, which the tag applies or refuses once. So
-    a repetition does not undo what others have written since.
+    a repetition does not undo what others have written since. So do all jobs that resume one
+    append, which its parts alone would not prevent once they are replaced.
     """
     spec = state.spec
     assert spec is not None
@@ -41,11 +43,16 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
     try:
         if spec.output_change is None:
             names = part_names(spec.name, spec.output_format, len(urls))
-            await _replace(ports.tags, spec, entries(names), None)
+            await _replace(ports.tags, spec, entries(names), None, spec.name)
             return None
         (listing,) = (blob_id(one.urls[0]) for one in committed if one.label == PATHS)
         paths = decode(await ports.blobs.read(listing, limit_bytes=PATHS_BYTES_MAX), list[str])
-        await _change(ports.tags, spec, Write(spec.name, spec.output_change), paths, entries)
+        write = Write(spec.name, spec.output_change)
+        if write.change.mode == APPEND and write.change.earlier:
+            with suppress(Denied, Limit):  # perhaps only remembered from an earlier job
+                await _change(ports.tags, spec, write, paths, entries, write.first_job)
+                return None
+        await _change(ports.tags, spec, write, paths, entries, spec.name)
     except (BadName, Denied, Limit, NoSuchBlob, Misfit) as error:
         return TaskError(ErrorKind.USER, f"cannot write the output {spec.output}: {error}")
     return None
@@ -57,6 +64,7 @@ async def _change(
     write: Write,
     paths: Sequence[str],
     entries: Callable[[Sequence[str]], Entries],
+    session: str,
 ) -> None:
     """Replace the version of the tag that was read, so that no other write is lost or misfits."""
     name = tag_name(spec.output)
@@ -70,8 +78,9 @@ async def _change(
                 return  # an earlier coordinator has written it, before another job replaced it
             raise
         kept = [one for one, path in zip(present, names, strict=True) if path not in removed]
+        new = entries(added) if added else ()
         try:
-            await _replace(tags, spec, [*kept, *(entries(added) if added else ())], version)
+            await _replace(tags, spec, [*kept, *new], version, session)
             return
         except Conflict:
             if tries == RACES_MAX:
@@ -88,12 +97,14 @@ async def _read(tags: Tags, name: str, owner: str) -> tuple[int, Entries]:
     return tag.version, tag.urls
 
 
-async def _replace(tags: Tags, spec: JobSpec, entries: Entries, version: int | None) -> None:
+async def _replace(
+    tags: Tags, spec: JobSpec, entries: Entries, version: int | None, session: str
+) -> None:
     await tags.replace(
         tag_name(spec.output),
         entries,
         if_version=version,
-        op_id=(spec.name, 1),
+        op_id=(session, 1),
         caller=Caller(name=spec.owner),
         source=spec.name,
     )

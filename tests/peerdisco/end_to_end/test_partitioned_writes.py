@@ -118,3 +118,17 @@ def test_an_append_that_fails_amid_or_after_its_commit_is_resumed_once(cluster, 
         assert [1, 2] == numbers(cluster, folder)
         assert 2 == len(list(folder.rglob("*.parquet")))
     assert not (folder / "_temporary").exists()
+
+
+def test_an_append_to_a_tag_is_not_resumed_again_once_its_rows_are_replaced(cluster, tmp_path):
+    tag, mended = "tag://parted:resumed", tmp_path / "mended"
+    rows = days(cluster, (0, 1)).map(lambda row: mended.stat() and row)
+    options = {"partition_by": "day", "mode": "append", "retries": 0}
+    with pytest.raises(FileNotFoundError) as failure:
+        rows.write(tag, **options)
+    mended.touch()
+    for expected in ([1], [2]):
+        with pytest.warns(UserWarning, match="has finished no task"):
+            rows.write(tag, **options, resume=failure.value.__cause__.job)
+        assert expected == numbers(cluster, tag)
+        days(cluster, (0, 2)).write(tag, partition_by="day", runner="inline")
