@@ -25,7 +25,6 @@ from peerdisco.dataset.execution.running import Run
 from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.nodes import Node, has_unseen
 from peerdisco.dataset.plan.partitions import Partition
-from peerdisco.dataset.plan.python_steps import Limit
 from peerdisco.dataset.plan.sql_steps import Sort
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources.files import File, of_each
@@ -126,9 +125,7 @@ def _partitioned(rows: Node, keys: tuple[str, ...]) -> Node:
     if isinstance(rows.step, Sort) and rows.step.count is None:
         return node_of(Partition(keys, rows.step.order), *rows.inputs)
     node = rows
-    while len(node.inputs) == 1 and (
-        node.step.shuffle_keys(0) is None or isinstance(node.step, Limit)
-    ):
+    while len(node.inputs) == 1 and node.step.shuffle_keys(0) is None:
         node = node.inputs[0]
     if isinstance(node.step, Sort):
         raise BadQuery(

@@ -125,6 +125,12 @@ def _check_fits(own: pa.Schema, target: pa.Schema) -> None:
             fits = common_of(wanted.name, [wanted.type, kind]) == wanted.type
         except BadQuery:
             fits = False
+        if not fits and wanted.type == pa.null():
+            raise BadQuery(
+                f"the column {wanted.name!r} is {kind}, but has no type in the target, whose first "
+                "rows had only nulls there. Nothing was written: read the target, cast that column "
+                "with with_columns, and write all of it anew"
+            )
         if not fits:
             raise BadQuery(
                 f"the column {wanted.name!r} is {kind}, and {wanted.type} in the target: convert "

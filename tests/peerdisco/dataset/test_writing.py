@@ -228,6 +228,23 @@ def test_a_last_sort_orders_each_file_and_an_earlier_one_is_refused(tmp_path):
         write(rows.filter("n > 0"), tmp_path)
 
 
+def test_a_sort_that_a_limit_has_used_is_not_refused(tmp_path):
+    rows = from_items(days((0, 1), (1, 2), (0, 3)))
+    write(rows.sort("n desc").limit(2), tmp_path)
+    assert [2, 3] == numbers(tmp_path)
+    write(rows.distinct().limit(1), tmp_path)
+    assert [1] == numbers(tmp_path)
+
+
+def test_a_column_that_began_with_nulls_gets_its_type_as_the_error_says(tmp_path):
+    write(days((0, None)), tmp_path, mode="append")
+    with pytest.raises(BadQuery, match=r"only nulls there.*cast that column"):
+        write(days((1, 2)), tmp_path, mode="append")
+    write(read(tmp_path).with_columns(n="n::bigint"), tmp_path)
+    write(days((1, 2)), tmp_path, mode="append")
+    assert days((0, None), (1, 2)) == list(read(tmp_path).collect(**INLINE))
+
+
 @pytest.mark.parametrize(
     ("condition", "skipped", "expected"),
     [
