@@ -8,7 +8,6 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial, reduce
 from itertools import islice, pairwise
-from operator import itemgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
 from weakref import WeakSet
@@ -54,7 +53,7 @@ from peerdisco.dataset.plan.python_steps import (
     Tabulate,
     Union,
 )
-from peerdisco.dataset.plan.reshaping import Cells, Drop, Rename, Unnest
+from peerdisco.dataset.plan.reshaping import Drop, Rename, Unnest
 from peerdisco.dataset.plan.sampling import independent, reading_sample, sampled
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
@@ -69,7 +68,7 @@ from peerdisco.dataset.plan.sql_steps import (
     drawn_once,
 )
 from peerdisco.dataset.plan.windows import filtered, projected
-from peerdisco.dataset.results import Rows, Summary
+from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, declared_schema
 from peerdisco.dataset.sources.files import files_of
@@ -86,6 +85,7 @@ from peerdisco.dataset.sql.expressions import (
     expression,
     order_terms,
 )
+from peerdisco.dataset.summary import Cells, Summary, summary_of
 from peerdisco.dataset.tables.rows import chunk_of, table_of
 from peerdisco.dataset.tables.schemas import HIDDEN, UNKNOWN, lowered, names_of, unified, visible
 from peerdisco.dataset.writing import write
@@ -221,6 +221,8 @@ class Dataset:
             raise TypeError(f'rename takes names as in rename(new="old"); got {olds!r:.100}')
         pairs = [*((new, old) for old, new in (olds or {}).items()), *names.items()]
         new, old = (unique("rename", *(pair[side] for pair in pairs)) for side in (0, 1))
+        if self._table.names >= lowered(new) and self._table.names.isdisjoint(lowered(old)):
+            raise BadQuery(f'there is no column {old[0]!r}: the new name is first, as in new="old"')
         return self._then(Rename(dict(zip(new, old, strict=True))))
 
     @showing_ways
@@ -247,7 +249,8 @@ class Dataset:
     def sample(self, fraction: float, *, seed: int | None = None) -> Dataset:
         """About this share of the rows: the same in every action, whatever its number of tasks.
 
-        With a `seed`, also in every program that reads the same files by the same names.
+        With a `seed`, also in every program that reads the same files by the same names, which
+        `cache` and `resume` need.
         """
         (draw,) = draws_of([fraction], seed)
         return self._drawn(draw)
@@ -426,17 +429,7 @@ class Dataset:
 
         All are exact, from one pass. The extremes are texts, and None for lists and structs.
         """
-        values = self._then(Cells()).group_by("place", "name", "type", "key")
-        columns = values.agg(rows="sum(weight)", text="min(text)").group_by("place", "name", "type")
-        ends = "{0}({{'key': key, 'text': text}}) filter (key is not null)"
-        found = columns.agg(
-            count="coalesce(sum(rows) filter (key is not null), 0)",
-            nulls="sum(rows) filter (key is null)",
-            distinct="count(key)",
-            **{end: f"({ends.format(end)}).text" for end in ("min", "max")},
-        )
-        rows = sorted(found.rename(column="name").collect(**options), key=itemgetter("place"))
-        return Summary({key: row[key] for key in row if key != "place"} for row in rows)
+        return summary_of(self._then(Cells()), options)
 
     @cached_property
     def schema(self) -> pa.Schema:
@@ -484,11 +477,11 @@ class Dataset:
 
     def _drawn(self, draw: Draw) -> Dataset:
         draw, source = independent(draw, self._table), self._node.source
-        if source is None or not (source.schema or is_json(source) or not source.is_files):
-            return Dataset(sampled(_shallow(self._table), draw), self._peer)
-        # Functions get the source's own rows, and SQL the types of all rows.
-        made = Dataset(reading_sample(self._node, draw), self._peer, source.schema)
-        made._table = sampled(self._table, draw) if is_json(source) else made._table
+        if source is not None and not source.is_files:  # items may be any objects
+            return Dataset(reading_sample(self._node, draw), self._peer, source.schema)
+        made = Dataset(sampled(_shallow(self._table), draw), self._peer)
+        if is_json(source):  # functions get its lines as they are
+            made._node = reading_sample(self._node, draw)
         return made
 
     def _then(self, step: Step) -> Dataset:

@@ -11,7 +11,7 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.client.job import Job
-from peerdisco.client.jobs.first_rows import FirstRows, whole_table
+from peerdisco.client.jobs.first_rows import FirstRows
 from peerdisco.client.jobs.records import COLUMNS, Records
 from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.dataflow.columns.arrays import values_of
@@ -68,10 +68,3 @@ class Rows(Records):
         stored = result_iterator(self._urls, reader=result_tables)
         tables = (conformed(one.table, self.schema) for one in stored if one)
         return chain(tables, [empty(self.schema)])
-
-
-class Summary(list[dict[str, Any]]):
-    """What `Dataset.describe` returns: a dictionary for each column, shown as a table."""
-
-    def __repr__(self) -> str:
-        return "\n".join(whole_table(self))

@@ -142,6 +142,7 @@ class Join(SqlStep):
     def statement(self, engine: Engine, *schemas: pa.Schema, is_mirrored: bool = False) -> str:
         """With `is_mirrored`, DuckDB holds the left side in memory, and not the right one."""
         left, right = schemas
+        # The columns of a side without rows matter if a condition reads them, or nulls fill them.
         needed = (
             one for side, one in enumerate(schemas) if self.where or self.keeps_unmatched(1 - side)
         )

@@ -30,35 +30,49 @@ ROWS_MAX = 1 << 60
 """More than any dataset has, and less than DuckDB takes as a limit."""
 
 
-def in_order(node: Node, keys: Keys = (), *, as_written: bool = False) -> Node | None:
-    """A node's rows, of which those with equal keys come in a fixed order; None if they do not.
+def has_order(node: Node, keys: Keys = (), *, as_written: bool = False) -> bool:
+    """Whether those of a node's rows that have equal keys come in a fixed order.
 
-    With `as_written`, that is the order of a source or a sort, and not that of a window.
+    With `as_written`, that must be the order of a source or a sort, and not that of a window.
     """
     step = node.step
-    if not node.inputs or (isinstance(step, Limit) and step.is_final):
-        return node
-    if isinstance(step, Sort):
-        is_total = BY_VALUES in step.order
-        return node if is_total else replace(node, step=Sort([*step.order, BY_VALUES]))
+    if not node.inputs or isinstance(step, Sort | Limit):
+        return True
     if isinstance(step, Window):
         if step.ties is None or not lowered(step.keys) <= lowered(keys):
-            return None
-        if not as_written:
-            return node
-        return None if step.order else in_order(node.inputs[0], keys, as_written=True) and node
-    if len(node.inputs) > 1 or step.shuffle_keys(0) is not None:
-        return None
+            return False
+        return not as_written or (
+            not step.order and has_order(node.inputs[0], keys, as_written=True)
+        )
+    if not _keeps_order(node):
+        return False
     kept = tuple(key for key in keys if isinstance(step, SqlStep) and step.keeps(key.lower()))
-    given = in_order(node.inputs[0], kept, as_written=as_written)
-    return given and node.over(given)
+    return has_order(node.inputs[0], kept, as_written=as_written)
+
+
+def had_order(node: Node) -> bool:
+    """Whether a node's rows would have an order, but for the windows among its last steps."""
+    while _keeps_order(node) or isinstance(node.step, Window):
+        (node,) = node.inputs
+    return has_order(node)
+
+
+def without_ties(node: Node) -> Node:
+    """The same rows; if their order is that of a sort, its ties go by values."""
+    if isinstance(step := node.step, Sort) and BY_VALUES not in step.order:
+        return replace(node, step=Sort([*step.order, BY_VALUES]))
+    return node.over(without_ties(*node.inputs)) if _keeps_order(node) else node
+
+
+def _keeps_order(node: Node) -> bool:
+    return len(node.inputs) == 1 and node.step.shuffle_keys(0) is None
 
 
 def check_sort_lasts(node: Node, what: str, losing: type[Step] = Step) -> None:
     """Refuse what would seem to go by a sort, if a step of this kind has undone that since."""
     undoing = None
     while node.inputs and not isinstance(step := node.step, Sort | Aggregate | Group | Limit):
-        if isinstance(step, losing) and step.shuffle_keys(0) is not None and not in_order(node):
+        if isinstance(step, losing) and step.shuffle_keys(0) is not None and not has_order(node):
             undoing = step
         node = node.inputs[0]
     if undoing and isinstance(node.step, Sort):
@@ -72,7 +86,7 @@ def limited(rows: Node, table: Node, count: int, offset: int) -> Node:
     """Some of a dataset's rows, by their places; `table` has the same rows with their types."""
     check_sort_lasts(rows, "limit")
     count, offset = min(count, ROWS_MAX), min(offset, ROWS_MAX)
-    ordered = in_order(rows) or node_of(Sort([BY_VALUES]), table)
+    ordered = without_ties(rows) if has_order(rows) else node_of(Sort([BY_VALUES]), table)
     first = node_of(Limit(count + offset), ordered)
     return node_of(Limit(count, offset, is_final=True), first)
 
@@ -82,7 +96,7 @@ def relying_on_order(root: Node) -> set[Node]:
 
     def back_from(node: Node) -> Iterator[Node]:
         yield node
-        while len((node := node.inputs[0]).inputs) == 1 and node.step.shuffle_keys(0) is None:
+        while _keeps_order(node := node.inputs[0]):
             yield node
 
     def relies(node: Node) -> bool:

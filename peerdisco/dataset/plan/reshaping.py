@@ -1,4 +1,4 @@
-"""The steps that rename, drop and unnest columns, and the one with which `describe` begins."""
+"""The steps that rename, drop and unnest columns."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from dataclasses import dataclass
 import pyarrow as pa
 
 from peerdisco.dataflow.columns.nesting import is_list
-from peerdisco.dataset.plan.sql_steps import EVERY, FIRST, LEFT, Keys, Partitioning, SqlStep
-from peerdisco.dataset.sql.engine import Engine, literal, quoted
+from peerdisco.dataset.plan.sql_steps import FIRST, LEFT, Keys, Partitioning, SqlStep
+from peerdisco.dataset.sql.engine import Engine, quoted
 from peerdisco.dataset.sql.expressions import Expression, column
 from peerdisco.dataset.sql.types import fed_type
-from peerdisco.dataset.tables.schemas import FILLER, HIDDEN, Wanted, field_of, lowered, names_of
+from peerdisco.dataset.tables.schemas import FILLER, Wanted, field_of, lowered
 from peerdisco.errors import BadQuery
 
 
@@ -124,47 +124,3 @@ class Unnest(SqlStep):
                 yield from zip(kind, (f"{LEFT}.{name}.{one}" for one in fed), strict=True)
             else:
                 raise BadQuery(f"{field.name!r} is {kind}, and neither a list nor a struct")
-
-
-@dataclass(frozen=True)
-class Cells(SqlStep):
-    """A row for each value of each column, with a `key` that sorts as it does, and its `text`.
-
-    Each task adds a row of nulls with the `weight` 0, so that a column without rows is there too.
-    """
-
-    def __str__(self) -> str:
-        return "make a row of each value"
-
-    def reads(self, _side: int) -> Iterable[str]:
-        return EVERY
-
-    def needs(self, _side: int, _wanted: Wanted) -> Wanted:
-        return None
-
-    def origin(self, _name: str) -> Expression:
-        return Expression("", "", ())
-
-    def keeps(self, _name: str) -> bool:
-        return False
-
-    def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
-        fields = list(map(schemas[0].field, names_of(schemas[0])))
-        values = [f"cell.{quoted(one.name)}" for one in fields]
-        has_text = [not (one.type.num_fields or fed_type(one.type) != one.type) for one in fields]
-        # Without the empty text, a short key would be a number.
-        key = "if({0} IS NULL, NULL, create_sort_key(sortable({0}), {1}, '', {1}))"
-        lists = {
-            "place": map(str, range(len(fields))),
-            "name": (literal(one.name) for one in fields),
-            "type": (literal(str(one.type)) for one in fields),
-            "key": (key.format(value, "'ASC NULLS LAST'") for value in values),
-            "text": (
-                f"{v}::VARCHAR" if ok else "NULL::VARCHAR"
-                for v, ok in zip(values, has_text, strict=True)
-            ),
-        }
-        terms = (f"unnest([{', '.join(items)}]) AS {name}" for name, items in lists.items())
-        weight = quoted(f"{HIDDEN}weight")
-        rows = f"SELECT *, 1 AS {weight} FROM {FIRST} UNION ALL BY NAME SELECT 0 AS {weight}"
-        return f"SELECT {', '.join(terms)}, {weight} AS weight FROM ({rows}) AS cell"

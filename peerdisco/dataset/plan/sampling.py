@@ -135,7 +135,7 @@ def _by_values(table: Node, draw: Draw) -> Node:
     windows.without(f"row_number() over (partition by {quoted(VALUES)})")
     (call,) = windows.calls
     expression = replace(call.expression, shown="ranks of equal rows")
-    windows.calls = [replace(call, name=RANK, expression=expression)]
+    windows.calls = [replace(call, name=RANK, expression=expression, takes_order=False)]
     ranked = with_windows(node_of(Fingerprint(), table), windows)
     drawn = node_of(DrawByColumns(draw, (VALUES, RANK)), ranked)
     return node_of(Project({}, True, (VALUES, RANK)), drawn)

@@ -500,7 +500,8 @@ class Window(SqlStep):
             ties = [f"{HIDDEN}place"]
             rows = f"(SELECT *, row_number() OVER () AS {_listed(ties)} FROM {FIRST})"
         if self.ties and ties and (self.keys or self.order):
-            # Windows share the sort of one whose order extends theirs, and keep their own peers.
+            # In DuckDB, windows share the sort of one whose order extends theirs, and keep their
+            # own peers. It does not promise that; the tests of ties would show a change.
             order = ", ".join(filter(None, [_order(self.order), _listed(ties)]))
             partitions = f"PARTITION BY {_listed(self.keys)}" * bool(self.keys)
             conditions.append(f"row_number() OVER ({partitions} ORDER BY {order}) > 0")

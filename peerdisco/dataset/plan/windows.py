@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.nodes import Node
-from peerdisco.dataset.plan.order import check_sort_lasts, in_order
+from peerdisco.dataset.plan.order import check_sort_lasts, had_order, has_order, without_ties
 from peerdisco.dataset.plan.sql_steps import Filter, Project, Ties, Window
 from peerdisco.dataset.sql.conditions import most_of
 from peerdisco.dataset.sql.engine import quoted
@@ -78,21 +78,27 @@ def with_windows(node: Node, windows: Windows) -> Node:
         node = node_of(Project(windows.terms, keeps_others=True), node)
     for calls in _by_sort(windows.calls):
         keys, order = calls[0].keys, calls[0].order
-        for call in calls:
-            if call.sees_ties and not order and not in_order(node, keys):
-                check_sort_lasts(node, call.expression.shown)
-            if call.needs_order and not in_order(node, keys, as_written=True):
-                raise BadQuery(
-                    f"cannot use {call.expression.shown!r}: after a join, a union, a group or "
-                    "another window, rows have no order. Give it one, as in over (order by t)"
-                )
+        if not has_order(node, keys, as_written=True):
+            _check_unordered(node, calls)
         ties = Ties.BY_VALUES if any(call.sees_ties for call in calls) else None
-        if ordered := in_order(node, keys):
-            node, ties = ordered, Ties.BY_PLACE
+        if has_order(node, keys):
+            node, ties = without_ties(node), Ties.BY_PLACE
         results = {call.name: call.expression for call in calls}
         only_ranks = all(call.is_rank for call in calls)
         node = node_of(Window(keys, order, results, ties, only_ranks), node)
     return node
+
+
+def _check_unordered(node: Node, calls: Sequence[WindowCall]) -> None:
+    """Refuse the windows that would seem to go by the order of the rows, which have none."""
+    for call in calls:
+        if call.takes_order:
+            check_sort_lasts(node, call.expression.shown)
+        if call.needs_order or (call.takes_order and had_order(node)):
+            raise BadQuery(
+                f"cannot use {call.expression.shown!r}: after a join, a union, a group or another "
+                "window, rows have no order. Give it one, as in over (order by t)"
+            )
 
 
 def _by_sort(calls: Sequence[WindowCall]) -> Iterator[list[WindowCall]]:
@@ -108,7 +114,7 @@ def _turn(call: WindowCall) -> tuple[int, ...]:
 
     Then those with few keys, whose shuffle also serves the ones with more.
     """
-    return bool(call.order), bool(call.keys), not call.needs_order, len(call.keys)
+    return bool(call.order), bool(call.keys), not call.takes_order, len(call.keys)
 
 
 def best_rows(node: Node, readers: Mapping[Node, Sequence[Node]]) -> Window | None:

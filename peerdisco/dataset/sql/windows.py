@@ -27,6 +27,7 @@ RANKS = ("row_number", "rank", "dense_rank", "rank_dense")
 _BY_PEERS = ("rank", "dense_rank", "rank_dense", "percent_rank", "cume_dist")
 _COMMUTATIVE = ("count", "count_star", "sum", "avg", "mean", "min", "max", "bool_and", "bool_or")
 _NEIGHBOURS = ("lag", "lead", "first_value", "last_value", "nth_value", "first", "last")
+_LISTING = ("row_number", "ntile", "list", "array_agg", "string_agg", "group_concat", "listagg")
 
 
 @dataclass(frozen=True)
@@ -38,7 +39,8 @@ class WindowCall:
         keys: The columns of its `partition by`.
         order: The terms of its `order by`.
         sees_ties: Whether its result depends on the order of rows that tie.
-        needs_order: Whether it means nothing unless its rows have an order, and it names none.
+        takes_order: Whether it names no order, and its result shows that of its rows.
+        needs_order: Whether it even means nothing unless they have one.
         is_rank: Whether it only counts what comes before a row.
     """
 
@@ -47,6 +49,7 @@ class WindowCall:
     keys: tuple[str, ...]
     order: tuple[Expression, ...]
     sees_ties: bool
+    takes_order: bool
     needs_order: bool
     is_rank: bool
 
@@ -92,7 +95,8 @@ class Windows:
         ]
         function, bounds = node["function_name"].lower(), (node["start"], node["end"])
         counts_rows = any(bound.endswith("_ROWS") for bound in bounds)
-        has_order = bool(orders or node["arg_orders"])
+        is_unordered = not (orders or node["arg_orders"])
+        needs_order = is_unordered and (counts_rows or function in _NEIGHBOURS)
         return WindowCall(
             f"{HIDDEN}window {len(self.calls)}",
             checked(node | {"partitions": keys, "orders": orders}, given, is_window=True),
@@ -101,7 +105,8 @@ class Windows:
             ),
             tuple(self._order_term(one, given) for one in orders),
             sees_ties=function not in _BY_PEERS and (counts_rows or function not in _COMMUTATIVE),
-            needs_order=not has_order and (counts_rows or function in _NEIGHBOURS),
+            takes_order=needs_order or (is_unordered and function in _LISTING),
+            needs_order=needs_order,
             is_rank=function in RANKS and not node["arg_orders"],
         )
 

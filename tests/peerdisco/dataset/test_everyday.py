@@ -51,7 +51,7 @@ def test_rename_and_drop_keep_the_places_of_columns(rows):
     ("step", "problem"),
     [
         (lambda rows: rows.drop("shpo"), "no column 'shpo'"),
-        (lambda rows: rows.rename(y="z"), "no column 'z'"),
+        (lambda rows: rows.rename(x="z"), "no column 'z'"),
         (lambda rows: rows.rename(shop="x").select(one=1), "two columns 'shop'"),
         (lambda rows: rows.drop("x").filter("x > 1"), "no column 'x'"),
         (lambda rows: rows.unnest("x"), "neither a list nor a struct"),

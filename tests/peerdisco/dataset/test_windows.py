@@ -98,6 +98,10 @@ def test_neighbours_without_any_order_are_refused():
     numbered = from_items(TABLE).with_columns(y="rank() over (order by x)")
     with pytest.raises(BadQuery, match="rows have no order"):
         numbered.with_columns(z="lag(x) over ()")
+    with pytest.raises(BadQuery, match="rows have no order"):
+        numbered.with_columns(z="row_number() over (partition by k)")
+    joined = from_items(TABLE).sort("x").join(from_items(TABLE).select("place"), "place")
+    assert rows_of(joined.with_columns(y="median(x) over (partition by k)").sample(0.5))
 
 
 def test_a_sort_that_a_shuffle_has_undone_is_not_relied_on():
