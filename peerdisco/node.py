@@ -21,7 +21,7 @@ from peerdisco.api.client_ports import client_ports
 from peerdisco.api.cluster.settings import SettingsApi
 from peerdisco.config import DiscoClients, NodeConfig, UdpLibrary
 from peerdisco.coordination import Coordination, CoordinationConfig, Policy, Ports
-from peerdisco.coordination.catalog.job_records import owner_of
+from peerdisco.coordination.catalog.job_records import is_over, owner_of
 from peerdisco.coordination.retention import Retention, RetentionConfig
 from peerdisco.errors import PeerdiscoError, StoreFailed
 from peerdisco.execution import ExecutionConfig, JobServices, Runner
@@ -52,6 +52,7 @@ from peerdisco.status.facts import (
     says_ephemeral,
 )
 from peerdisco.status.feed import Feed
+from peerdisco.status.hoard import Hoard
 from peerdisco.status.load import Loads, Weakest
 from peerdisco.status.lookout import Lookout
 from peerdisco.status.member_log import MemberLog
@@ -295,7 +296,11 @@ class Node:
         )
         for_lookups = None if site.is_ephemeral else datagrams  # stay out of routing tables
         return Storage(
-            site, datagrams=for_lookups, owner_of=owner_of, busy=lambda: bool(self.runner.running())
+            site,
+            datagrams=for_lookups,
+            owner_of=owner_of,
+            is_over=lambda key, value: is_over(key, value, self._machine.wall_time()),
+            busy=lambda: bool(self.runner.running()),
         )
 
     def _make_runner(self) -> Runner:
@@ -341,8 +346,8 @@ class Node:
             )
 
         config = self._with_overrides("retention", RetentionConfig())
-        is_first = self.storage.collector.is_first
-        return Retention(ports, self.coordination.jobs, is_first, wrong_clocks, config)
+        is_first, hoard = self.storage.collector.is_first, Hoard(self.storage, self.membership)
+        return Retention(ports, self.coordination.jobs, is_first, wrong_clocks, config, hoard.watch)
 
     def _coordination_ports(self) -> Ports:
         return Ports(
@@ -362,6 +367,7 @@ class Node:
             read_spec=lambda pack: read_spec(pack, self._pythons),
             usable_bytes=self.storage.health.usable_bytes,
             is_ephemeral=self.config.is_ephemeral,
+            on_forgetting=self.storage.on_forgetting,
         )
 
     def _weakest(self) -> Weakest:
@@ -485,6 +491,7 @@ class Node:
                 self.coordination.run(),
                 self._make_sweeper().run(),
                 self.retention.run(),
+                self.storage.forgetter.run(self.layout_group.change, self.layout_group.can_forget),
             )
         ]
 

@@ -37,6 +37,7 @@ from peerdisco_dht.layout.layout import (
     AddNodes,
     Command,
     FinishHandover,
+    Forget,
     GiveUp,
     Layout,
     LayoutChange,
@@ -71,9 +72,9 @@ from peerdisco_dht.tags.tokens import Caller, TokenKind
 
 __all__ = [
     "PARTITIONS", "TAG_OWNER", "AddNodes", "BadName", "Blobs", "Caller", "CollectionProgress",
-    "Command", "Condition", "Conflict", "Denied", "Durability", "FinishHandover", "Forgotten",
-    "GiveUp", "Inventory", "Kademlia", "Layout", "LayoutChange", "LayoutMachine", "Limit",
-    "LookupResult", "LostNodes", "MemberView", "NoSuchBlob", "NoSuchTag", "NodeInventory",
+    "Command", "Condition", "Conflict", "Denied", "Durability", "FinishHandover", "Forget",
+    "Forgotten", "GiveUp", "Inventory", "Kademlia", "Layout", "LayoutChange", "LayoutMachine",
+    "Limit", "LookupResult", "LostNodes", "MemberView", "NoSuchBlob", "NoSuchTag", "NodeInventory",
     "NodeState", "OverQuota", "PlannerConfig", "Quota", "QuotaKind", "Registers", "RemoveNodes",
     "RepairProgress", "RequestRegisterReplicas", "Resume", "ScrubPass", "SetReplicas", "SetState",
     "SetVoters", "Site", "SpaceState", "Storage", "StorageConfig", "StorageError", "StorageFull",

@@ -41,6 +41,9 @@ class StorageConfig:
         collection_interval_s: Time between the beginnings of two garbage collections; an hour at
             most while a node is low on space.
         mark_timeout_s: Timeout of a node that reads the registers of some partitions.
+        tombstone_s: Time between two rounds that forget purged jobs and tags whose quarantine is
+            over; each stays for one to two of them. A client must not repeat a request for longer.
+        released_s: How long after its lease a node remembers that a blob's owners have released it.
     """
 
     call_timeout_s: float = 2.0
@@ -64,6 +67,8 @@ class StorageConfig:
     quarantine_s: float = 7 * 86400.0
     collection_interval_s: float = 86400.0
     mark_timeout_s: float = 600.0
+    tombstone_s: float = 86400.0
+    released_s: float = 30 * 86400.0
 
     def __post_init__(self) -> None:
         for name in (
@@ -75,3 +80,5 @@ class StorageConfig:
         ):
             if getattr(self, name) < 1:
                 raise ValueError(f"invalid {name}: it must be at least 1")
+        if self.tombstone_s <= 0:
+            raise ValueError("invalid tombstone_s: it must be more than 0")

@@ -36,8 +36,10 @@ from peerdisco_dht.capacity.space import DiskSpace, WritableMembers
 from peerdisco_dht.capacity.tree import TagTree
 from peerdisco_dht.capacity.usage import Usage
 from peerdisco_dht.collection.collector import Collector
+from peerdisco_dht.collection.forgetter import Forgetter
 from peerdisco_dht.collection.marker import Marker, References
 from peerdisco_dht.collection.participant import Participant
+from peerdisco_dht.collection.tombstones import Tombstones
 from peerdisco_dht.config import StorageConfig
 from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.health import Health
@@ -77,6 +79,7 @@ class Storage:
         datagrams: For Kademlia; None for a node without it.
         owner_of: The owner that a plain register keeps alive, by key and value, if any: the garbage
             collection keeps what a live owner has put.
+        is_over: Whether a plain register, by key and value, is as good as deleted.
         busy: Whether the node has other foreground work, so that repair must yield.
 
     Attributes:
@@ -89,11 +92,12 @@ class Storage:
         *,
         datagrams: Datagrams | None,
         owner_of: Callable[[str, bytes], str | None] = lambda _key, _value: None,
+        is_over: Callable[[str, bytes], bool] = lambda _key, _value: False,
         busy: Callable[[], bool] = lambda: False,
     ) -> None:
         config, self._background, self._layouts = site.config, site.background, site.layouts
         self._kinds: dict[str, Kind] = {PLAIN_PREFIX: PlainKind(), TAG_PREFIX: TagKind()}
-        self._owner_of = owner_of
+        self._owner_of, self._is_over = owner_of, is_over
         router = self._make_registers(site)
         self._blob_store = BlobStore(site, leases := Leases(site.wall_time, config.lease_s))
         traffic, disk_space, replica_sets = (
@@ -142,6 +146,9 @@ class Storage:
         self._quarantine = Quarantine(router, site.wall_time, config.quarantine_s)
         Marker(site, router, self._references)
         self.collector = Collector(site, self.registers, self.health.is_low)
+        self._tombstones = Tombstones(site, self._rows, self._is_dead)
+        self.forgetter = Forgetter(site, router, self.collector)
+        self.on_forgetting(disowner.forget)
         self.lost_blobs = LostBlobs(site, self.tags, self.registers, self.collector.is_first)
         self.kademlia = (
             Kademlia(site.me, datagrams, site.members, site.layouts, site.rng)
@@ -151,7 +158,7 @@ class Storage:
 
     def _make_registers(self, site: Site) -> Router:
         """Create this node's part of all registers; returns the router that reaches them."""
-        self._rows = AcceptorRows(site.log, site.layouts)
+        self._rows = AcceptorRows(site.log, site.layouts, site.me)
         acceptors = Acceptors(site, self._rows)
         proposer = Proposer(site, acceptors, self._rows, self._kind_of, self._observe)
         serve_registers(site, self._rows, proposer)
@@ -164,6 +171,7 @@ class Storage:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._background.run())
             group.create_task(self._layouts.run())
+            group.create_task(self._tombstones.run())
             group.create_task(self._handover.run())
             group.create_task(self._repair.run())
             group.create_task(self.health.run())
@@ -188,6 +196,18 @@ class Storage:
     def subscribe(self, listener: Callable[[Layout], None]) -> None:
         """Call the listener with every layout that is adopted from now on, from any source."""
         self._layouts.subscribe(listener)
+
+    def on_forgetting(self, listener: Callable[[], None]) -> None:
+        """Call the listener before the names of dead registers can be used again."""
+        epoch = self.layout.forgetting.epoch
+
+        def on_layout(layout: Layout) -> None:
+            nonlocal epoch
+            if layout.forgetting.epoch > epoch:
+                epoch = layout.forgetting.epoch
+                listener()
+
+        self.subscribe(on_layout)
 
     def replica_set(self, key: bytes) -> tuple[NodeId, ...]:
         """The replica set of a 160-bit key, first choice first; empty without a layout."""
@@ -287,6 +307,12 @@ class Storage:
             return References()
         owner = self._owner_of(name.removeprefix(PLAIN_PREFIX), value.data)
         return References(owners=(owner,) if owner is not None else ())
+
+    def _is_dead(self, name: str, value: RegisterValue) -> bool:
+        if value.data is None:
+            return value.hidden is None
+        is_plain = name.startswith(PLAIN_PREFIX)
+        return is_plain and self._is_over(name.removeprefix(PLAIN_PREFIX), value.data)
 
     def _observe(self, name: str, content: object | None) -> None:
         if isinstance(content, TagHead) and not content.deleted:

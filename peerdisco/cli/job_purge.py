@@ -74,12 +74,19 @@ def purge_selected(
             _confirm(jobs)
             if jobs[0].outcome is not None:  # the user may have taken hours to confirm
                 jobs = _without_needed(jobs, cluster)
-        with progress_line() as show:
-            for done, job in enumerate(jobs):
-                show(f"{done:,} of {len(jobs):,} jobs purged")
-                cluster.purge(job.name)
-                show("")
-                output.value({"purged": job.name}, f"purged {job.name}")
+        _purge([job.name for job in jobs], cluster, output)
+
+
+def _purge(names: Sequence[str], cluster: Cluster, output: Printer) -> None:
+    from peerdisco_common.rest.space import PURGES_MAX
+
+    with progress_line() as show:
+        for done in range(0, len(names), PURGES_MAX):
+            show(f"{done:,} of {len(names):,} jobs purged")
+            cluster.purge_all(some := names[done : done + PURGES_MAX])
+            show("")
+            for name in some:
+                output.value({"purged": name}, f"purged {name}")
 
 
 def _selected(selection: JobFilter, cluster: Cluster, *, with_sizes: bool) -> list[JobSummary]:

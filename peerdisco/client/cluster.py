@@ -8,6 +8,7 @@ import secrets
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from types import NoneType
 from urllib.parse import quote
 
 from peerdisco.client.earlier_nodes import filtered, newer_release
@@ -60,6 +61,7 @@ from peerdisco_common.rest.messages import (
 )
 from peerdisco_common.rest.raft import GroupDetail, GroupList, GroupView, Recover, Recovery
 from peerdisco_common.rest.space import (
+    PURGES_MAX,
     JobNames,
     NeededJobs,
     RetentionPolicy,
@@ -401,6 +403,17 @@ class Cluster:
     def purge(self, name: str) -> None:
         """Stop a job, and delete it and its results."""
         self.session.command("DELETE", _job_path(name))
+
+    def purge_all(self, names: Sequence[str]) -> None:
+        """Purge jobs, much faster than one by one. After an error, any of them may be left."""
+        for start in range(0, len(names), PURGES_MAX):
+            some = JobNames(jobs=tuple(names[start : start + PURGES_MAX]))
+            try:
+                path = "/api/v1/purges"
+                self.session.call("POST", path, NoneType, value=some, timeout_s=COUNT_TIMEOUT_S)
+            except NotFound:  # a node of an earlier release
+                for name in some.jobs:
+                    self.purge(name)
 
     def needed_jobs(self, names: Sequence[str]) -> dict[str, str]:
         """Which of these jobs are needed by tags or other jobs, each with the reason."""

@@ -112,6 +112,8 @@ class JobGroups:
         """The stored groups that have not been reopened yet after a restart."""
         self._forming: dict[str, asyncio.Lock] = {}
         self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
+        ports.on_forgetting(self._over.clear)
+        ports.on_forgetting(self.job_records.forget)
         self._spawn: Spawn | None = None
         self.ended: Counter[str] = Counter()
         """How many jobs have ended while this node coordinated them, by their phase."""

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import hashlib
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 
 import msgspec
@@ -63,8 +63,9 @@ from peerdisco.spec.wire_versions import (
     supports,
     wire_of_new_job,
 )
-from peerdisco_common.background import Spawn, background, both, outliving
+from peerdisco_common.background import Spawn, background, both, each, outliving
 from peerdisco_common.codec import BadMessage
+from peerdisco_common.rest.space import PURGES_MAX
 from peerdisco_common.urls import PINNED_INPUTS_TAG
 
 logger = logging.getLogger(__name__)
@@ -399,25 +400,64 @@ class Jobs:
 
         Purging an unknown job succeeds, so that a purge can be repeated.
         """
-        try:
-            await self.kill(name)
-            await self._until_over(name)
-        except NoSuchJob:
-            return
-        try:
-            owners = [name, PINNED_INPUTS_TAG + name]
-            if (job := await self._left_to_purge(name)) is not None:
-                await self._drop_finished(job.status)
-                await self.folders.clear(job)
-                stages = range(len(job.status.stages) if job.status.resumable_until else 0)
-                owners += [resume_tag(name, stage) for stage in stages]
-            await self._archive.delete(name)
-            await self._ports.blobs.disown(owners, self._ports.members.alive())
-            await self._job_records.finish(name, RecordState.PURGED)
-        except STORAGE_ERRORS as error:
-            raise JobUnreachable(f"job {name!r} is only partly purged: {error}") from None
-        self.listing.forget(name)
-        self._groups.changes.add(name, asyncio.get_running_loop().time(), is_purged=True)
+        await self.purge_all([name])
+
+    async def purge_all(self, names: Sequence[str]) -> None:
+        """Purge jobs together, so that they share calls and syncs; up to PURGES_MAX of them.
+
+        One that fails keeps no other from being purged; the first failure is raised at the end.
+        """
+        deleted: dict[str, tuple[tuple[int, JobRecord] | None, list[str]]] = {}
+        failures: list[JobUnreachable] = []
+
+        @contextlib.contextmanager
+        def noting_failure(name: str) -> Iterator[None]:
+            try:
+                yield
+            except JobUnreachable as error:
+                failures.append(error)
+            except STORAGE_ERRORS as error:
+                failures.append(JobUnreachable(f"job {name!r} is only partly purged: {error}"))
+
+        async def delete(name: str) -> None:
+            with noting_failure(name), contextlib.suppress(NoSuchJob):
+                deleted[name] = await self._end_for_purge(name), await self._delete(name)
+
+        async def finish(name: str) -> None:
+            with noting_failure(name):
+                await self._job_records.finish_purge(name, deleted[name][0])
+                self.listing.forget(name)
+                self._groups.changes.add(name, asyncio.get_running_loop().time(), is_purged=True)
+
+        await each(list(dict.fromkeys(names)), delete, PURGES_MAX)
+        if owners := [owner for _, some in deleted.values() for owner in some]:
+            with noting_failure(next(iter(deleted))):
+                await self._ports.blobs.disown(owners, self._ports.members.alive())
+                await each(list(deleted), finish, PURGES_MAX)
+        if failures:
+            raise failures[0]
+
+    async def _end_for_purge(self, name: str) -> tuple[int, JobRecord] | None:
+        """Wait until a job is archived; return its record and version if it was already."""
+        if self._groups.route(name) is None:
+            with contextlib.suppress(*STORAGE_ERRORS):
+                read = await self._job_records.versioned(name)
+                if read is not None and read[1].state is RecordState.DONE:
+                    return read
+        await self.kill(name)
+        await self._until_over(name)
+        return None
+
+    async def _delete(self, name: str) -> list[str]:
+        """Delete the tags and files of an ended job; return the owners of its blobs."""
+        owners = [name, PINNED_INPUTS_TAG + name]
+        if (job := await self._left_to_purge(name)) is not None:
+            await self._drop_finished(job.status)
+            await self.folders.clear(job)
+            stages = range(len(job.status.stages) if job.status.resumable_until else 0)
+            owners += [resume_tag(name, stage) for stage in stages]
+        await self._archive.delete(name, disowns=True)
+        return owners
 
     async def _left_to_purge(self, name: str) -> ArchivedJob | None:
         """The archived job that is to be purged; None if an earlier purge has deleted it."""

@@ -32,6 +32,8 @@ class Ports:
         read_spec: Reads the plain header of a job pack; raises ValueError for anything else.
         usable_bytes: How much more this node can store until its disk is low; -1 if unknown.
         is_ephemeral: Whether this node only runs tasks.
+        on_forgetting: Takes a function to call before the names of purged jobs become free. It
+            must drop what is remembered of ended jobs by their names.
     """
 
     me: str
@@ -50,3 +52,4 @@ class Ports:
     read_spec: Callable[[bytes], Awaitable[JobSpec]]
     usable_bytes: Callable[[], int]
     is_ephemeral: bool = False
+    on_forgetting: Callable[[Callable[[], None]], None] = lambda _listener: None

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -21,8 +21,10 @@ from peerdisco.coordination.needed import Needed
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import JobSummary
+from peerdisco.coordination.stray_uploads import StrayUploads
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.display import moment
+from peerdisco_common.rest.space import PURGES_MAX
 from peerdisco_common.units import span
 from peerdisco_dht import Unavailable
 
@@ -33,11 +35,11 @@ TRIES_MAX = 8
 PAGE_MAX = 100_000
 READ_S = 600.0
 """How long a sweep waits for one page of jobs, which its node may have to read first."""
-BATCH_MAX = 16
+BATCH_MAX = PURGES_MAX
 """Jobs that are purged before the policy, the clocks and the active jobs are checked again."""
 PAUSE_SHARE = 50
 PAUSE_S_MAX = 1800.0
-"""The cap on the pause after a long sweep, which is PAUSE_SHARE times the sweep's duration."""
+"""The cap on the pause after a sweep that finds nothing: PAUSE_SHARE times its duration."""
 GAP_S = 3600.0
 """A longer gap since the last sweep may mean that the clocks have jumped ahead."""
 DOUBT_SHARE = 10
@@ -53,10 +55,13 @@ class RetentionConfig:
         sweep_interval_s: Interval of the checks for jobs to purge.
         grace_s: How long an ended job stays although it exceeds `--max-jobs`, so that its client
             can read the results.
+        upload_s: Interval of the checks for uploads whose job was never submitted. Those that two
+            checks find unchanged are deleted, with or without a policy.
     """
 
     sweep_interval_s: float = 300.0
     grace_s: float = 600.0
+    upload_s: float = 86400.0
 
     def __post_init__(self) -> None:
         """Raises ValueError for an interval that would keep the node busy."""
@@ -110,6 +115,7 @@ class Retention:
     Args:
         is_first: Whether this is the node that sweeps.
         wrong_clocks: Notices about nodes whose clocks are out of sync.
+        watch_hoard: Called at each check, with whether this node sweeps and has no policy.
     """
 
     def __init__(
@@ -119,7 +125,10 @@ class Retention:
         is_first: Callable[[], bool],
         wrong_clocks: Callable[[], Sequence[str]],
         config: RetentionConfig,
+        watch_hoard: Callable[[bool], Awaitable[None]],
     ) -> None:
+        self._watch_hoard = watch_hoard
+        self._uploads = StrayUploads(ports, config.upload_s)
         self._ports = ports
         self._jobs = jobs
         self._is_first = is_first
@@ -142,23 +151,28 @@ class Retention:
         return linked | await needed.by_jobs([name for name in names if name not in linked])
 
     async def run(self) -> None:
-        loop, took_s = asyncio.get_running_loop(), 0.0
+        loop, pause_s = asyncio.get_running_loop(), 0.0
         while True:
-            pause_s = min(PAUSE_SHARE * took_s, PAUSE_S_MAX)
             await asyncio.sleep(max(self._config.sweep_interval_s, pause_s))
-            began = loop.time()
+            began, purged = loop.time(), 0
             try:
-                if self._is_first():
-                    await self.sweep()
+                is_first = self._is_first()
+                is_off = is_first and (await self.state()).limits == OFF
+                if is_first and not is_off:
+                    purged = await self.sweep()
+                await self._watch_hoard(is_off)
+                if is_first:
+                    await self._uploads.sweep()
             except STORAGE_ERRORS as error:
                 logger.info("event=retention_unknown error=%s", error)
-            took_s = loop.time() - began
+            # A long pause after purging would leave ever more for the next sweep.
+            pause_s = min((1 if purged else PAUSE_SHARE) * (loop.time() - began), PAUSE_S_MAX)
 
-    async def sweep(self) -> None:
-        """Purge what the policy says, and record how that went."""
+    async def sweep(self) -> int:
+        """Purge what the policy says, and record how that went; return how many jobs went."""
         state, loop = await self.state(), asyncio.get_running_loop()
         if state.limits == OFF:
-            return
+            return 0
         now, began = self._ports.wall_time(), loop.time()
         doubted_until = _doubted_until(state, now, self._config.sweep_interval_s)
         tally, problem = _Tally(), ""
@@ -172,6 +186,7 @@ class Retention:
         new = RetentionState(state.limits, at, at, tally.purged, tally.spared, problem)
         new = replace(new, doubted_until=doubted_until)
         await self._change(lambda current: new if current == state else current)
+        return tally.purged
 
     async def _purge_expired(self, limits: Limits, now: float, tally: _Tally) -> None:
         self._check_clocks()
@@ -188,11 +203,11 @@ class Retention:
             self._check_clocks()
             spared = await needed.by_jobs(some)
             tally.spared += len(spared)
-            for name in some:
-                if name not in spared:
-                    await self._jobs.purge(name)
-                    tally.purged += 1
-                    logger.info("event=job_purged job=%s reason=%s", name, due[name])
+            going = [name for name in some if name not in spared]
+            await self._jobs.purge_all(going)
+            tally.purged += len(going)
+            for name in going:
+                logger.info("event=job_purged job=%s reason=%s", name, due[name])
 
     def _check_clocks(self) -> None:
         if notices := self._wrong_clocks():

@@ -23,6 +23,7 @@ from peerdisco.status.facts import (
     has_left,
     is_drained,
     is_permanent,
+    lacks_forgetting,
     lacks_register_sets,
     name_of,
 )
@@ -32,6 +33,7 @@ from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.display import few
 from peerdisco_dht import (
     AddNodes,
+    Forget,
     Layout,
     LayoutChange,
     LayoutMachine,
@@ -41,6 +43,7 @@ from peerdisco_dht import (
     PlannerConfig,
     RequestRegisterReplicas,
     Resume,
+    SetState,
     SetVoters,
     Storage,
     StorageNode,
@@ -183,6 +186,9 @@ class LayoutGroup:
             voters = self._storage.layout.voters  # these apply the command even if they are down
             if old := self._outdated(also=voters):
                 return f"upgrade these nodes to 0.4.0 or later first: {few(old)}"
+        is_return = isinstance(command, SetState) and command.state is NodeState.UP
+        if (is_return or isinstance(command, AddNodes)) and (old := self._against_joining()):
+            return f"upgrade these nodes to 0.5.0 or later first: {few(old)}"
         reasons: list[str] = []
         for voter in dict.fromkeys([self._me.id, *self._storage.layout.voters]):
             try:
@@ -205,6 +211,22 @@ class LayoutGroup:
         members = (m for m in self._membership.members() if m.state in LIVING or m.id in also)
         return [name_of(member) for member in members if lacks_register_sets(member)]
 
+    def can_forget(self) -> bool:
+        """Whether all living nodes run a release that forgets registers."""
+        return not self._without_forgetting()
+
+    def _without_forgetting(self) -> list[str]:
+        living = (member for member in self._membership.members() if member.state in LIVING)
+        return [name_of(member) for member in living if lacks_forgetting(member)]
+
+    def _against_joining(self) -> list[str]:
+        """The names of the nodes because of which none may begin to store data.
+
+        One that returns must wipe its registers if others were forgotten meanwhile. An earlier
+        release does not, and drops the news of that from the layouts that it passes on.
+        """
+        return self._without_forgetting() if self._storage.layout.forgetting.epoch else []
+
     async def _on_change(self, _: str, body: bytes) -> bytes:
         group = self._groups.get(LAYOUT_GROUP)
         if group is None or not group.is_leader or self._is_orphaned(group):
@@ -213,7 +235,7 @@ class LayoutGroup:
         try:
             await self._resume(group)
             change = await group.propose(encode(command), timeout=PROPOSE_TIMEOUT_S)
-            if isinstance(command, RequestRegisterReplicas):
+            if isinstance(command, RequestRegisterReplicas | Forget):
                 await self._restate(group)
         except NotLeader:
             return encode(ChangeResponse(leads=False))
@@ -446,9 +468,10 @@ class LayoutGroup:
         is_mixed = bool(self._outdated())
         if is_mixed and (layout.register_replicas or now < self._mixed_until):
             self._mixed_until = now + self._upkeep.dead_after_s
+        is_closed = bool(self._against_joining())
         command = plan(
             layout,
-            members,
+            [replace(one, stores=False) for one in members] if is_closed else members,
             now,
             self._upkeep,
             lost=lost,

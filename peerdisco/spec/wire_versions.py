@@ -50,6 +50,7 @@ class Feature(enum.Enum):
 
     SNAPSHOTS = 4, "A call gets its own copy of its arguments and of the variables sent with it."
     REGISTER_SETS = 4, "Registers may have other replicas than blobs: more, or in more zones."
+    OWNERS = 4, "Nodes index their blobs by owner, so a purge needs no list of them."
     DATASETS = 4, "Pipelines have `partitions`, and nodes have the package `peerdisco.dataset`."
     HOLDERS = 4, "A job that gets no slot says what holds them."
     EVICTIONS = 4, "A node ends a task that spends its memory, and the task's stage reserves more."
@@ -58,6 +59,7 @@ class Feature(enum.Enum):
 
     FINDINGS = 5, "A stage that reads the job's inputs runs again if a task reports a finding."
     SIDE_RESULT_LOOKUPS = 5, "A coordinator finds side results by a key, or by a prefix."
+    FORGETTING = 5, "The records of purged jobs and deleted tags are removed from all nodes."
     STAGE_INPUTS = 5, "Any stage may read named inputs, each in an encoding of its own."
     CONTRIBUTIONS = 5, "Tasks contribute sizes and data, by which coordinators decide."
     SHARES = 5, "A stage may have a least number of tasks, and several for one heavy label."

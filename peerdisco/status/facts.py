@@ -169,6 +169,11 @@ def lacks_register_sets(member: Member) -> bool:
     return facts is not None and not supports(facts_of(facts).wire[1], Feature.REGISTER_SETS)
 
 
+def lacks_forgetting(member: Member) -> bool:
+    """Whether a member may run a release that keeps old values of forgotten registers."""
+    return not supports(facts_of(member.metadata.get(FACTS_KEY)).wire[1], Feature.FORGETTING)
+
+
 def has_vanished(member: Member) -> bool:
     """Whether a member is ephemeral and gone; gossip remembers it for a moment."""
     return member.is_ephemeral and member.state >= MemberState.DEAD

@@ -18,6 +18,7 @@ from peerdisco.status.facts import (
     NodeLoad,
     facts_of,
     is_drained,
+    lacks_forgetting,
     lacks_register_sets,
     load_of,
     name_of,
@@ -81,6 +82,14 @@ def held_back(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
     if not names or not register_replicas_wanted(layout):
         return ()
     return (f"Tags and jobs will survive more failures when these are upgraded: {few(names)}.",)
+
+
+def kept_out(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
+    """A notice that names the nodes whose release keeps new nodes from storing data."""
+    names = [name_of(member) for member in living if lacks_forgetting(member)]
+    if not (names and layout.forgetting.epoch and joining(layout, living)):
+        return ()
+    return (f"No further node stores data until these are upgraded or stopped: {few(names)}.",)
 
 
 def drained(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:

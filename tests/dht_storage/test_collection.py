@@ -22,7 +22,7 @@ from peerdisco_dht.collection import collector, participant
 from peerdisco_dht.collection.collector import DUE_CHECK_MAX_S
 from peerdisco_dht.collection.marker import MARK
 from peerdisco_dht.collection.participant import BEGIN, SWEEP
-from peerdisco_dht.collection.rules import MEMORY_S, Terms, judge
+from peerdisco_dht.collection.rules import Terms, judge
 from peerdisco_dht.layout.epochs import EpochResponse, Status
 from peerdisco_dht.registers.acceptors import ACCEPT
 from peerdisco_dht.registers.service import SUBMIT
@@ -33,7 +33,7 @@ LEASE_S = 100.0
 TRASH_S = 50.0
 COLLECTED = replace(CONFIG, lease_s=LEASE_S, trash_s=TRASH_S, collection_interval_s=1e9)
 ROW = BlobRow(7, Where.FILE, Role.REPLICA, Pins(("o/1",)), lease=10.0, touched=2)
-TERMS = Terms(number=5, began=100.0, trash_s=30.0)
+TERMS = Terms(number=5, began=100.0, trash_s=30.0, released_s=1000.0)
 
 
 def with_calendar(cluster):
@@ -653,7 +653,7 @@ def test_a_corrupt_key_ends_no_collection(world, monkeypatch):
         ),
         (msgspec.structs.replace(ROW, where=Where.NOWHERE), True, False, False, Verdict.KEEP),
         (
-            msgspec.structs.replace(ROW, where=Where.NOWHERE, lease=99.0 - MEMORY_S),
+            msgspec.structs.replace(ROW, where=Where.NOWHERE, lease=99.0 - TERMS.released_s),
             True,
             False,
             False,

@@ -93,8 +93,12 @@ class RetentionView(View, frozen=True, kw_only=True):
     problem: str = ""
 
 
+PURGES_MAX = 64
+"""The most jobs that are purged together, as in one `POST /api/v1/purges`."""
+
+
 class JobNames(View, frozen=True, kw_only=True):
-    """The request of `POST /api/v1/retention/needed`: jobs that are to be purged together."""
+    """Jobs to purge: the request of `POST /api/v1/purges` and of `/api/v1/retention/needed`."""
 
     jobs: tuple[str, ...]
 

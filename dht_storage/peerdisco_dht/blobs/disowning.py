@@ -26,6 +26,8 @@ from peerdisco_dht.site import Site
 DISOWN = Method("dht/blob/disown", Disown, Nothing)
 ENDED_MAX = 1000
 """Ended owners that are remembered, to release late pins and to notify silent nodes."""
+OWNERS_AT_A_TIME = 64
+"""Owners whose pins are released together, so that they share commits."""
 LATE_S = 2.0
 """Late pins are released after this time, so that the put that brings them can end as usual."""
 RETRY_S = 5.0
@@ -71,6 +73,12 @@ class Disowner:
             for owner in owners:
                 self._missed[node][owner] = None
 
+    def forget(self) -> None:
+        """Release no more pins of ended owners: their names may be used again."""
+        self._ended.clear()
+        for missed in self._missed.values():
+            missed.clear()
+
     async def _ask_again(self, node: NodeId) -> None:
         site, missed = self._site, self._missed[node]
         while missed and self._retries[node]:
@@ -88,15 +96,16 @@ class Disowner:
         for owner in request.owners:
             self._ended.setdefault(owner, False)
         with suppress(Unavailable):
-            releasing = each(request.owners, self._release, 1)
+            releasing = each(request.owners, self._release, OWNERS_AT_A_TIME)
             await asyncio.wait([self._site.background.start(releasing)])
         return NOTHING
 
     def _claimed(self, owner: str) -> None:
         async def release_later() -> None:
             await asyncio.sleep(LATE_S)
-            self._ended[owner] = False
-            await self._release(owner)
+            if owner in self._ended:
+                self._ended[owner] = False
+                await self._release(owner)
 
         if self._ended.get(owner) is False:
             with suppress(Unavailable):

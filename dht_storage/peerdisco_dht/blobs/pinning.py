@@ -61,11 +61,15 @@ class Pinner:
         self._blob_store = blob_store
         self._verifier = verifier
         self._recent: BoundedDict[tuple[str, str], float] = BoundedDict(RECENT_MAX)
+        self._recent_s = min(RECENT_S, site.config.lease_s / RECENT_SHARE)
         site.epochs.serve(PIN, self._serve)
 
     def note_put(self, blob: str, owner: str, began: float) -> None:
         """Record an acknowledged put that started at `began`: its blob needs no further pin."""
         self._recent.put((blob, owner), began)
+        since = began - self._recent_s
+        while next(iter(self._recent.values())) < since:
+            self._recent.popitem(last=False)
 
     async def pin_urls(
         self, entries: Sequence[Sequence[str]], owner: str, *, missing_ok: bool = False
@@ -81,8 +85,7 @@ class Pinner:
         too few nodes responded. With `missing_ok` a blob is skipped when no node that responds has
         it: a silent node may be gone permanently, and collects nothing meanwhile.
         """
-        recent_s = min(RECENT_S, self._site.config.lease_s / RECENT_SHARE)
-        since = asyncio.get_running_loop().time() - recent_s
+        since = asyncio.get_running_loop().time() - self._recent_s
         wanted = [
             check_id(blob)
             for blob in dict.fromkeys(blobs)

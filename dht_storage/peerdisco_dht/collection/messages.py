@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from peerdisco_common.codec import Message
+from peerdisco_dht.registers.messages import Ballot
 
 IDS_MAX = 4096
 """Maximum number of blob ids in one message."""
@@ -154,3 +155,42 @@ class CollectionProgress(Message, frozen=True, array_like=True):
     counts: dict[str, tuple[int, int]] = msgspec.field(default_factory=dict)
     failed: str = ""
     sample: tuple[tuple[str, int, str, str], ...] = ()
+
+
+class Rows(Message, frozen=True, array_like=True):
+    """Asks a node for one step through its registers' rows, after a storage key."""
+
+    after: bytes = b""
+
+
+class RowsMarked(Message, frozen=True, array_like=True):
+    """The tombstones that a node has found in one step.
+
+    Attributes:
+        after: Continue after this key; empty at the end.
+        version: The highest of their versions.
+    """
+
+    after: bytes
+    tombstones: int
+    version: int
+
+
+class RowsDue(Message, frozen=True, array_like=True):
+    """The names of tombstones whose marks are old enough, and the key to continue after."""
+
+    after: bytes
+    names: tuple[str, ...]
+
+
+class Erase(Message, frozen=True, array_like=True):
+    """Clear, or remove, the rows that are due and have accepted these ballots."""
+
+    ballots: dict[str, Ballot]
+    removes: bool = False
+
+
+class Erased(Message, frozen=True, array_like=True):
+    """The names of an Erase of which the node now durably has no value."""
+
+    names: tuple[str, ...]

@@ -108,7 +108,7 @@ class Participant:
         if number != self._leases.generation:
             return Ack("superseded by a newer generation")
         trash_s = min(self._site.config.trash_s, TRASH_S_LOW if is_low else math.inf)
-        terms = Terms(number, self._leases.wall_time(), trash_s)
+        terms = Terms(number, self._leases.wall_time(), trash_s, self._site.config.released_s)
         since = self._site.layouts.layout.since
         self._open = _OpenGeneration(terms, since, BloomFilter(expected, seed=number))
         logger.info(f"event=collection_begins generation={number} collector={peer} rows={expected}")

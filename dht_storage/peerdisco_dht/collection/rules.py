@@ -16,8 +16,6 @@ from peerdisco_dht.blobs.messages import BlobRow, Role, Trashed, Verdict, Where
 
 TRASH_S_LOW = 3600.0
 """The longest time in the trash, and between collections, while a node is low on space."""
-MEMORY_S = 30 * 86400.0
-"""How long a node remembers that the owners of a blob have released it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,11 +25,13 @@ class Terms:
     Attributes:
         began: This node's wall time when the generation began here.
         trash_s: How long a copy stays in the trash.
+        released_s: How long the row of a released copy stays after its lease.
     """
 
     number: int
     began: float
     trash_s: float
+    released_s: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ def judge(
     `held`: a live owner pins it. `spare`: a replica has a copy besides this one.
     """
     if row.where is Where.NOWHERE:
-        old = row.lease + MEMORY_S < terms.began
+        old = row.lease + terms.released_s < terms.began
         return Finding(Verdict.FORGET if old else Verdict.KEEP, "released long ago")
     if not is_replica:
         return _judge_extra_copy(row, terms, spare=spare)

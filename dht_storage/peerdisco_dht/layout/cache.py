@@ -12,6 +12,8 @@ import asyncio
 import functools
 from collections.abc import Callable, Sequence
 
+import msgspec
+
 from peerdisco_dht.keys import partition_of_key
 from peerdisco_dht.layout.layout import Layout, Placement, decode_layout, encode_layout
 from peerdisco_dht.layout.placement import Table
@@ -90,6 +92,8 @@ class LayoutCache:
         """Adopt a newer layout; False, without any change, when it is not newer."""
         if layout.epoch <= self.layout.epoch:
             return False
+        if layout.forgetting.epoch < self.layout.forgetting.epoch:  # an earlier release dropped it
+            layout = msgspec.structs.replace(layout, forgetting=self.layout.forgetting)
         self.layout = layout
         self._compute()
         self._news.set()

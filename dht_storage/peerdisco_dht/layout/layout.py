@@ -125,6 +125,20 @@ class Placement(Message, frozen=True, array_like=True):
         return most if sum(min(size, most) for size in sizes) >= self.register_set_size else 0
 
 
+class Forgetting(Message, frozen=True, array_like=True):
+    """How far dead registers may have been forgotten; see `collection/forgetter.py`.
+
+    Attributes:
+        epoch: The latest in which all storing nodes have marked their tombstones; 0 for none.
+        before: The one before. Tombstones that were marked until then may be gone.
+        version: No tombstone that is gone had a higher version.
+    """
+
+    epoch: int = 0
+    before: int = 0
+    version: int = 0
+
+
 class Layout(Message, frozen=True, array_like=True):
     """The agreed state of the storage; epoch 0 on a node that has not received any.
 
@@ -151,6 +165,7 @@ class Layout(Message, frozen=True, array_like=True):
     lost: tuple[str, ...] = ()
     register_replicas: int = WITH_BLOBS
     requested: int = AUTOMATIC
+    forgetting: Forgetting = Forgetting()
 
     @property
     def placement(self) -> Placement:
@@ -254,6 +269,12 @@ class FinishHandover(Message, frozen=True, array_like=True, tag="finish"):
     since: int
 
 
+class Forget(Message, frozen=True, array_like=True, tag="forget"):
+    """All storing nodes have marked their tombstones. It counts only in the epoch of that."""
+
+    forgetting: Forgetting
+
+
 class Resume(Message, frozen=True, array_like=True, tag="resume"):
     """Continue from a layout that was in effect, although the log that led to it is lost."""
 
@@ -270,6 +291,7 @@ Command = (
     | SetRegisterReplicas
     | RequestRegisterReplicas
     | FinishHandover
+    | Forget
     | Resume
 )
 
@@ -330,8 +352,17 @@ def change(layout: Layout, command: Command) -> LayoutChange:
                 return LayoutChange(layout)
             epoch = layout.epoch + 1
             return LayoutChange(msgspec.structs.replace(layout, epoch=epoch, previous=()))
+        case Forget(forgetting):
+            return _forgetting(layout, forgetting)
         case Resume(known):
             return LayoutChange(known if known.epoch > layout.epoch else layout)
+
+
+def _forgetting(layout: Layout, forgetting: Forgetting) -> LayoutChange:
+    if forgetting.epoch != layout.epoch or layout.previous:
+        return LayoutChange(layout, "the storage layout has changed")
+    epoch = layout.epoch + 1
+    return LayoutChange(msgspec.structs.replace(layout, epoch=epoch, forgetting=forgetting))
 
 
 def _requested(layout: Layout, replicas: int) -> LayoutChange:

@@ -9,14 +9,25 @@ fast quorum): a node that believes a register to be new may propose in it at onc
 accepts such a proposal only when it has neither promised nor accepted anything. It is chosen when
 *all* acceptors accepted it, so of two that compete at most one is chosen, and every majority knows
 it.
+
+A dead register's row is marked, cleared and removed: `collection/forgetter.py` says when.
 """
 
 from __future__ import annotations
 
-from peerdisco_dht.registers.messages import Accept, AcceptorResponse, AcceptorRow, Prepare
+from peerdisco_dht.registers.messages import (
+    ZERO,
+    Accept,
+    AcceptorResponse,
+    AcceptorRow,
+    Ballot,
+    Prepare,
+)
 
 BLANK = AcceptorRow()
 """The row of a register that this acceptor has never heard of."""
+MARK = "!"
+"""With an epoch, it stands for the proposer in a ballot that is promised but never proposed."""
 
 
 def prepare(row: AcceptorRow, request: Prepare) -> tuple[AcceptorRow, AcceptorResponse]:
@@ -42,3 +53,20 @@ def peek(row: AcceptorRow) -> AcceptorResponse:
     return AcceptorResponse(
         granted=True, promised=row.promised, accepted=row.accepted, value=row.value
     )
+
+
+def mark(row: AcceptorRow, epoch: int) -> AcceptorRow:
+    """Promise a ballot that says since when the row is untouched: any later round replaces it."""
+    if marked_in(row.promised):
+        return row
+    return AcceptorRow(Ballot(row.promised.round + 1, f"{MARK}{epoch}"), row.accepted, row.value)
+
+
+def marked_in(promised: Ballot) -> int:
+    """The epoch of a mark; 0 for any other ballot."""
+    return int(promised.node.removeprefix(MARK)) if promised.node.startswith(MARK) else 0
+
+
+def is_due(promised: Ballot, before: int) -> bool:
+    """Whether a row with this promise is untouched since the epoch `before`, or does not exist."""
+    return promised == ZERO or 0 < marked_in(promised) <= before

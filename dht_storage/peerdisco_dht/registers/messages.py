@@ -161,12 +161,14 @@ class Operation(Message, frozen=True, array_like=True):
         sequence: Number within the session.
         at: The sender's wall time in seconds, which keeps the session from being forgotten as idle;
             0 when that does not matter.
+        epoch: The sender's when it first tried the operation; 0 from earlier releases.
     """
 
     action: bytes
     session: str = ""
     sequence: int = 0
     at: int = 0
+    epoch: int = 0
 
 
 class Submit(Message, frozen=True, array_like=True):

@@ -42,6 +42,11 @@ class PlainKind:
         del content
         return False
 
+    def first_version(self, forgotten: int) -> int:
+        """A new register has version 1, by which its users know that it was never changed."""
+        del forgotten
+        return 0
+
     def apply(self, content: object | None, version: int, action: bytes) -> Decision:
         request: Action = decode(action, Action)  # type: ignore[arg-type]  # mypy has no type of union types
         if not isinstance(request, Delete) and len(request.value) > VALUE_BYTES_MAX:

@@ -22,6 +22,7 @@ from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.layout.cache import QuorumSets
 from peerdisco_dht.layout.epochs import StaleEpoch
+from peerdisco_dht.layout.layout import Forgetting
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.acceptors import Acceptors
 from peerdisco_dht.registers.messages import (
@@ -31,6 +32,7 @@ from peerdisco_dht.registers.messages import (
     OperationResponse,
     Peek,
     Prepare,
+    Result,
     Submit,
     SubmitResponse,
 )
@@ -199,12 +201,11 @@ class Proposer:
                 promise = self._promises.take(name)
                 if promise is None and attempt == 0 and self._seems_new(name, sets):
                     promise = self._first_promise(sets)
-                elif promise is None or promise.sets != sets:
+                elif promise is None or not self._holds(promise, partition):
                     floor, promise = await self._prepare(name, kind, sets, floor)
-                if promise is not None and promise.sets == self._site.layouts.quorum_sets(
-                    partition
-                ):
-                    opened, responses = _perform_all(promise.opened, operations, kind)
+                if promise is not None and self._holds(promise, partition):
+                    forgetting = self._site.layouts.layout.forgetting
+                    opened, responses = _perform_all(promise.opened, operations, kind, forgetting)
                     proposed = True
                     floor = promise.ballot.round + 1
                     if await self._accept(name, kind, promise, opened):
@@ -220,6 +221,12 @@ class Proposer:
             else:
                 await asyncio.sleep(self._site.rng.uniform(0, BACKOFF_S * (attempt + 1)))
         raise Unavailable(f"no quorum for {name} among {sets}", unknown=proposed)
+
+    def _holds(self, promise: Promise, partition: int) -> bool:
+        """Whether a promise is of the present acceptors, and they cannot have forgotten it."""
+        layouts = self._site.layouts
+        is_recent = promise.epoch > layouts.layout.forgetting.epoch
+        return is_recent and promise.sets == layouts.quorum_sets(partition)
 
     def _seems_new(self, name: str, sets: QuorumSets) -> bool:
         """Whether a proposal in round 0 is likely to be accepted. A wrong guess costs a round."""
@@ -240,13 +247,13 @@ class Proposer:
         """
         self._firsts += 1
         proposer = f"~{self._site.layouts.epoch:016d}/{self._session}/{self._firsts}"
-        return Promise(sets, Ballot(0, proposer), NEVER_WRITTEN)
+        return Promise(sets, Ballot(0, proposer), NEVER_WRITTEN, epoch=self._site.layouts.epoch)
 
     async def _prepare(
         self, name: str, kind: Kind, sets: QuorumSets, floor: int
     ) -> tuple[int, Promise | None]:
         """Run phase one above round `floor`; return the highest round seen and any promise."""
-        ballot = Ballot(floor + 1, self._site.me)
+        ballot, epoch = Ballot(floor + 1, self._site.me), self._site.layouts.epoch
         responses = await self._acceptors.ask(sets, Prepare(name, ballot))
         highest = max([floor + 1, *(held.promised.round for held in responses.values())])
         granted = {node: held for node, held in responses.items() if held.granted}
@@ -262,7 +269,7 @@ class Proposer:
             opened = open_value(quorum.newest(granted).value, kind)
         except BadMessage as error:
             raise Unavailable(f"cannot decode the value of {name}: {error}") from error
-        return highest, Promise(sets, ballot, opened)
+        return highest, Promise(sets, ballot, opened, epoch=epoch)
 
     async def _accept(self, name: str, kind: Kind, promise: Promise, opened: DecodedValue) -> bool:
         """Run phase two; return whether the value was chosen, and keep the next promise."""
@@ -277,7 +284,9 @@ class Proposer:
             chosen = await self._accept_later(promise.sets, request)
         if not chosen:
             return False
-        self._promises.keep(name, Promise(promise.sets, upcoming, opened, len(value)))
+        self._promises.keep(
+            name, Promise(promise.sets, upcoming, opened, len(value), promise.epoch)
+        )
         return True
 
     async def _accept_first(self, sets: QuorumSets, request: Accept) -> bool:
@@ -311,13 +320,24 @@ def _next_batch(queue: _Queue) -> list[_Waiting]:
 
 
 def _perform_all(
-    opened: DecodedValue, operations: Sequence[Operation], kind: Kind
+    opened: DecodedValue, operations: Sequence[Operation], kind: Kind, forgetting: Forgetting
 ) -> tuple[DecodedValue, list[OperationResponse]]:
+    if opened.content is None:
+        version = max(opened.version, kind.first_version(forgetting.version))
+        opened = DecodedValue(version, None, opened.sessions)
     responses = []
     for operation in operations:
+        if is_late(operation, forgetting):
+            responses.append(OperationResponse(Result.FORGOTTEN, 0))
+            continue
         opened, response = perform(opened, operation, kind)
         responses.append(response)
     return opened, responses
+
+
+def is_late(operation: Operation, forgetting: Forgetting) -> bool:
+    """Whether an earlier try may have been applied to a register that is forgotten."""
+    return 0 < operation.epoch <= forgetting.before
 
 
 def _fail(future: _Outcome, reason: str, *, unknown: bool) -> None:
@@ -347,12 +367,14 @@ class Promise:
         sets: The replica sets whose majorities have promised the ballot.
         ballot: The next ballot.
         size: Bytes of the encoded value.
+        epoch: That of the round with which this proposer began on the register.
     """
 
     sets: QuorumSets
     ballot: Ballot
     opened: DecodedValue
     size: int = 0
+    epoch: int = 0
 
 
 class Promises:

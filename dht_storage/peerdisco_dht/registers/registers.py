@@ -49,6 +49,8 @@ class Registers:
         Of several concurrent creators exactly one wins, and all get its value.
         """
         response = await self._router.submit(PREFIX + key, Operation(encode(Create(value))))
+        if response.result is Result.FORGOTTEN:
+            raise Forgotten(key)
         return response.output
 
     async def read(self, key: str) -> Versioned | None:

@@ -10,11 +10,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.layout.cache import QuorumSets
 from peerdisco_dht.layout.epochs import StaleEpoch
+from peerdisco_dht.layout.layout import Layout
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.acceptors import Acceptors
@@ -24,11 +27,12 @@ from peerdisco_dht.registers.messages import (
     OperationResponse,
     Peek,
     RegisterValue,
+    Result,
     Submit,
     SubmitResponse,
     Submits,
 )
-from peerdisco_dht.registers.proposer import TIMEOUT_SHARE, Proposer
+from peerdisco_dht.registers.proposer import TIMEOUT_SHARE, Proposer, is_late
 from peerdisco_dht.registers.service import SUBMIT
 from peerdisco_dht.registers.value import READ
 from peerdisco_dht.site import Site
@@ -37,6 +41,9 @@ CALLS_MAX = 4
 """Calls to one proposer at the same time; further operations share the next ones."""
 PAUSE_S = 0.05
 """Longest pause before all replicas are tried again."""
+BACKLOG_TIMEOUTS = 2
+"""For so many timeouts of an operation, a node that is back after days sends no changes."""
+AWAY = "this node was away for long, and a change through it may be outdated; retry"
 
 
 class Router:
@@ -51,6 +58,16 @@ class Router:
         )
         self._session = site.unique()
         self._sequence = 0
+        self._epoch = site.layouts.epoch
+        self._backlog_until = 0.0
+        site.layouts.subscribe(self._on_layout)
+
+    def _on_layout(self, layout: Layout) -> None:
+        """Distrust requests that may have waited in the sockets while this node stood still."""
+        if 0 < self._epoch <= layout.forgetting.before:
+            backlog_s = BACKLOG_TIMEOUTS * self._site.config.operation_timeout_s
+            self._backlog_until = asyncio.get_running_loop().time() + backlog_s
+        self._epoch = layout.epoch
 
     def numbered(self, action: bytes, at: int = 0) -> Operation:
         """An operation of this node's own session, which is applied at most once."""
@@ -61,6 +78,20 @@ class Router:
         self, name: str, operation: Operation, timeout_s: float | None = None
     ) -> OperationResponse:
         """Perform an operation; raises Unavailable when no proposer could in time."""
+        if operation.action == READ:
+            return await self._submit(name, operation, timeout_s)
+        if asyncio.get_running_loop().time() < self._backlog_until:
+            raise Unavailable(f"{name}: {AWAY}")
+        operation = replace(operation, epoch=self._epoch)
+        response = await self._submit(name, operation, timeout_s)
+        is_forgotten = response.result is Result.FORGOTTEN
+        if is_forgotten and is_late(operation, self._site.layouts.layout.forgetting):
+            raise Unavailable(f"{name}: {AWAY}", unknown=True)
+        return response
+
+    async def _submit(
+        self, name: str, operation: Operation, timeout_s: float | None
+    ) -> OperationResponse:
         request = Submit(name, (operation,))
         failures: list[str] = []
         try:

@@ -3,6 +3,9 @@
 Rows are in the node's `log` store under their partition, and a second row for each name serves
 listings. There is no await between reading a row and submitting its successor to the store, so the
 order of commits is the order of promises.
+
+A node that was not in the layout when the others forgot registers may have their old values. Its
+rows are *outdated*: it serves none of them, and `wipe` makes it a new acceptor.
 """
 
 from __future__ import annotations
@@ -11,14 +14,14 @@ import asyncio
 import bisect
 import logging
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from zlib import crc32
 
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.layout.cache import LayoutCache
-from peerdisco_dht.ports import Store, Write
+from peerdisco_dht.ports import NodeId, Store, Write
 from peerdisco_dht.registers import acceptor
 from peerdisco_dht.registers.messages import (
     CORRUPT,
@@ -43,6 +46,9 @@ logger = logging.getLogger(__name__)
 ROWS = b"dht/register/"
 ROWS_END = b"dht/register0"
 NAMES = b"dht/name/"
+NAMES_END = b"dht/name0"
+EPOCH_ROW = b"dht/rows/epoch"
+"""The latest epoch in which this node has written rows."""
 PAGE_ROWS = 500
 SCAN_ROWS = 50
 """Rows that are read before other tasks get a turn: some of their values are large."""
@@ -66,17 +72,32 @@ class AcceptorRows:
     Args:
         store: The node's log store.
         layouts: The node's layout, which is committed before anything is promised under it.
+        me: The node's id.
     """
 
-    def __init__(self, store: Store, layouts: LayoutCache) -> None:
+    def __init__(self, store: Store, layouts: LayoutCache, me: NodeId = "") -> None:
         self._store = store
         self._layouts = layouts
         self._rows = _PendingWrites(store)
         self._cached: dict[bytes, AcceptorRow] = {}
         self._listeners: list[Callable[[str], None]] = []
+        self._saved_in = self._written_in = int(store.get(EPOCH_ROW) or 0)
+        layout = layouts.layout
+        if not layout.forgetting.epoch and any(n.id == me for n in layout.placement.candidates()):
+            self._written_in = max(self._written_in, layout.epoch)  # earlier releases do not say
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether all storing nodes have marked their tombstones since this one wrote a row."""
+        return self._written_in < self._layouts.layout.forgetting.epoch
+
+    def check(self) -> None:
+        """Raise ConnectionError while the rows must not be served."""
+        if self.is_outdated:
+            raise ConnectionError("this node is deleting the registers that it had before it left")
 
     def subscribe(self, listener: Callable[[str], None]) -> None:
-        """Call the listener with the name of each register for which a value is being accepted."""
+        """Call the listener with the name of each register whose value is being changed."""
         self._listeners.append(listener)
 
     def value(self, name: str) -> bytes:
@@ -97,6 +118,7 @@ class AcceptorRows:
         A peek returns the committed row, as if it had come before writes that are still being
         synced: these may fail, and a crash would lose what was returned.
         """
+        self.check()
         changed: dict[bytes, AcceptorRow] = {}
         writes: list[Write] = []
         held = []
@@ -126,8 +148,60 @@ class AcceptorRows:
                         listener(ask.name)
         for key, row in changed.items():
             self._cache(key, row)
-        await self._commit(writes)
+        await (self._commit_with_epoch(writes) if writes else self._commit(writes))
         return tuple(held)
+
+    def row(self, name: str) -> AcceptorRow:
+        """A register's newest row; raises BadMessage for a corrupt one."""
+        return self._row(row_key(name))
+
+    def scan(self, after: bytes) -> tuple[list[tuple[str, AcceptorRow | None]], bytes]:
+        """Some committed rows, None for a corrupt one, and the key to go on after, if any."""
+        found = self._store.scan(max(ROWS, after + b"\0"), ROWS_END, limit=SCAN_ROWS)
+        rows = [(name, _readable(key, data)) for key, data in found if (name := _name_in(key))]
+        return rows, found[-1][0] if len(found) == SCAN_ROWS else b""
+
+    async def rewrite(self, rows: Mapping[str, AcceptorRow]) -> None:
+        """Replace rows durably, and remove those that become blank."""
+        self.check()
+        writes: list[Write] = []
+        for name, row in rows.items():
+            key = row_key(name)
+            self._cached.pop(key, None)
+            writes.append((key, None if row is acceptor.BLANK else encode_row(key, row)))
+            if row.accepted == ZERO:
+                writes.append((NAMES + name.encode(), None))
+                for listener in self._listeners:
+                    listener(name)
+        await self._commit_with_epoch(writes)
+
+    async def wipe(self) -> None:
+        """Delete all rows if they are outdated."""
+        if not self.is_outdated:
+            if self._saved_in < (written_in := self._written_in):  # by an earlier release
+                await self._commit([(EPOCH_ROW, b"%d" % written_in)])
+                self._saved_in = max(self._saved_in, written_in)
+            return
+        epoch = self._layouts.layout.forgetting.epoch
+        await self._layouts.save()  # a barrier, as in `partitions`
+        for start, end in ((ROWS, ROWS_END), (NAMES, NAMES_END)):
+            while found := self._store.scan(start, end, limit=SCAN_ROWS):
+                await self._commit([(key, None) for key, _ in found])
+                self._cached.clear()
+                for key, _ in found if start == ROWS else ():
+                    for listener in self._listeners:
+                        listener(_name_in(key))
+        await self._commit([(EPOCH_ROW, b"%d" % epoch)])
+        self._saved_in = self._written_in = epoch
+        self._cached.clear()
+
+    async def _commit_with_epoch(self, writes: list[Write]) -> None:
+        epoch = self._layouts.epoch
+        if epoch > self._saved_in:
+            writes.append((EPOCH_ROW, b"%d" % epoch))
+        await self._commit(writes)
+        self._saved_in = max(self._saved_in, epoch)
+        self._written_in = max(self._written_in, epoch)
 
     async def _commit(self, writes: list[Write]) -> None:
         """Commit rows after the layout under which they were made; a peek needs no commit."""
@@ -143,6 +217,7 @@ class AcceptorRows:
         Saving the layout is a barrier: what older epochs accepted was handed to the store before,
         and nothing of an older epoch is accepted after.
         """
+        self.check()
         await self._layouts.save()
         names: list[str] = []
         wanted, after = dict.fromkeys(request.partitions), request.after
@@ -242,6 +317,13 @@ def decode_row(key: bytes, data: bytes | None) -> AcceptorRow:
         raise BadMessage("wrong checksum of the ballots")
     promised, accepted = decode(ballots, tuple[Ballot, Ballot])
     return AcceptorRow(promised, accepted, value if crc32(value) == value_check else CORRUPT)
+
+
+def _readable(key: bytes, data: bytes) -> AcceptorRow | None:
+    try:
+        return decode_row(key, data)
+    except BadMessage:
+        return None
 
 
 def _apply(row: AcceptorRow, ask: Prepare | Accept) -> tuple[AcceptorRow, AcceptorResponse]:

@@ -39,6 +39,7 @@ def serve_registers(site: Site, rows: AcceptorRows, proposer: Proposer) -> None:
         return SubmitResponses(await proposer.respond(request.items, timeout_s))
 
     async def names(_peer: NodeId, request: NamesRequest) -> NamesPage:
+        rows.check()
         return rows.names(request)
 
     async def partitions(_peer: NodeId, request: PartitionsRequest) -> PartitionsPage:

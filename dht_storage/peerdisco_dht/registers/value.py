@@ -98,6 +98,9 @@ class Kind(Protocol):
     def is_hidden(self, content: object) -> bool:
         """Whether the register does not exist for its users although it has this content."""
 
+    def first_version(self, forgotten: int) -> int:
+        """The least version of a register without content, if forgotten ones had at most this."""
+
     def apply(self, content: object | None, version: int, action: bytes) -> Decision:
         """Decide what an action does to the content; raises BadMessage for an unknown action."""
 

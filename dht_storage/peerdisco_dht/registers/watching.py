@@ -83,7 +83,8 @@ class Watch(Generic[T]):
 
     def _read(self, name: str) -> None:
         with suppress(BadMessage):  # the other replicas know what a corrupt row held
-            value = decode(self._rows.value(name), RegisterValue)
+            data = self._rows.value(name)
+            value = decode(data, RegisterValue) if data else RegisterValue()
             self._note(name.removeprefix(self._prefix), value)
 
     def _note(self, key: str, value: RegisterValue) -> None:

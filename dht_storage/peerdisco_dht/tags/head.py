@@ -283,6 +283,10 @@ class TagKind:
         """Whether the tag is deleted and can be restored."""
         return isinstance(content, TagHead) and content.deleted
 
+    def first_version(self, forgotten: int) -> int:
+        """No version of a name recurs, so a condition on an earlier tag of that name fails."""
+        return forgotten
+
     def apply(self, content: object | None, version: int, action: bytes) -> Decision:
         assert content is None or isinstance(content, TagHead)
         request = convert([load(action)], _Request).action

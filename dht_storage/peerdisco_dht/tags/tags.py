@@ -531,7 +531,9 @@ class Tags:
         read = self._router.read_stale if stale_ok else self._router.read
         value = await read(PREFIX + name)
         head = open_content(name, value)
-        return value.version, head if head is not None and not head.deleted else None
+        if head is None:  # the version that a proposer would begin with
+            return max(value.version, self._site.layouts.layout.forgetting.version), None
+        return value.version, None if head.deleted else head
 
     async def _items(self, entries: Sequence[Urls]) -> tuple[Item, ...]:
         """Turn entries into items of a head; a large batch is stored as segments right away."""

@@ -29,6 +29,7 @@ from peerdisco.status.facts import (
     has_left,
     is_permanent,
 )
+from peerdisco.status.hoard import hoarding
 from peerdisco.status.load import Loads
 from peerdisco.status.pauses import pause_of, paused
 from peerdisco.status.safety import (
@@ -36,6 +37,7 @@ from peerdisco.status.safety import (
     fewest_copies,
     held_back,
     joining,
+    kept_out,
     lacking,
     unavailable_groups,
     zone_facts,
@@ -188,7 +190,9 @@ class ClusterApi:
                 *differing(living),
                 *paused(living),
                 *held_back(layout, living),
+                *kept_out(layout, living),
                 *drained(layout, permanent),
+                *hoarding(permanent),
             ),
             joining=waiting,
             joining_s=math.ceil(max(1.0, self._join_after_s - quiet_s)) if waiting else 0,

@@ -49,6 +49,7 @@ from peerdisco_common.rest.jobs import (
     is_owner,
 )
 from peerdisco_common.rest.jobs import JobSummary as JobLine
+from peerdisco_common.rest.space import PURGES_MAX, JobNames
 from peerdisco_common.rest.tasks import TimingView
 from peerdisco_common.urls import SEGMENT
 from peerdisco_webui.events import PRINTED, EventFilter
@@ -63,6 +64,7 @@ from peerdisco_webui.http.wire import (
     query_int,
     query_seconds,
     read_body,
+    read_json,
 )
 
 LIST_MAX = 1000
@@ -119,6 +121,7 @@ class JobsApi:
             Route("POST", "/api/v1/jobs", self._submit, Access.WRITE),
             Route("GET", job, self._show, Access.READ),
             Route("DELETE", job, self._purge, Access.WRITE),
+            Route("POST", "/api/v1/purges", self._purge_all, Access.WRITE),
             Route("GET", f"{job}/results", self._results, Access.READ),
             Route("GET", f"{job}/events", self._events, Access.READ),
             Route("GET", f"{job}/pack", self._send_pack, Access.WRITE),
@@ -202,6 +205,15 @@ class JobsApi:
         """Stop and forget the job, and delete its results and its temporary inputs."""
         with translated_jobs():
             await self._directory.purge(request.match_info["name"])
+        return web.Response(status=204)
+
+    async def _purge_all(self, request: web.Request) -> web.Response:
+        """Purge several jobs, at a fraction of the cost of one after the other."""
+        names = (await read_json(request, JobNames)).jobs
+        if len(names) > PURGES_MAX:
+            raise errors.BadRequest(f"too many jobs: a request purges at most {PURGES_MAX}")
+        with translated_jobs():
+            await self._directory.purge_all(names)
         return web.Response(status=204)
 
     async def list(

@@ -176,6 +176,7 @@ class Agent:
         self._shares = Shares(ports.execution.capacity, config.policy, self._slot_queue.loans)
         self._jobs: dict[str, _Job] = {}
         self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
+        ports.on_forgetting(self._over.clear)
         self._leftovers = Leftovers(ports, config, self._jobs.__contains__)
         self._spawn: Spawn | None = None
         ports.pauses.subscribe(self.adapt)

@@ -21,6 +21,7 @@ from contextlib import suppress
 import msgspec
 
 from peerdisco.coordination.state.messages import ArchivedJob
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import decode, encode
@@ -101,6 +102,12 @@ class Archive:
         job = self._cache[name] = decode(data, ArchivedJob)
         return job
 
+    def clear(self) -> None:
+        """Empty the caches."""
+        self._cache.clear()
+        self._is_job.clear()
+        newest_first.cache_clear()
+
     async def names(self, prefix: str) -> tuple[list[str], bool]:
         """The archived jobs whose names begin with the prefix, and whether those are all."""
         found: list[str] = []
@@ -141,27 +148,41 @@ class Archive:
         except PermissionError:  # archives have no tokens
             return ""
 
-    async def delete(self, name: str) -> None:
+    async def delete(self, name: str, *, disowns: bool = False) -> None:
         """Delete a job from the archive, with its results and what clients have put beside it.
 
         Blobs that another owner or tag refers to stay, such as saved results. After a failure, call
-        it again to delete the rest.
+        it again to delete the rest. A caller that `disowns` the job frees its blobs itself.
         """
         if name.startswith(AMBIGUOUS) and await self._owner(name) not in (None, name):
             return  # the tag holds values beside another job
         pushed = INPUT_TAG + name  # also of a job that was abandoned before its pack was stored
+        is_indexed = False  # whether all nodes can find the job's blobs without a list
         with suppress(LookupError):
-            spec = (await self.read(name)).spec
-            pushed = pushed if spec is None else spec.temporary_tag
+            job = await self.read(name)
+            pushed = pushed if job.spec is None else job.spec.temporary_tag
+            is_indexed = supports(job.status.wire, Feature.OWNERS)
+
+        async def forget(tag: str, last: int = 0) -> None:
+            if disowns and is_indexed:
+                await self._tags.delete(tag, now=True)
+            else:
+                await self._forget_tag(tag, name, last=last)
+
         if pushed:
-            await self._forget_tag(pushed, name)
-        with suppress(LookupError, PermissionError):  # the tag may be protected by a token
-            if await self._owner(OOB + name) != OOB + name:
-                await self._tags.delete(OOB_TAG + name, now=True)
-        await self._forget_tag(JOB_TAG + name, name, last=1)
-        with suppress(LookupError, PermissionError):
-            await self._tags.delete(CLEANED_TAG + name, now=True)
+            await forget(pushed)
+        for beside in (OOB_TAG + name, CLEANED_TAG + name):
+            await self._delete_beside(beside)
+        await forget(JOB_TAG + name, last=1)
         self._cache.pop(name, None)
+
+    async def _delete_beside(self, tag: str) -> None:
+        """Delete a tag that few jobs have. Deleting a missing one would leave a tombstone."""
+        with suppress(LookupError, PermissionError):  # the tag may be protected by a token
+            with suppress(PermissionError):
+                if JOB_TAG + (await self._tags.history(tag)).owner == tag:
+                    return  # it is the archive of another job
+            await self._tags.delete(tag, now=True)
 
     async def _forget_tag(self, name: str, owner: str, *, last: int = 0) -> None:
         """Delete a tag, and release the owner's claims to the blobs that it lists.

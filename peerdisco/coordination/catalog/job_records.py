@@ -2,7 +2,8 @@
 
 A record is created once, if absent, so that two nodes that receive the same submission agree on one
 group. It lists new voters before the group changes to them, and ends as DONE, so that a voter that
-was away reads here that its group is dissolved.
+was away reads here that its group is dissolved. A day or two after a purge the record is
+forgotten, so a job without one is over, too.
 
 The record also fixes the job's wire version. A node that does not support it must neither reopen
 the group's log after a restart nor form the group: while the job is active, such a node cannot
@@ -62,13 +63,18 @@ class JobRecords:
         register = await self._registers.read(PREFIX + job)
         return None if register is None else self._decoded(register.value)
 
+    async def versioned(self, job: str) -> tuple[int, JobRecord] | None:
+        """A job's record, after the version of its register."""
+        register = await self._registers.read(PREFIX + job)
+        return None if register is None else (register.version, self._decoded(register.value))
+
     async def may_be_over(self, job: str) -> bool:
-        """Whether the record says that a job is over, or cannot be read."""
+        """Whether the record says that a job is over, is gone, or cannot be read."""
         try:
             record = await self.read(job)
         except STORAGE_ERRORS:
             return True
-        return record is not None and record.state is not RecordState.ACTIVE
+        return record is None or record.state is not RecordState.ACTIVE
 
     async def founders(self, job: str) -> tuple[str, ...]:
         """The group's first voters, or () once a change of voters has begun.
@@ -128,6 +134,19 @@ class JobRecords:
 
         return await self._change(job, finished)
 
+    async def finish_purge(self, job: str, read: tuple[int, JobRecord] | None) -> None:
+        """Record a purge; with the result of `versioned` that usually takes no read."""
+        if read is not None and read[1].state is RecordState.DONE:
+            purged = _encoded(msgspec.structs.replace(read[1], state=RecordState.PURGED))
+            if await self._registers.compare_and_set(PREFIX + job, read[0], purged):
+                self._created.pop(job, None)
+                return
+        await self.finish(job, RecordState.PURGED)
+
+    def forget(self) -> None:
+        """Drop the cached records."""
+        self._created.clear()
+
     async def _change(self, job: str, change: Callable[[JobRecord], JobRecord | None]) -> bool:
         first = self._created.pop(job, None)
         new = None if first is None else change(first)
@@ -171,6 +190,17 @@ def owner_of(key: str, value: bytes) -> str | None:
     except OSError:
         active = True
     return key.removeprefix(PREFIX) if active else None
+
+
+def is_over(key: str, value: bytes, now: float) -> bool:
+    """Whether a register is the record of a purged job, whose segments no other job needs."""
+    if not key.startswith(PREFIX):
+        return False
+    try:
+        record = decode_record(value)
+    except OSError:
+        return False
+    return record.state is RecordState.PURGED and all(one.until < now for one in record.keepers)
 
 
 def active_record(value: bytes) -> JobRecord | None:

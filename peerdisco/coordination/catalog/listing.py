@@ -94,6 +94,8 @@ class Listing:
         self._quiet = QuietNodes(ports, config.call_timeout_s)
         self._reader = _Reader(lambda names: each(names, self._read_ahead))
         self._measurer = _Reader(self._measure)
+        for cache in (self._summaries, self._sizes, self._failed_at, self._rejected, archive):
+            ports.on_forgetting(cache.clear)
 
     async def run(self) -> None:
         """Read what requests have asked for, until cancelled."""
@@ -261,7 +263,7 @@ class Listing:
         async def check(name: str) -> None:
             with contextlib.suppress(*STORAGE_ERRORS):
                 record = await self._job_records.read(name)
-                if record is not None and record.state is RecordState.PURGED:
+                if record is None or record.state is RecordState.PURGED:
                     del live[name]
 
         doubtful = [job.name for job in live.values() if job.ended or not job.coordinator]

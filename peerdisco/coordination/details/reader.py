@@ -44,6 +44,7 @@ class DetailReader:
         self._jobs = jobs
         self._leader_client = LeaderClient(ports, config)
         self._cache: BoundedDict[str, TaskArchive] = BoundedDict(CACHED_MAX)
+        ports.on_forgetting(self._cache.clear)
 
     async def survey(self, job: str) -> JobSurvey:
         try:

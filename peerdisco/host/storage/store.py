@@ -47,6 +47,11 @@ PAGE_BYTES = 4096
 LOG_BYTES_MAX = 64 << 20
 """Above this length of the log, commits wait until it is emptied."""
 
+QUIET_S = 30.0
+QUIET_WRITES_MAX = 30
+QUIET_LOG_BYTES = 1 << 20
+"""After QUIET_S with no more writes than an idle node makes, a log above this size is emptied."""
+
 READER_TIMEOUT_MS = 100
 """How long emptying the log waits for a reader in another process, such as a backup."""
 
@@ -95,6 +100,8 @@ class SqliteStore:
         self._in_flight = False
         self._since_checkpoint = 0
         self._checkpointing: Future[None] | None = None
+        self._since_quiet_check = 0
+        self._quiet_check: asyncio.TimerHandle | None = None
         self._failure: OSError | None = None
         self._closed = False
 
@@ -135,6 +142,8 @@ class SqliteStore:
         if self._closed:
             return
         self._closed = True
+        if self._quiet_check is not None:
+            self._quiet_check.cancel()
         if self._in_flight:
             last: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._pending.append(((), last))
@@ -220,8 +229,20 @@ class SqliteStore:
         if self._since_checkpoint >= CHECKPOINT_WRITES and is_idle and not self._closed:
             self._since_checkpoint = 0
             self._checkpointing = self._checkpoints.submit(self._checkpoint)
+        self._since_quiet_check += count
+        if self._quiet_check is None and not self._closed:
+            self._quiet_check = asyncio.get_running_loop().call_later(QUIET_S, self._check_quiet)
 
-    def _checkpoint(self) -> None:
+    def _check_quiet(self) -> None:
+        """Give the log's space back when the work is over. SQLite would only reuse it."""
+        writes, self._since_quiet_check, self._quiet_check = self._since_quiet_check, 0, None
+        if writes > QUIET_WRITES_MAX or (self._checkpointing and not self._checkpointing.done()):
+            self._quiet_check = asyncio.get_running_loop().call_later(QUIET_S, self._check_quiet)
+        elif self._failure is None and not (self._reserve and self._reserve.missing_bytes):
+            # On a full disk the log keeps its space: other programs would take it.
+            self._checkpointing = self._checkpoints.submit(self._checkpoint, QUIET_LOG_BYTES)
+
+    def _checkpoint(self, log_bytes_max: int | None = None) -> None:
         """Copy the log back, in a separate thread if this SQLite allows commits meanwhile.
 
         SQLite resets the log only when a commit finds all of it copied, which never happens under
@@ -229,21 +250,23 @@ class SqliteStore:
         truncates the log.
         """
         try:
+            if log_bytes_max is not None and not self._is_log_long(log_bytes_max):
+                return
             if not CHECKPOINTS_BESIDE_COMMITS:
                 self._with_reserve(_copy_log, self._writer, steps=1)
-                if self._is_log_long():
+                if self._is_log_long(log_bytes_max):
                     _empty_log(self._writer)
                 return
             with contextlib.closing(_connect(self._path)) as connection:
                 self._with_reserve(_copy_log, connection, steps=1)
-            if self._is_log_long():
+            if self._is_log_long(log_bytes_max):
                 self._threads.submit(_empty_log, self._writer).result()
         except (sqlite3.Error, OSError) as error:
             # The log still has everything; the next checkpoint tries again.
             logger.warning("checkpoint_failed path=%s error=%s", self._path, error)
 
-    def _is_log_long(self) -> bool:
-        return self._log.stat().st_size > LOG_BYTES_MAX
+    def _is_log_long(self, bytes_max: int | None) -> bool:
+        return self._log.stat().st_size > (bytes_max or LOG_BYTES_MAX)
 
 
 _SCAN = "SELECT key, value FROM map WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"

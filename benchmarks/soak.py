@@ -1,0 +1,214 @@
+"""Whether anything grows with the number of jobs that a cluster has ever run.
+
+    make bench NAME=soak                      20,000 small jobs, maps and queries
+    make bench NAME=soak ARGS="--jobs 2000"   fewer: caches are then still filling
+
+Three nodes keep the newest jobs only, and their timers are seconds instead of days. A line is
+fitted to the second half of the run. Then a thousand jobs are purged at once. CPU time is that of
+the daemons and all that they start. The last line is one JSON object.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import re
+import sqlite3
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from common_parts.clusters import peerdisco_cluster
+from common_parts.process_tree import descendants, tree_cpu_s
+from common_parts.reference import print_machine, reference_s
+from common_parts.trial import usually
+
+import peerdisco
+from peerdisco.cli.job_lists import find_jobs
+from peerdisco.client import Job, result_iterator
+from peerdisco.client.cluster import Cluster
+from peerdisco.demo.nodes import DaemonProcess
+from peerdisco_common.urls import INPUT_TAG
+
+SETTINGS = {
+    "retention.sweep_interval_s": 5,
+    "retention.grace_s": 5,
+    "storage.tombstone_s": 15,
+    "storage.collection_interval_s": 30,
+    "storage.lease_s": 15,
+    "storage.trash_s": 5,
+    "storage.quarantine_s": 5,
+    "storage.released_s": 5,
+}
+KEPT_JOBS = 100
+SAMPLES = 100
+ENDS = 10
+"""The first and the last of this many parts of the run are compared, after a warm-up."""
+CLIENTS = 6
+MAP_EVERY, QUERY_EVERY = 10, 100
+
+
+class Sample(NamedTuple):
+    """What the nodes have used after a number of jobs; memory and disk are by node."""
+
+    jobs: int
+    cpu_s: float
+    reference_s: float
+    memory_bytes: list[int]
+    disk_bytes: list[int]
+
+
+def small_job(peers: str, number: int) -> None:
+    job = Job("soak", peer=peers).run(
+        input=[f"raw://one two {number}"],
+        map=lambda line, params: [(word, 1) for word in line.split()],
+    )
+    assert (str(number), 1) in list(result_iterator(job.wait(show=False)))
+
+
+def small_map(peers: str, number: int) -> None:
+    assert list(peerdisco.map(abs, [-number, 1], peer=peers, show=False)) == [number, 1]
+
+
+def small_query(peers: str, number: int) -> None:
+    with tempfile.TemporaryDirectory() as folder:
+        path = Path(folder, "rows.csv")
+        path.write_text(f"n\n{number}\n0\n")
+        rows = peerdisco.read(str(path), peer=peers).filter("n > 0").collect(show=False)
+    assert len(list(rows)) == 1
+
+
+def mixed(peers: str, number: int) -> None:
+    if number % QUERY_EVERY == 1:
+        small_query(peers, number)
+    else:
+        (small_job if number % MAP_EVERY else small_map)(peers, number)
+
+
+def run(work: Callable[[str, int], None], nodes: Sequence[DaemonProcess], numbers: range) -> None:
+    """Run a job for each number, through all nodes in turn."""
+    with ThreadPoolExecutor(CLIENTS) as clients:
+        list(clients.map(lambda number: work(nodes[number % len(nodes)].http, number), numbers))
+
+
+def cpu_s(nodes: Sequence[DaemonProcess]) -> float:
+    return sum(tree_cpu_s(node.pid) for node in nodes)
+
+
+def memory_bytes(process: int) -> int:
+    with suppress(OSError):
+        if found := re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{process}/status").read_text()):
+            return 1024 * int(found[1])
+    return 0
+
+
+def disk_bytes(root: Path) -> int:
+    """The files of a node. Of a store, its pages count: its log is a buffer with a limit."""
+    total = 0
+    for path in root.rglob("*"):
+        with suppress(OSError):
+            if path.with_name(f"{path.name}-wal").exists():
+                with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as store:
+                    query = "SELECT * FROM pragma_page_count, pragma_page_size"
+                    [(pages, page_bytes)] = store.execute(query).fetchall()
+                total += pages * page_bytes
+            elif not path.name.endswith(("-wal", "-shm")):
+                total += path.stat().st_size
+    return total
+
+
+def sample(nodes: Sequence[DaemonProcess], jobs: int) -> Sample:
+    began = time.process_time()
+    sum(range(1_000_000))
+    speed_s = time.process_time() - began
+    memory = [memory_bytes(node.pid) for node in nodes]
+    return Sample(jobs, cpu_s(nodes), speed_s, memory, [disk_bytes(node.root) for node in nodes])
+
+
+def soak(nodes: Sequence[DaemonProcess], cluster: Cluster, jobs: int) -> dict[str, object]:
+    cluster.set_retention(max_jobs=KEPT_JOBS)
+    step = max(1, jobs // SAMPLES)
+    samples = []
+    for first in range(1, jobs + 1, step):
+        run(mixed, nodes, range(first, first + step))
+        samples.append(sample(nodes, first + step - 1))
+        print(samples[-1], file=sys.stderr, flush=True)
+    half = samples[(len(samples) - 1) // 2 :]
+    part = max(1, len(samples) // ENDS)
+    early, late = samples[part // 2 :][: part + 1], samples[-part - 1 :]
+
+    def slope(values: Callable[[Sample], list[int]]) -> int:
+        by_node = zip(*map(values, half), strict=True)
+        counts = [one.jobs for one in half]
+        return round(max(statistics.linear_regression(counts, one).slope for one in by_node))
+
+    def job_ms(some: Sequence[Sample]) -> float:
+        return 1000 * (some[-1].cpu_s - some[0].cpu_s) / (some[-1].jobs - some[0].jobs)
+
+    def speed_s(some: Sequence[Sample]) -> float:
+        return statistics.median(one.reference_s for one in some)
+
+    return {
+        "memory_bytes_per_job": slope(lambda one: one.memory_bytes),
+        "disk_bytes_per_job": slope(lambda one: one.disk_bytes),
+        "late_x_early": round(job_ms(late) / max(job_ms(early), 1e-3), 2),
+        "reference_late_x_early": round(speed_s(late) / speed_s(early), 2),
+        "job_cpu_ms": round(job_ms(half), 1),
+        "memory_mb": round(max(samples[-1].memory_bytes) / 1e6, 1),
+        "disk_mb": round(max(samples[-1].disk_bytes) / 1e6, 1),
+    }
+
+
+def purge(nodes: Sequence[DaemonProcess], cluster: Cluster, jobs: int) -> dict[str, object]:
+    """Purge jobs as `peerdisco job purge PATTERN` does, from listing them to the last response."""
+    cluster.set_retention()
+    run(mixed, nodes, range(1, jobs + 1))
+    before, began = cpu_s(nodes), time.monotonic()
+    names = [job.name for job in find_jobs(cluster, with_sizes=False).jobs]
+    assert not cluster.needed_jobs(names)
+    cluster.purge_all(names)
+    purged = len(names)
+    return {
+        "purge_cpu_ms": round(1000 * (cpu_s(nodes) - before) / purged, 2),
+        "purge_ms": round(1000 * (time.monotonic() - began) / purged, 2),
+        "purged": purged,
+        "upload_tags_left": len(cluster.tags(prefix=INPUT_TAG).names),
+    }
+
+
+def rest(nodes: Sequence[DaemonProcess], idle_s: float) -> dict[str, object]:
+    time.sleep(idle_s)
+    logs = max(sum(one.stat().st_size for one in node.root.rglob("*-wal")) for node in nodes)
+    workers = max(sum(map(memory_bytes, descendants(node.pid))) for node in nodes)
+    return {"idle_logs_mb": round(logs / 1e6, 1), "idle_workers_mb": round(workers / 1e6, 1)}
+
+
+def main() -> None:
+    """Measure and print the results."""
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--jobs", type=int, default=usually(20_000, trial=3))
+    parser.add_argument("--purged", type=int, default=usually(1000, trial=1), help="at once")
+    parser.add_argument("--idle", type=float, default=usually(330, trial=0), help="seconds at last")
+    options = parser.parse_args()
+    before = print_machine()
+    settings = [part for name, to in SETTINGS.items() for part in ("--set", f"{name}={to}")]
+    with peerdisco_cluster("--slots", "2", *settings) as nodes:
+        cluster = Job("soak", peer=nodes[0].http).cluster
+        figures = soak(nodes, cluster, options.jobs)
+        print(json.dumps(figures), flush=True)
+        figures |= purge(nodes, cluster, options.purged)
+        print(json.dumps(figures), flush=True)
+        figures |= rest(nodes, options.idle)
+    print(json.dumps({"jobs": options.jobs, **figures, "reference_s": [before, reference_s()]}))
+
+
+if __name__ == "__main__":
+    main()
