@@ -24,6 +24,7 @@ ASKED_FOR = (
     "live-blob-collected",
     "marks-ignored",
     "resurrection",
+    "revenant",
     "no-deduplication",
     "retry-storm",
     "lonely-candidate",

@@ -16,6 +16,7 @@ from peerdisco_sim.run.schedule import Fault, Place, Schedule, Value, WorkloadSp
 from peerdisco_sim.run.settings import draw_settings
 from peerdisco_sim.streams import Stream, stream
 from peerdisco_sim.workloads.resources import equipped_places
+from peerdisco_sim.workloads.tombstones import SHORT_TOMBSTONES
 from peerdisco_sim.workloads.turnover import SHORT_LEASES
 
 DURATION_S = 60.0
@@ -63,9 +64,15 @@ APPENDS_SHARE = 0.08
 """The share of the seeds left after that whose first workload becomes `appends`."""
 COMMIT_HIT_EVERY_S = 4.0
 """The mean interval of the extra faults that hit the commits of `appends`."""
+TOMBSTONES_SHARE = 0.08
+"""The share of the seeds left after that whose work is replaced by `tombstones`."""
+ABSENT_SHARES = (0.45, 0.65)
+"""The bounds of the part of such a run for which one node is away."""
+CALM_FAULTS_EVERY = 5
+"""Such a run keeps one in this many faults: forgetting needs all nodes."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
-    "appends",
+    *("appends", "tombstones"),
     *ITEM_JOBS,
 )
 """Workloads that are never drawn, and only replace others."""
@@ -298,7 +305,25 @@ def _permanent(
                 "appends": with_hit_commits,
             }.get(name)
             return with_faults(schedule) if with_faults else schedule
-    return schedule
+    forgets = stream(seed, "swarm", "tombstones").random() < TOMBSTONES_SHARE
+    return with_tombstones(schedule) if forgets and "tombstones" in workloads else schedule
+
+
+def with_tombstones(schedule: Schedule) -> Schedule:
+    """The schedule with registers that are forgotten, also while a node is out of the layout."""
+    draws, duration_s = stream(schedule.seed, "swarm", "absence"), schedule.duration_s
+    kind, key = draws.choice((("kill", "back_s"), ("pause", "for_s"), ("partition", "for_s")))
+    at, absent_s = draws.uniform(0.1, 0.2) * duration_s, draws.uniform(*ABSENT_SHARES) * duration_s
+    absence = Fault(round(at, 3), kind, "any", {key: round(absent_s, 3)})
+    faults = sorted([*schedule.faults[::CALM_FAULTS_EVERY], absence], key=lambda one: one.at)
+    fixed = ("coordination.wire", *SHORT_LEASES)
+    knobs = {name: value for name, value in schedule.knobs.items() if name not in fixed}
+    return replace(
+        schedule,
+        knobs={**knobs, **SHORT_TOMBSTONES},
+        workloads=(WorkloadSpec("tombstones"),),
+        faults=tuple(faults),
+    )
 
 
 def with_lost_sources(schedule: Schedule) -> Schedule:

@@ -6,7 +6,8 @@ as an exception into a node's code.
 
     membership   M1 M2 M3 M4 M5 M6 M7
     raft         R1 R2 R3 R4 R5 R6 R9 R10
-    registers    T1 T2 (acceptors keep their promises, across restarts too)
+    registers    T1 T2 (acceptors keep their promises, across restarts too); T3 T4 J16 of what is
+                 forgotten, by the workload `tombstones`
     tags         B5 R7 R8 of tags
     blobs        B1 B3 B4 B6 B9; B2 is checked by all clients that read a blob
     fullness     B9, that a full node stays readable

@@ -18,6 +18,7 @@ MARKS: Mapping[str, str] = {
     "raft.reopened": "a member came back with what it had on disk",
     "register.outdone": "an acceptor refused a ballot that a higher one had superseded",
     "register.joint": "an operation needed majorities of the old and the new replica set",
+    "register.forgotten": "a node removed the row of a dead register, or of one that has moved",
     "tag.conflict": "a conditional write found a different version",
     "tag.big": "an append was too big for the head of its tag",
     "blob.file": "a blob was big enough to be a file",

@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from peerdisco.node import Node
-from peerdisco_dht.registers.messages import Accept, AcceptorRequest, AcceptorResponse, Prepare
+from peerdisco_dht.registers.acceptor import BLANK
+from peerdisco_dht.registers.messages import (
+    Accept,
+    AcceptorRequest,
+    AcceptorResponse,
+    AcceptorRow,
+    Prepare,
+)
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.rules.registers import AcceptorRules, Ballot
 from peerdisco_sim.run.arena import Arena
@@ -45,7 +52,19 @@ class RegisterChecker:
 
             return responded
 
-        taps.around_async(node.storage._rows, "respond", asked)
+        def rewriting(changed: Mapping[str, AcceptorRow]) -> None:
+            for name in (name for name, row in changed.items() if row is BLANK):
+                self.marks["register.forgotten"] += 1
+                self.rules.forget(me, name)
+
+        def wiping() -> None:
+            if rows.is_outdated:
+                self.rules.forget_all(me)
+
+        rows = node.storage._rows
+        taps.around_async(rows, "respond", asked)
+        taps.before(rows, "rewrite", rewriting)
+        taps.before(rows, "wipe", wiping)
 
     def _granted(self, me: str, ask: AcceptorRequest) -> None:
         if isinstance(ask, Prepare):

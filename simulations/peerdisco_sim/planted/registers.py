@@ -18,7 +18,9 @@ from peerdisco_dht.registers.messages import (
     RegisterValue,
 )
 from peerdisco_dht.registers.rows import AcceptorRows
-from peerdisco_sim.planted.bug import bug, focused, put, with_work
+from peerdisco_sim.campaign.swarm import with_tombstones
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put, with_work
+from peerdisco_sim.run.schedule import Schedule, Value
 
 
 @bug("B5", "R7", schedule=with_work("tags"))
@@ -65,6 +67,17 @@ def early_promise() -> None:
         await asyncio.sleep(0)
 
     put(AcceptorRows, "_commit", commit)
+
+
+def _forgetful(seed: int) -> Schedule:
+    work: dict[str, dict[str, Value]] = {"tombstones": {}}
+    return with_tombstones(focused(seed, work=work, kinds=NO_FAULTS, nodes=4, duration_s=60.0))
+
+
+@bug("T3", "J16", schedule=_forgetful)
+def revenant() -> None:
+    """A node that returns to the layout keeps the registers that the others have forgotten."""
+    put(AcceptorRows, "is_outdated", False)
 
 
 @bug(

@@ -1,6 +1,7 @@
 """The rules for acceptors of registers (CASPaxos), across restarts too. Pure.
 
-T1  an acceptor that promised a ballot accepts no lower one, and promises no lower one
+T1  an acceptor that promised a ballot accepts no lower one, and promises no lower one, until it
+    forgets the register; whether it may is judged by T3 (`lifetimes.py`)
 T2  an acceptor accepts no request of an older epoch than it has responded in
 """
 
@@ -40,6 +41,14 @@ class AcceptorRules:
         self.accepted += 1
         self._require(node, register, ballot, "accepted")
         self._require(node, register, max(ballot, upcoming), "promised")
+
+    def forget(self, node: str, register: str) -> None:
+        """Note that a node has removed a register's row."""
+        self._promised.pop((node, register), None)
+
+    def forget_all(self, node: str) -> None:
+        """Note that a node has removed all its rows."""
+        self._promised = {key: one for key, one in self._promised.items() if key[0] != node}
 
     def _require(self, node: str, register: str, ballot: Ballot, what: str) -> None:
         before = self._promised.get((node, register), (0, ""))

@@ -1,0 +1,51 @@
+"""What the only writer of a tag may see while it creates and deletes the tag again and again. Pure.
+
+Its values are unique, and each of its deletes is conditional on a version. So a request with an
+unknown outcome may be carried out at any later time, and the rules still hold.
+
+T3  a deleted value never returns, none occurs twice, and no other is lost
+T4  no version of a name recurs
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+
+class Lifetimes:
+    """Follows one tag's name. `fail` gets the rule and the details."""
+
+    def __init__(self, name: str, fail: Callable[[str, str], None]) -> None:
+        self._fail = lambda rule, detail: fail(rule, f"{name}: {detail}")
+        self._live: dict[str, int] = {}
+        """The values that the tag has, each with the first version that was seen with it."""
+        self._gone: dict[str, None] = {}
+        self._highest = self._deletable = self._ended = 0
+
+    def appended(self, value: str, version: int) -> None:
+        """An append was acknowledged with this version."""
+        if version <= self._highest:
+            self._fail("T4 version recurs", f"an append made {version} after {self._highest}")
+        self._highest = self._live[value] = version
+
+    def deleting(self, version: int) -> None:
+        """A delete of this version is about to be sent."""
+        self._deletable = max(self._deletable, version)
+
+    def deleted(self) -> None:
+        """That delete was acknowledged."""
+        self.read((), 0)
+
+    def read(self, values: Sequence[str], version: int) -> None:
+        """The tag was read; version 0 says that there is none."""
+        for value in [one for one in self._live if one not in values]:
+            if self._live.pop(value) > self._deletable:
+                self._fail("T3 value lost", value)
+            self._gone[value], self._ended = None, self._highest
+        for value in values:
+            if value in self._gone or values.count(value) > 1:
+                self._fail("T3 value revived", value)
+            self._live.setdefault(value, version)
+        if version and (version < self._highest or version <= self._ended):
+            self._fail("T4 version recurs", f"{version} was read after {self._highest}")
+        self._highest = max(self._highest, version)
