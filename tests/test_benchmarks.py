@@ -39,6 +39,7 @@ PATIENCE_S = 280
             "--size 0.002 --seconds 0.8",
             ("page_ms_max", "loop_ms_max", "cold_ms_max"),
         ),
+        pytest.param("soak", "", ("purged", "memory_mb"), marks=pytest.mark.slow),
         ("large", "--only cost", ("job_cpu_ms_1",)),
         ("record_loop", "--megabytes 1 --rounds 1", ()),
         (

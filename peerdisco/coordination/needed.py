@@ -79,10 +79,10 @@ class Needed:
 
     async def by_jobs(self, names: Sequence[str]) -> dict[str, str]:
         """Find the given jobs that another job reads or resumes, unless that one is given too."""
-        live, whole = await self._jobs.listing.live()
+        live, whole = await self._jobs.listing.live_names()
         if not whole:
             raise JobUnreachable("cannot list all active jobs, since not all nodes respond")
-        every = dict.fromkeys(job.name for job in live)
+        every = dict.fromkeys(live)
         await each([name for name in every if name not in self._reads], self._read)
         needed: dict[str, str] = {}
         going = frozenset(names)

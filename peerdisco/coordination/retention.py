@@ -154,25 +154,25 @@ class Retention:
         loop, pause_s = asyncio.get_running_loop(), 0.0
         while True:
             await asyncio.sleep(max(self._config.sweep_interval_s, pause_s))
-            began, purged = loop.time(), 0
+            began, has_work = loop.time(), False
             try:
                 is_first = self._is_first()
                 is_off = is_first and (await self.state()).limits == OFF
                 if is_first and not is_off:
-                    purged = await self.sweep()
+                    has_work = await self.sweep()
                 await self._watch_hoard(is_off)
                 if is_first:
                     await self._uploads.sweep()
             except STORAGE_ERRORS as error:
                 logger.info("event=retention_unknown error=%s", error)
-            # A long pause after purging would leave ever more for the next sweep.
-            pause_s = min((1 if purged else PAUSE_SHARE) * (loop.time() - began), PAUSE_S_MAX)
+            # A long pause while there is work would leave ever more for the next sweep.
+            pause_s = min((1 if has_work else PAUSE_SHARE) * (loop.time() - began), PAUSE_S_MAX)
 
-    async def sweep(self) -> int:
-        """Purge what the policy says, and record how that went; return how many jobs went."""
+    async def sweep(self) -> bool:
+        """Purge what the policy says, and record how that went; False if there was nothing."""
         state, loop = await self.state(), asyncio.get_running_loop()
         if state.limits == OFF:
-            return 0
+            return False
         now, began = self._ports.wall_time(), loop.time()
         doubted_until = _doubted_until(state, now, self._config.sweep_interval_s)
         tally, problem = _Tally(), ""
@@ -186,7 +186,7 @@ class Retention:
         new = RetentionState(state.limits, at, at, tally.purged, tally.spared, problem)
         new = replace(new, doubted_until=doubted_until)
         await self._change(lambda current: new if current == state else current)
-        return tally.purged
+        return bool(tally.purged or problem)
 
     async def _purge_expired(self, limits: Limits, now: float, tally: _Tally) -> None:
         self._check_clocks()
@@ -223,7 +223,7 @@ class Retention:
                 limit=PAGE_MAX,
                 wait_s=READ_S,
             )
-            if not page.whole:
+            if not page.has_all_names:  # a busy cluster is always submitting some job
                 raise _Postponed("cannot list all jobs; see `peerdisco status`")
             jobs += page.jobs
             if not (after := page.next):

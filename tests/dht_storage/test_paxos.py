@@ -13,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco_common.codec import BadMessage, encode
+from peerdisco_dht import Layout
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.acceptor import accept, prepare
 from peerdisco_dht.registers.messages import (
@@ -91,7 +92,7 @@ async def test_a_peek_tells_what_a_crash_would_leave(failing):
     """A reader counted a value that one acceptor of two could not keep, and it was lost."""
     disk = SlowDisk()
     disk.failing = failing
-    layouts = SimpleNamespace(epoch=1, unsaved=list, saved=lambda _: None)
+    layouts = SimpleNamespace(epoch=1, layout=Layout(), unsaved=list, saved=lambda _: None)
     rows = AcceptorRows(disk, layouts)
     asked = asyncio.create_task(rows.respond([propose(Ballot(3, "a"), b"new")]))
     await asyncio.sleep(0)

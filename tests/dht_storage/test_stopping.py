@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco_dht import Unavailable
+from peerdisco_dht import Layout, Unavailable
 from peerdisco_dht.registers.messages import Operation
 from peerdisco_dht.registers.plain import PlainKind
 from peerdisco_dht.registers.proposer import Proposer
@@ -18,6 +18,7 @@ class _Keeper:
     """One node that holds everything."""
 
     epoch = 1
+    layout = Layout(1)
 
     def quorum_sets(self, partition):
         del partition

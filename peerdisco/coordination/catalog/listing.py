@@ -59,12 +59,14 @@ class JobList:
         whole: Whether all nodes responded and the archive could be read; else jobs may be missing.
         next: The name of the job after which the next page begins; empty on the last one.
         unsearched: How many jobs were not searched because the page ended early.
+        has_all_names: Like `whole`, but a job may lack its details, as while it is being submitted.
     """
 
     jobs: Sequence[JobSummary]
     whole: bool
     next: str = ""
     unsearched: int = 0
+    has_all_names: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +76,7 @@ class _Names:
     ordered: list[str]
     live: Mapping[str, JobSummary]
     whole: bool
+    has_all: bool
 
 
 class Listing:
@@ -147,10 +150,15 @@ class Listing:
         if rejected:
             names = replace(names, ordered=[one for one in names.ordered if one not in rejected])
         jobs: list[JobSummary] = []
-        whole, deadline, asked_until = names.whole, loop.time() + wait_s, 0
+        is_read, deadline, asked_until = True, loop.time() + wait_s, 0
+
+        def page(following: str = "", unsearched: int = 0) -> JobList:
+            whole, has_all = names.whole and is_read, names.has_all and is_read
+            return JobList(_by_time(jobs), whole, following, unsearched, has_all)
+
         async for place, name in in_steps(enumerate(names.ordered)):
             if len(jobs) == limit:
-                return JobList(_by_time(jobs), whole, names.ordered[place - 1])
+                return page(names.ordered[place - 1])
             while (job := self._known(name, names)) is None and not self._has_failed(name):
                 if place >= asked_until or not self._reader.is_wanted(name):
                     asked_until = place + min(READ_AHEAD, self._summaries.maximum)
@@ -159,14 +167,14 @@ class Listing:
                     await self._read_first(name)
                 elif not await self._reader.progress(deadline - loop.time()):
                     unsearched = len(names.ordered) - place
-                    return JobList(_by_time(jobs), whole, names.ordered[place - 1], unsearched)
+                    return page(names.ordered[place - 1], unsearched)
             if job is None:
-                whole = False
+                is_read = False
             elif matches(job):
                 jobs.append(job)
             elif name not in names.live and len(rejected) < WANTED_MAX:
                 rejected[name] = None
-        return JobList(_by_time(jobs), whole)
+        return page()
 
     async def sizes(self, names: Sequence[str], *, wait_s: float) -> dict[str, int]:
         """The bytes that ended jobs hold in DDFS, as far as they are known after `wait_s`."""
@@ -190,7 +198,13 @@ class Listing:
         Voters report jobs that have no coordinator; after a restart they may lack the start time.
         Jobs whose voters are down are reported by the nodes that have their records.
         """
-        return _merged(await self._reports())
+        jobs, has_all = _merged(await self._reports())
+        return jobs, has_all and _are_detailed(jobs)
+
+    async def live_names(self) -> tuple[Sequence[str], bool]:
+        """The names of the jobs that are not archived, and whether all nodes have reported."""
+        jobs, has_all = _merged(await self._reports())
+        return [job.name for job in jobs], has_all
 
     async def _reports(self, *, is_periodic: bool = False) -> Sequence[JobSummaries]:
         rpc, timeout_s = self._ports.rpc, self._config.call_timeout_s
@@ -215,7 +229,7 @@ class Listing:
             jobs, whole = await self._followed()
             ended, members = known.ordered, known.members
         else:
-            jobs, whole = await self.live()
+            jobs, whole = _merged(await self._reports())
             # Live jobs are listed first, so a job that ends meanwhile is in one of the two lists.
             ended, all_named = await self._archived_names(prefix)
             members, whole = dict.fromkeys(ended), whole and all_named
@@ -230,10 +244,10 @@ class Listing:
             ordered = [name for name in ordered if name.startswith(prefix)]
         if text:
             ordered = [name for name in ordered if text in name.lower()]
-        return _Names(ordered, live, whole)
+        return _Names(ordered, live, whole and _are_detailed(jobs), whole)
 
     async def _followed(self) -> tuple[Sequence[JobSummary], bool]:
-        """The jobs that are not archived, as `live` gives them; also updates the known names."""
+        """The jobs that are not archived, as `_merged` gives them; also updates the known names."""
         now, known = asyncio.get_running_loop().time, self._known_names
         async with self._periodic:
             if now() >= self._reported[0]:
@@ -394,13 +408,14 @@ class _Reader:
 
 
 def _merged(responses: Sequence[JobSummaries]) -> tuple[Sequence[JobSummary], bool]:
-    """Pick the best report of each job; also return whether the list is complete."""
+    """Pick the best report of each job; also return whether all nodes have reported all."""
     found = sorted((job for response in responses for job in response.jobs), key=_completeness)
     known = {job.name: job for job in found}.values()
-    is_whole = all(response.whole for response in responses) and all(
-        job.coordinator or job.submitted or job.is_voterless for job in known
-    )
-    return list(known), is_whole
+    return list(known), all(response.whole for response in responses)
+
+
+def _are_detailed(jobs: Sequence[JobSummary]) -> bool:
+    return all(job.coordinator or job.submitted or job.is_voterless for job in jobs)
 
 
 def _by_time(jobs: Sequence[JobSummary]) -> list[JobSummary]:

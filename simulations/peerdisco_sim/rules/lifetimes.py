@@ -35,13 +35,14 @@ class Lifetimes:
     def deleted(self) -> None:
         """That delete was acknowledged."""
         self.read((), 0)
+        self._ended = self._deletable
 
     def read(self, values: Sequence[str], version: int) -> None:
         """The tag was read; version 0 says that there is none."""
         for value in [one for one in self._live if one not in values]:
-            if self._live.pop(value) > self._deletable:
+            if (seen := self._live.pop(value)) > self._deletable:
                 self._fail("T3 value lost", value)
-            self._gone[value], self._ended = None, self._highest
+            self._gone[value], self._ended = None, max(self._ended, seen)
         for value in values:
             if value in self._gone or values.count(value) > 1:
                 self._fail("T3 value revived", value)

@@ -17,10 +17,17 @@ from peerdisco import DDFS, Job, JobError, connect, result_iterator
 from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.coordination import JobPhase, JobSummary
 from peerdisco.coordination.catalog.archive import Archive
+from peerdisco.coordination.catalog.listing import Listing
 from peerdisco.coordination.retention import Limits, expired
+from peerdisco.coordination.state.messages import JobSummaries
+from peerdisco.coordination.stray_uploads import StrayUploads
+from peerdisco.errors import PeerdiscoError
 from peerdisco.status.facts import CLOCK_KEY, NodeClock
+from peerdisco.status.hoard import Hoard
 from peerdisco_common.codec import encode
-from tests.whole_node import WholeNode
+from peerdisco_dht import AddNodes, StorageNode
+from peerdisco_webui import make_app
+from tests.whole_node import WholeNode, two_nodes
 
 DAY_S = 86400
 
@@ -353,3 +360,87 @@ def test_a_node_sweeps_by_itself():
             time.sleep(0.05)
     finally:
         node.close()
+
+
+def test_a_job_that_is_being_submitted_does_not_hold_up_retention(jobs, monkeypatch):
+    jobs.ready("old")
+    jobs.cluster.set_retention(max_age_s=1e-3)
+    reports = Listing._reports
+
+    async def with_a_new_job(listing, **options):
+        new = JobSummary("new@1:2:3", "", JobPhase.ACTIVE, 0.0)
+        return [*await reports(listing, **options), JobSummaries((new,))]
+
+    async def keep(*_):
+        """Its record would say that it is active."""
+
+    monkeypatch.setattr(Listing, "_reports", with_a_new_job)
+    monkeypatch.setattr(Listing, "_drop_purged", keep)
+    assert 1 == jobs.sweep().purged
+
+
+def test_jobs_are_purged_together_or_one_by_one_by_an_earlier_release(jobs):
+    names = [jobs.ready(name) for name in ("one", "two", "three")]
+    jobs.cluster.purge_all([*names[:2], names[0], "unknown@1:2:3"])
+    assert ["three"] == jobs.names()
+    api = jobs.node.node.api
+    routes = tuple(route for route in api.routes() if route.path != "/api/v1/purges")
+    earlier = jobs.node.do(make_app, api, routes, wall_time=time.time, logins=api.tokens.logins)
+    with jobs.node.serving(earlier) as address:
+        connect(address).purge_all(names)
+    assert [] == jobs.names()
+
+
+def test_uploads_without_a_job_are_deleted_by_the_second_check(jobs, tmp_path):
+    (tmp_path / "text").write_text("a\n")
+    kept = f"disco:input:{jobs.ready('kept', inputs=[str(tmp_path / 'text')])}"
+    stray, growing = "disco:input:never@1:2:3", "disco:input:later@1:2:3"
+    uploads = StrayUploads(jobs.retention._ports, interval_s=0.0)
+    jobs.cluster.append(stray, [["raw://a"]])
+    for left in ({kept, stray, growing}, {kept, growing}):
+        jobs.cluster.append(growing, [["raw://a"]])
+        jobs.node.do(uploads.sweep)
+        assert left == set(jobs.cluster.tags(prefix="disco:input:").names)
+    assert stray in jobs.cluster.tags(deleted=True).names
+
+
+def test_the_status_says_when_ended_jobs_fill_disks_without_retention(run, jobs, monkeypatch):
+    watch, advice = jobs.retention._watch_hoard, "`peerdisco job retention set --max-age 30d`"
+    jobs.ready("old")
+    jobs.node.do(watch, True)
+    assert advice not in run("status").stdout
+    jobs.node.do(watch, False)
+    monkeypatch.setattr(Hoard, "_disk_bytes", lambda _: 1000)
+    jobs.node.do(watch, True)
+    assert advice in run("status").stdout
+    jobs.node.do(watch, False)
+    assert advice not in run("status").stdout
+
+
+def test_a_purged_name_is_refused_until_it_is_forgotten_and_then_is_a_new_job(monkeypatch):
+    monkeypatch.setattr("peerdisco.client.job.unique_job_name", lambda _: "same@1:2:3")
+
+    def forget():
+        node = nodes[0]
+        for _ in range(2):
+            node.do(node.node.storage.forgetter.forget, node.node.layout_group.change)
+
+    def result(word, node):
+        job = Job("same", connect(node.address)).run(input=[f"raw://{word}"], map=echo)
+        job.wait(show=False)
+        jobs.archived(job)
+        urls = [connect(one.address).job(job.name).results for one in nodes]
+        return [list(result_iterator(one, peer=jobs.cluster)) for one in urls]
+
+    with two_nodes() as nodes:
+        jobs = Jobs(nodes)
+        assert [[("first", 1)]] * 2 == result("first", nodes[1])
+        jobs.cluster.purge("same@1:2:3")
+        with pytest.raises(PeerdiscoError, match="already exists"):
+            result("first", nodes[1])
+        forget()
+        assert [[("second", 1)]] * 2 == result("second", nodes[0])
+        layout_group, again = nodes[0].node.layout_group, AddNodes((StorageNode("a" * 32),))
+        monkeypatch.setattr("peerdisco.joining.layout_group.lacks_forgetting", lambda _: True)
+        assert not nodes[0].do(layout_group.can_forget)
+        assert "upgrade these nodes" in nodes[0].do(layout_group.change, again)

@@ -294,3 +294,16 @@ def is_cached(file):
             return bool(os.preadv(opened.fileno(), [bytearray(4096)], 0, os.RWF_NOWAIT))
         except BlockingIOError:
             return False
+
+
+async def test_a_quiet_store_gives_the_space_of_its_log_back(tmp_path, monkeypatch):
+    monkeypatch.setattr(store_module, "QUIET_S", 0.01)
+    store, log = SqliteStore(tmp_path / "index.sqlite"), tmp_path / "index.sqlite-wal"
+    try:
+        await store.commit([(b"%d" % number, bytes(1 << 16)) for number in range(40)])
+        async with asyncio.timeout(60):
+            while log.stat().st_size:  # noqa: ASYNC110 - another thread empties it
+                await asyncio.sleep(0.01)
+        assert bytes(1 << 16) == store.get(b"39")
+    finally:
+        await store.close()
