@@ -72,6 +72,8 @@ logger = logging.getLogger(__name__)
 
 LOGGED = "log:"
 """Precedes the id of a pack that is no blob: it is in its job's log, and later in the archive."""
+LISTED_FROM = 16
+"""For this many purges, a listing of the tags beside jobs is cheaper than looking for each."""
 
 
 class Jobs:
@@ -407,8 +409,9 @@ class Jobs:
 
         One that fails keeps no other from being purged; the first failure is raised at the end.
         """
-        deleted: dict[str, tuple[tuple[int, JobRecord] | None, list[str]]] = {}
+        deleted: dict[str, tuple[tuple[int, JobRecord] | None, Sequence[str]]] = {}
         failures: list[JobUnreachable] = []
+        is_alone = len(names) >= LISTED_FROM and await self._archive.has_nothing_beside()
 
         @contextlib.contextmanager
         def noting_failure(name: str) -> Iterator[None]:
@@ -421,7 +424,8 @@ class Jobs:
 
         async def delete(name: str) -> None:
             with noting_failure(name), contextlib.suppress(NoSuchJob):
-                deleted[name] = await self._end_for_purge(name), await self._delete(name)
+                read = await self._end_for_purge(name)
+                deleted[name] = read, await self._delete(name, is_alone=is_alone and bool(read))
 
         async def finish(name: str) -> None:
             with noting_failure(name):
@@ -448,7 +452,7 @@ class Jobs:
         await self._until_over(name)
         return None
 
-    async def _delete(self, name: str) -> list[str]:
+    async def _delete(self, name: str, *, is_alone: bool) -> Sequence[str]:
         """Delete the tags and files of an ended job; return the owners of its blobs."""
         owners = [name, PINNED_INPUTS_TAG + name]
         if (job := await self._left_to_purge(name)) is not None:
@@ -456,7 +460,7 @@ class Jobs:
             await self.folders.clear(job)
             stages = range(len(job.status.stages) if job.status.resumable_until else 0)
             owners += [resume_tag(name, stage) for stage in stages]
-        await self._archive.delete(name, disowns=True)
+        await self._archive.delete(name, disowns=True, is_alone=is_alone)
         return owners
 
     async def _left_to_purge(self, name: str) -> ArchivedJob | None:

@@ -138,6 +138,39 @@ async def test_a_removed_node_that_returns_revives_nothing(cluster):
 
 
 @in_cluster()
+async def test_a_former_replica_revives_nothing_when_the_partition_comes_back(cluster):
+    tags, names = cluster[0].storage.tags, [f"tag{number}" for number in range(12)]
+    for name in names:
+        await tags.append(name, ENTRY)
+    for number in (3, 4):
+        await cluster.start(f"n{number}").storage.wait_started()
+    cluster.add(3, 4)
+    await cluster.hand_over()
+    for name in names:
+        await tags.delete(name, now=True)
+    assert len(names) == await forget(cluster)
+    cluster.change(RemoveNodes((cluster[3].id, cluster[4].id)))
+    await cluster.hand_over()
+    assert () == (await tags.list()).names
+
+
+@in_cluster()
+async def test_nodes_whose_disks_are_set_back_keep_their_tags(cluster):
+    await cluster[0].storage.tags.append("kept", ENTRY)
+    await bury(cluster, "dead")
+    snapshots = {number: dict(cluster[number].log.rows) for number in (1, 2)}
+    await forget(cluster)
+    for number, rows in snapshots.items():
+        await cluster.crash(f"n{number}")
+        cluster[number].log.rows.clear()
+        cluster[number].log.rows.update(rows)
+        cluster.start(f"n{number}").storage.adopt(cluster.layout)
+    await cluster.crash("n0")
+    await asyncio.sleep(1)
+    assert await cluster[1].storage.tags.exists("kept")
+
+
+@in_cluster()
 async def test_a_layout_that_an_earlier_release_has_passed_on_keeps_the_versions(cluster):
     old = await bury(cluster, "again")
     await forget(cluster)

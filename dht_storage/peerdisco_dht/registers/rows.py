@@ -78,18 +78,29 @@ class AcceptorRows:
     def __init__(self, store: Store, layouts: LayoutCache, me: NodeId = "") -> None:
         self._store = store
         self._layouts = layouts
+        self._me = me
         self._rows = _PendingWrites(store)
         self._cached: dict[bytes, AcceptorRow] = {}
         self._listeners: list[Callable[[str], None]] = []
         self._saved_in = self._written_in = int(store.get(EPOCH_ROW) or 0)
-        layout = layouts.layout
-        if not layout.forgetting.epoch and any(n.id == me for n in layout.placement.candidates()):
-            self._written_in = max(self._written_in, layout.epoch)  # earlier releases do not say
+        if not layouts.layout.forgetting.epoch and self._stores():
+            self._written_in = max(self._written_in, layouts.epoch)  # earlier releases do not say
 
     @property
     def is_outdated(self) -> bool:
-        """Whether all storing nodes have marked their tombstones since this one wrote a row."""
-        return self._written_in < self._layouts.layout.forgetting.epoch
+        """Whether the storing nodes have marked their tombstones without this one."""
+        layout = self._layouts.layout
+        if self._written_in >= layout.forgetting.epoch:
+            return False
+        if layout.since > layout.forgetting.epoch or not self._stores():
+            return True
+        # It has taken part, so its disk was set back. The others still count on its rows.
+        logger.warning(f"event=registers_set_back to_epoch={self._written_in}")
+        self._written_in = layout.forgetting.epoch
+        return False
+
+    def _stores(self) -> bool:
+        return any(one.id == self._me for one in self._layouts.layout.placement.candidates())
 
     def check(self) -> None:
         """Raise ConnectionError while the rows must not be served."""
@@ -178,7 +189,7 @@ class AcceptorRows:
     async def wipe(self) -> None:
         """Delete all rows if they are outdated."""
         if not self.is_outdated:
-            if self._saved_in < (written_in := self._written_in):  # by an earlier release
+            if self._saved_in < (written_in := self._written_in):
                 await self._commit([(EPOCH_ROW, b"%d" % written_in)])
                 self._saved_in = max(self._saved_in, written_in)
             return

@@ -17,6 +17,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import product
 
 import msgspec
 
@@ -36,7 +37,7 @@ from peerdisco_common.urls import (
     blob_id,
     blob_url,
 )
-from peerdisco_dht import Blobs, Tags
+from peerdisco_dht import Blobs, Tags, Unavailable
 
 OOB = OOB_TAG.removeprefix(JOB_TAG)
 """The prefix of a job's name in the tag where Disco's `save_oob` puts values."""
@@ -148,11 +149,23 @@ class Archive:
         except PermissionError:  # archives have no tokens
             return ""
 
-    async def delete(self, name: str, *, disowns: bool = False) -> None:
+    async def has_nothing_beside(self) -> bool:
+        """Whether it is certain that no job has a tag that Disco's programs put beside it."""
+        for prefix, deleted in product((OOB_TAG, CLEANED_TAG), (False, True)):
+            try:
+                page = await self._tags.list(prefix, deleted=deleted)
+            except Unavailable:
+                return False
+            if page.names or page.missing or page.next is not None:
+                return False
+        return True
+
+    async def delete(self, name: str, *, disowns: bool = False, is_alone: bool = False) -> None:
         """Delete a job from the archive, with its results and what clients have put beside it.
 
         Blobs that another owner or tag refers to stay, such as saved results. After a failure, call
-        it again to delete the rest. A caller that `disowns` the job frees its blobs itself.
+        it again to delete the rest. A caller that `disowns` the job frees its blobs itself;
+        `is_alone` is the result of `has_nothing_beside`.
         """
         if name.startswith(AMBIGUOUS) and await self._owner(name) not in (None, name):
             return  # the tag holds values beside another job
@@ -171,7 +184,7 @@ class Archive:
 
         if pushed:
             await forget(pushed)
-        for beside in (OOB_TAG + name, CLEANED_TAG + name):
+        for beside in () if is_alone else (OOB_TAG + name, CLEANED_TAG + name):
             await self._delete_beside(beside)
         await forget(JOB_TAG + name, last=1)
         self._cache.pop(name, None)

@@ -16,7 +16,7 @@ class Lifetimes:
     """Follows one tag's name. `fail` gets the rule and the details."""
 
     def __init__(self, name: str, fail: Callable[[str, str], None]) -> None:
-        self._fail = lambda rule, detail: fail(rule, f"{name}: {detail}")
+        self._name, self._report = name, fail
         self._live: dict[str, int] = {}
         """The values that the tag has, each with the first version that was seen with it."""
         self._gone: dict[str, None] = {}
@@ -50,3 +50,6 @@ class Lifetimes:
         if version and (version < self._highest or version <= self._ended):
             self._fail("T4 version recurs", f"{version} was read after {self._highest}")
         self._highest = max(self._highest, version)
+
+    def _fail(self, rule: str, detail: str) -> None:
+        self._report(rule, f"{self._name}: {detail}")

@@ -381,8 +381,10 @@ def test_a_job_that_is_being_submitted_does_not_hold_up_retention(jobs, monkeypa
 
 def test_jobs_are_purged_together_or_one_by_one_by_an_earlier_release(jobs):
     names = [jobs.ready(name) for name in ("one", "two", "three")]
-    jobs.cluster.purge_all([*names[:2], names[0], "unknown@1:2:3"])
+    jobs.cluster.append(f"disco:job:oob:{names[0]}", [["raw://a"]])
+    jobs.cluster.purge_all([*names[:2], names[0], *(f"unknown@1:2:{n}" for n in range(70))])
     assert ["three"] == jobs.names()
+    assert (f"disco:job:{names[2]}",) == jobs.cluster.tags(prefix="disco:").names
     api = jobs.node.node.api
     routes = tuple(route for route in api.routes() if route.path != "/api/v1/purges")
     earlier = jobs.node.do(make_app, api, routes, wall_time=time.time, logins=api.tokens.logins)
