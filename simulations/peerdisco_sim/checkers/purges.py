@@ -1,8 +1,8 @@
 """Whether a purge has freed all that the job held (J15), on the disks themselves.
 
 A machine is checked if its node was told of the purge, or if no fault can have kept it from that.
-It is excused if it has restarted since, or if its disk has failed: late copies then wait for the
-garbage collection. That a purge deletes nothing else is B6.
+It is excused if it has restarted since, if its disk has failed, or if the job's name may be free
+again: late copies then wait for the garbage collection. That a purge deletes nothing else is B6.
 """
 
 from __future__ import annotations
@@ -47,8 +47,13 @@ class PurgeChecker:
 
             return purged
 
+        node.storage.on_forgetting(self._excuse_all)
         taps.around_async(node.coordination.jobs, "purge", purge)
         taps.before(node.storage.blobs._disowner, "_release", lambda one: self._free(name, one))
+
+    def _excuse_all(self) -> None:
+        for freed in self._freed.values():
+            freed.clear()
 
     def _free(self, name: str, owner: str) -> None:
         self._freed[name].setdefault(owner, disk_of(self._arena.cluster.node(name)).errors)
