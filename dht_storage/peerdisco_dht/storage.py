@@ -163,6 +163,7 @@ class Storage:
         proposer = Proposer(site, acceptors, self._rows, self._kind_of, self._observe)
         serve_registers(site, self._rows, proposer)
         self._handover = Handover(site, proposer)
+        self.on_forgetting(proposer.forget)
         return Router(site, proposer, acceptors)
 
     async def run(self) -> None:

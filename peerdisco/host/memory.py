@@ -8,8 +8,10 @@ processes.
 
 from __future__ import annotations
 
+import asyncio
 import ctypes
 import gc
+import sys
 
 TRIM_BYTES = 16 << 20
 """Free memory at the end of the heap that is kept."""
@@ -18,6 +20,11 @@ MMAP_BYTES = 4 << 20
 YOUNG_OBJECTS_MAX = 10_000
 """New objects after which the youngest generation is collected; the default of 700 to 2,000 is
 reached by a few requests."""
+CYCLES_S = 10.0
+GROWN_BLOCKS_MIN = 10_000
+SMALL_BLOCKS_MAX = 500_000
+"""Every CYCLES_S, a heap that has grown by some objects is collected, if it is small enough to
+pause the loop for no more than some hundredths of a second."""
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 
@@ -29,6 +36,20 @@ def reduce_gc() -> None:
     """
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS_MAX)
+
+
+def keep_collecting_cycles(frozen_blocks: int | None = None, blocks: int = 0) -> None:
+    """Free cycles that have grown old, for as long as the running loop does. Call after start-up.
+
+    Jobs and connections leave them, and Python lets them pile up over thousands of jobs.
+    """
+    now = sys.getallocatedblocks()
+    frozen_blocks = now if frozen_blocks is None else frozen_blocks
+    if blocks and blocks + GROWN_BLOCKS_MIN <= now <= frozen_blocks + SMALL_BLOCKS_MAX:
+        gc.collect()
+        blocks = sys.getallocatedblocks()
+    blocks = min(blocks or now, now)
+    asyncio.get_running_loop().call_later(CYCLES_S, keep_collecting_cycles, frozen_blocks, blocks)
 
 
 def keep_freed_memory() -> bool:

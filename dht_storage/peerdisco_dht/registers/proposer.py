@@ -142,6 +142,10 @@ class Proposer:
             for outcome in begun:
                 outcome.cancel()
 
+    def forget(self) -> None:
+        """Free the promises, of which none holds once registers may have been forgotten."""
+        self._promises = Promises()
+
     def _begin(self, name: str, operations: Sequence[Operation]) -> _Outcome:
         """Queue operations for a register's next round; raises Unavailable or BadMessage."""
         self._kind_of(name)

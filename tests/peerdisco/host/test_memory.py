@@ -1,9 +1,14 @@
 """Buffers of streams are reused and not cleared anew by the kernel; garbage still goes."""
 
+import asyncio
+import gc
 import subprocess
 import sys
+import weakref
 
 import pytest
+
+from peerdisco.host import memory
 
 PROGRAM = """
 import resource, sys
@@ -63,3 +68,17 @@ def test_what_refers_to_itself_goes_in_the_end_although_it_is_looked_for_seldom(
         [sys.executable, "-c", CYCLES], capture_output=True, text=True, check=True
     )
     assert int(done.stdout) < 50_000
+
+
+async def test_old_cycles_are_freed_once_the_heap_has_grown(monkeypatch):
+    class Cycle:
+        pass
+
+    monkeypatch.setattr(memory, "CYCLES_S", 0.01)
+    memory.keep_collecting_cycles()
+    cycle, freed = Cycle(), asyncio.Event()
+    cycle.parts = [cycle, *(object() for _ in range(10 * memory.GROWN_BLOCKS_MIN))]
+    weakref.finalize(cycle, freed.set)
+    gc.collect()  # it is old now
+    del cycle
+    await asyncio.wait_for(freed.wait(), 60)
