@@ -61,7 +61,8 @@ test-releases: $(DATA_STAMP)
 	$(BIN)/python -m tests.released.judge $(PYTEST_OPTIONS) $(ARGS)
 
 test-deployments: $(STAMP)
-	$(BIN)/python -m pytest -q --durations 3 tests/deploy/real_services.py $(ARGS)
+	$(BIN)/python -m pytest -q --durations 3 tests/deploy/real_services.py \
+	  tests/deploy/real_machine.py $(ARGS)
 
 check: $(STAMP)
 	$(BIN)/ruff format --check .

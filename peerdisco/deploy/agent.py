@@ -224,6 +224,7 @@ class HostAgent:
         with suppress(OSError):  # the link is optional, and replaces no other program
             self._link().parent.mkdir(parents=True, exist_ok=True)
             self._link().symlink_to(self._root / "current/bin/peerdisco")
+            _sync_folder(self._link().parent)
         return {"cluster": facts["cluster"], "node": facts["node"], "client": _client(setup)}
 
     def remove(self, with_data: bool) -> None:
@@ -316,6 +317,8 @@ class HostAgent:
             _write(self._unit(), setup["unit"], 0o644)
             _run(*self._systemctl("daemon-reload"))
             _run(*self._systemctl("enable", UNIT))
+            for wanted in self._unit().parent.glob(f"*.wants/{UNIT}"):
+                _sync_folder(wanted.parent)
             _works(*self._systemctl("start", UNIT))  # if it fails, the log says more
         deadline = time.monotonic() + START_TIMEOUT_S
         while self._is_running() and time.monotonic() < deadline:
@@ -551,6 +554,17 @@ def _write(path: Path, text: str, mode: int, owner: tuple[int, int] = (-1, -1)) 
         os.fchmod(file.fileno(), mode)
         os.fsync(file.fileno())
     os.replace(file.name, path)
+    _sync_folder(path.parent)
+
+
+def _sync_folder(folder: Path) -> None:
+    """Let the names in a folder outlast a power cut, where the file system can."""
+    with suppress(OSError):
+        descriptor = os.open(folder, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
 
 
 def _receive(size: int, file: IO[bytes]) -> None:

@@ -57,10 +57,10 @@ equip() {
 """
 
 
-def root_archive(packages):
+def root_archive(packages, suite=SUITE):
     """A tar file of a system with these packages, whose apt knows no mirror."""
     name = hashlib.sha256(" ".join(packages).encode()).hexdigest()[:8]
-    archive = KEPT / f"{SUITE}-{name}.tar"
+    archive = KEPT / f"{suite}-{name}.tar"
     if not archive.exists():
         KEPT.mkdir(parents=True, exist_ok=True)
         listed = ("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian")
@@ -73,7 +73,7 @@ def root_archive(packages):
             words = [one for one in UNSHARE if one != "--net"]
             words += ["mmdebstrap", "--variant=apt", f"--include={','.join(packages)}"]
             words += [f"--aptopt={settings}", f"--customize-hook={forget}", "--skip=output/dev"]
-            subprocess.run([*words, SUITE, part, mirrors[0]], check=True, stdin=subprocess.DEVNULL)
+            subprocess.run([*words, suite, part, mirrors[0]], check=True, stdin=subprocess.DEVNULL)
             os.replace(part, archive)
     return archive
 

@@ -45,13 +45,13 @@ def _of_version_2(groups: list[Path], total: int, swap: float) -> Iterator[Memor
     for group in groups if swap else ():
         swap = min(swap, _limit(group / "memory.swap.max") - _use(group / "memory.swap.current"))
     for group in groups:
-        # Beyond `memory.high` the kernel only slows tasks down, as if it had endless swap.
-        for name, beyond in (("memory.max", max(0, swap)), ("memory.high", math.inf)):
+        # Beyond `memory.high` the kernel kills nothing, but stalls the whole group, the node too.
+        for name in ("memory.max", "memory.high"):
             if (limit := _limit(group / name)) < total:
                 stats = _table(group / "memory.stat")
                 cache = sum(stats.get(one, 0) for one in RECLAIMABLE)
                 used = _use(group / "memory.current") - cache
-                yield MemoryLevel(int(limit), int(limit) - used, beyond)
+                yield MemoryLevel(int(limit), int(limit) - used, max(0, swap))
 
 
 def _of_version_1(groups: list[Path], total: int, swap: int) -> Iterator[MemoryLevel]:

@@ -1,6 +1,5 @@
 """How much memory is left, read from files as the kernel shows them."""
 
-import math
 import os
 import subprocess
 import sys
@@ -43,10 +42,10 @@ CASES = {
         V2 | {"pod/memory.swap.max": "300", "pod/memory.swap.current": "100"},
         [(1000, 430, 200)],
     ),
-    "only slowed down": (
+    "stalled beyond its limit": (
         "0::/pod/app\n",
         OWN_LIMIT | {"pod/app/memory.high": "800"},
-        [(800, 700, math.inf)],
+        [(800, 700, 2048)],
     ),
     "version 1": ("4:memory:/a/b\n0::/\n", V1, [(1000, 410, 2048)]),
     "version 1 with some swap": ("4:memory:/a\n", V1 | MEMSW, [(1000, 410, 300)]),

@@ -1,0 +1,146 @@
+"""Debian with its own kernel and systemd, emulated by QEMU, with a node that `deploy` installs.
+
+Its only network is two ports that are forwarded on loopback: ssh, and the node's client port.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import time
+import tomllib
+from contextlib import suppress
+
+from peerdisco import PeerdiscoError, connect
+from peerdisco.host.free_ports import free_ports
+from peerdisco.jobpack import PYTHON
+from tests.deploy import debian
+from tests.wheels import build_wheel
+
+SUITES = {"3.11": "bookworm", "3.13": "trixie"}
+"""The Debian whose Python is ours, so that it runs our jobs."""
+PACKAGES = ("linux-image-cloud-amd64", "systemd-sysv", "udev", "dbus", "iproute2", "procps")
+PACKAGES += ("openssh-server", "python3-venv", "libeatmydata1")
+BOOT_S_MAX = 900
+
+_IMAGE = r"""
+mkdir root
+tar -C root --numeric-owner -xf "$ARCHIVE"
+mkdir -p root/dev
+ssh-keygen -q -t ed25519 -N '' -f key
+install -D -m 600 key.pub root/root/.ssh/authorized_keys
+echo "[127.0.0.1]:$SSH $(cat root/etc/ssh/ssh_host_ed25519_key.pub)" >known
+echo guest >root/etc/hostname
+echo 127.0.0.1 localhost guest >root/etc/hosts
+cat >root/etc/systemd/system/lan.service <<END
+[Service]
+Type=oneshot
+ExecStart=modprobe -a virtio_pci virtio_net
+ExecStart=ip address add 10.0.2.15/24 dev eth0
+ExecStart=ip link set eth0 up
+[Install]
+WantedBy=multi-user.target
+END
+systemctl --root root enable lan
+# In emulation, each of these costs seconds of every boot. The disk's driver needs no initrd.
+systemctl --root root mask timers.target getty.target modprobe@.service e2scrub_reap \
+    systemd-udevd{,-control.socket,-kernel.socket} systemd-udev-trigger systemd-{logind,sysusers}
+rm root/usr/lib/systemd/system-generators/* root/boot/initrd.img-*
+sed -i /pam_systemd/d root/etc/pam.d/common-session
+mv root/boot/vmlinuz-* kernel
+mke2fs -q -t ext4 -d root disk 6G
+rm -r root
+"""
+
+
+class Machine:
+    """One machine, whose disk is a file in a folder."""
+
+    def __init__(self, folder):
+        self._folder, self._qemu = folder, None
+        self._ssh, self._http = free_ports("127.0.0.1", 2)
+        self._peer = None
+        archive = debian.root_archive(PACKAGES, SUITES[PYTHON])
+        debian.run_isolated(_IMAGE, folder, ARCHIVE=archive, SSH=str(self._ssh))
+
+    def boot(self):
+        """Switch it on, and wait for its node; for ssh, if it has none yet."""
+        ports = (self._ssh, 22), (self._http, self._http)
+        forwards = ",".join(f"hostfwd=tcp:127.0.0.1:{own}-:{its}" for own, its in ports)
+        words = ["qemu-system-x86_64", "-accel", "tcg", "-cpu", "qemu64,+rdrand", "-m", "1536"]
+        words += ["-nodefaults", "-display", "none", "-serial", "file:console"]
+        options = "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet mitigations=off tsc=reliable"
+        words += ["-kernel", "kernel", "-append", f"{options} cryptomgr.notests"]
+        # Killing QEMU loses the guest's page cache, but not this machine's: no need to sync here.
+        words += ["-drive", "id=disk,file=disk,format=raw,if=none,cache=unsafe"]
+        words += ["-device", "nvme,drive=disk,serial=disk"]
+        words += ["-nic", f"user,model=virtio-net-pci,restrict=on,{forwards}"]
+        (self._folder / "console").touch()
+        self._qemu = subprocess.Popen(words, cwd=self._folder, stdin=subprocess.DEVNULL)
+        deadline = time.monotonic() + BOOT_S_MAX
+        while not self._is_up():
+            console = (self._folder / "console").read_text(errors="replace")[-3000:]
+            assert self._qemu.poll() is None, console
+            assert time.monotonic() < deadline, console + self.shell("journalctl -n 50")
+            time.sleep(1)
+
+    def _is_up(self):
+        with suppress(PeerdiscoError, subprocess.CalledProcessError):
+            return bool(self.cluster().slots() if self._peer else self.shell("hostname"))
+        return False
+
+    def cut_power(self):
+        if self._qemu is not None:
+            self._qemu.kill()
+            self._qemu.wait()
+
+    def shut_down(self):
+        self.shell("systemctl --no-block poweroff")
+        self._qemu.wait(BOOT_S_MAX)
+
+    def cluster(self):
+        return connect(self._peer)
+
+    def shell(self, command):
+        """What a command prints there, as root."""
+        words = ["ssh", "-F", "/dev/null", "-i", "key", "-p", str(self._ssh)]
+        words += [
+            "-o",
+            "UserKnownHostsFile=known",
+            "-o",
+            "BatchMode=yes",
+            "-o",
+            "ConnectTimeout=30",
+        ]
+        done = subprocess.run(
+            [*words, "root@127.0.0.1", command],
+            cwd=self._folder,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=True,
+        )
+        return done.stdout.strip()
+
+    def deploy(self):
+        """Install a node with the library `tiny`, and the variable KEY."""
+        (wheels := self._folder / "wheels").mkdir()
+        build_wheel(wheels, "tiny", "1.0")
+        (self._folder / "variables").write_text("KEY=hush\n")
+        (self._folder / "uv.toml").write_text(f'find-links = ["{wheels}"]\n')
+        words = [sys.executable, "-m", "peerdisco", "deploy", f"root@127.0.0.1:{self._ssh}"]
+        words += ["-i", "key", "--known-hosts", "known", "--extras", "none", "--with", "tiny"]
+        words += ["--env-file", "variables", "--", "--advertise", "127.0.0.1"]
+        words += ["--http", f"0.0.0.0:{self._http}", "--slots", "1"]
+        variables = {"XDG_CONFIG_HOME": str(self._folder), "UV_CONFIG_FILE": "uv.toml"}
+        variables = {
+            name: one for name, one in os.environ.items() if name != "PEERDISCO"
+        } | variables
+        subprocess.run(words, cwd=self._folder, env=variables, stdin=subprocess.DEVNULL, check=True)
+        self._peer = tomllib.loads((self._folder / "peerdisco/config.toml").read_text())["peer"]
+
+    def close(self):
+        self.cut_power()
+        shutil.rmtree(self._folder)
