@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pyarrow as pa
 
@@ -15,9 +15,6 @@ from peerdisco.dataset.sql.engine import Engine, literal, quoted
 from peerdisco.dataset.sql.expressions import Expression
 from peerdisco.dataset.sql.types import fed_type
 from peerdisco.dataset.tables.schemas import HIDDEN, Wanted, names_of
-
-if TYPE_CHECKING:
-    from peerdisco.dataset.dataset import Dataset
 
 
 class Summary(list[dict[str, Any]]):
@@ -71,8 +68,8 @@ class Cells(SqlStep):
         return f"SELECT {', '.join(terms)}, {weight} AS weight FROM ({rows}) AS cell"
 
 
-def summary_of(cells: Dataset, options: Mapping[str, Any]) -> Summary:
-    """Run the query over the `Cells` of a dataset."""
+def summary_of(cells: Any, options: Mapping[str, Any]) -> Summary:
+    """Run the query over a dataset of `Cells`."""
     column = "place", "name", "type"
     values = cells.group_by(*column, "key").agg(rows="sum(weight)", text="min(text)")
     extreme = "({}({{'key': key, 'text': text}}) filter (key is not null)).text"
