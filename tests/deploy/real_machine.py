@@ -58,12 +58,16 @@ def test_a_deployed_node_returns_with_its_variables_and_packages(machine):
 
 
 def greedy_tasks():
-    """Functions that take memory without end. They are local, so that they are sent as they are."""
+    """Functions that take memory without end. They are local, so that they are sent as they are.
+
+    They pause, since emulation slows the node's Python down far more than a fill of memory.
+    """
 
     def alone(_):
         held = []
         while True:
             held.append(b"x" * (4 << 20))
+            time.sleep(0.1 * (len(held) > 120))
 
     def in_a_tmpfs(_):
         import tempfile
@@ -71,6 +75,7 @@ def greedy_tasks():
         with tempfile.TemporaryFile(dir="/dev/shm") as file:
             while True:
                 file.write(b"x" * (4 << 20))
+                time.sleep(0.1 * (file.tell() > 480 << 20))
 
     return {"heap": alone, "tmpfs": in_a_tmpfs}
 
