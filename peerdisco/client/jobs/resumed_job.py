@@ -85,9 +85,9 @@ class ResumedJob:
     def _other_outputs(self, needed: int) -> str:
         """Why a job that needs this version has other keys, though it runs on the same nodes."""
         had = outputs_wire(self.spec.wire, self._view.wire)
-        if had == outputs_wire(needed, self._view.wire):
+        if had >= outputs_wire(needed, self._view.wire):  # packing its functions may raise `needed`
             return ""
-        return "only one of the two jobs uses what a newer release has brought"
+        return "only the new job uses what a newer release has brought"
 
     @cached_property
     def uploaded(self) -> set[str]:

@@ -414,7 +414,8 @@ def test_a_new_option_counts_until_it_is_declared_not_to(monkeypatch):
 
 
 def test_only_options_that_exist_are_left_out():
-    assert {"warnings"} == (recipes.NOT_IN_KEY | recipes.OF_RESULTS) - OPTIONS.keys()
+    internal = {"warnings", "output_change"}
+    assert internal == (recipes.NOT_IN_KEY | recipes.OF_RESULTS) - OPTIONS.keys()
 
 
 def test_a_worker_in_another_language_counts_by_its_files(tmp_path):
