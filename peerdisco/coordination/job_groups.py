@@ -266,11 +266,12 @@ class JobGroups:
             await asyncio.sleep(self._config.sweep_interval_s)
             doubtful = []
             for hosted in self._hosted.values():
-                # A voter notices that its leader is gone; a node that is no voter never does. Nor
-                # does a leader whose followers have deleted the group: it just never commits.
+                # A voter notices that its leader is gone, unless it is too far behind to campaign;
+                # a node that is no voter never does. Nor does a leader whose followers have deleted
+                # the group: it just never commits.
                 is_stuck = hosted.coordinator is not None and not hosted.coordinator.has_begun
                 is_led = hosted.group.leader is not None and not is_stuck
-                if is_led and self._ports.me in hosted.group.voters:
+                if is_led and self._ports.me in hosted.group.voters and hosted.group.has_caught_up:
                     hosted.leaderless_since = None
                     if loop.time() >= hosted.doubtful_at:
                         doubtful.append(hosted)

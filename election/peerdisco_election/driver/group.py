@@ -136,6 +136,11 @@ class Group:
         return self.core.configuration.voters
 
     @property
+    def has_caught_up(self) -> bool:
+        """Whether it has what was committed when it joined; until then it never campaigns."""
+        return self.core.log.reaches_floor
+
+    @property
     def electorate(self) -> tuple[str, ...]:
         """All voters: while the configuration changes, old and new ones."""
         return electorate(self.core.configuration)
