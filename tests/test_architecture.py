@@ -69,6 +69,7 @@ PURE = (
     "common/peerdisco_common/urls.py",
     "peerdisco/dataflow/*.py",
     "peerdisco/coordination/state/*.py",
+    "peerdisco/coordination/state/*/*.py",
     "peerdisco/coordination/scheduling/*.py",
     "election/peerdisco_election/*.py",
     "gossip/peerdisco_gossip/awareness.py",
@@ -189,7 +190,6 @@ REFER_BACK = (
 """Only here may imports for annotations close a cycle: packages that export names lazily, Raft's
 roles with their core, and the parts of the simulated world, which all hold their owners."""
 
-FILE_LINES_MAX = 800
 FUNCTION_LINES_MAX = 70
 
 SET_MAKERS = ("set", "frozenset")
@@ -521,10 +521,7 @@ def missing_docstrings(module):
 
 
 def sizes(module):
-    """Files and functions stay small enough to be read at once."""
-    lines = len(module.text.splitlines())
-    if lines > FILE_LINES_MAX:
-        yield 1, f"{lines} lines; at most {FILE_LINES_MAX}"
+    """Functions can be read at once. Files have no limit: they are divided by subject."""
     for node in module.find(ast.FunctionDef, ast.AsyncFunctionDef):
         length = (node.end_lineno or node.lineno) - node.lineno + 1
         documentation = node.body[0] if ast.get_docstring(node) else None
@@ -699,7 +696,6 @@ async def wait(tasks):
         ),
         (orders_of_sets, WAITING),
         (missing_docstrings, "x = 1"),
-        (sizes, "x = 1\n" * 801),
         (sizes, "def f():\n" + "    x = 1\n" * 71),
     ],
 )

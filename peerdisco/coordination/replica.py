@@ -1,7 +1,7 @@
 """`JobReplica`: one voter's copy of a job's state, as the state machine of the job's group.
 
 It decodes log entries, applies their events and reports the change. The rules are in
-`state/transitions.py`.
+`state/transitions/`.
 
 A job that was restarted on a newer release may still have voters of an older one. These must
 neither receive what they cannot decode, nor continue the job with their own workers. So from then
@@ -26,9 +26,9 @@ from peerdisco.coordination.state.log_events import (
     JobSubmitted,
     LogEvent,
 )
+from peerdisco.coordination.state.snapshots import JobSnapshot
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import JobSnapshot
-from peerdisco.coordination.state.transitions import apply
+from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import WIRE
 from peerdisco_common.codec import decode, encode
 from peerdisco_election import Group

@@ -3,7 +3,7 @@
 While memory is *short*, the node asks for fewer tasks (`Intake`). When it is *spent*, and the swap
 too, the node ends its idle processes, and then its largest task without `memory=`: in a container
 the kernel would kill the node with it. The failure says what the task should reserve next time
-(`coordination/state/reservations.py`).
+(`coordination/state/parts/reservations.py`).
 
 A node acts only if its tasks have most of the memory that is in use. So it does not pay for other
 programs, and of several nodes on one machine at most one acts.

@@ -5,7 +5,7 @@ folder. Each task also writes a *manifest*, which names its parts and their colu
 `COMMIT`, has a single task that reads the manifests and gives all parts one schema. It moves them
 into the folder; a tag is replaced by the coordinator, when the job has ended.
 
-Next: `worker/output/`, `coordination/state/output_stage.py` and
+Next: `worker/output/`, `coordination/state/parts/commit.py` and
 `coordination/leader/output_tag.py`.
 """
 

@@ -4,7 +4,7 @@ from tests.released.public_tests import public_part
 
 SOURCE = """
 from peerdisco import Job
-from peerdisco.coordination.state.transitions import RESTARTED
+from peerdisco.coordination.state.transitions.job import RESTARTED
 from peerdisco.demo.nodes import daemons
 
 def restarted(job):

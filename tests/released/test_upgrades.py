@@ -15,7 +15,7 @@ import pytest
 
 from peerdisco import DDFS, Job, result_iterator
 from peerdisco.client.errors import Refused
-from peerdisco.coordination.state.transitions import RESTARTED
+from peerdisco.coordination.state.transitions.job import RESTARTED
 from peerdisco.messages import WIRE
 from tests.released.nodes import RELEASES, ROOT, Node, NoHistory, run_three, take_out
 

@@ -24,7 +24,8 @@ from peerdisco.config import NodeConfig
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import JobStatus
-from peerdisco.coordination.state.tasks import JobSnapshot, input_task
+from peerdisco.coordination.state.snapshots import JobSnapshot
+from peerdisco.coordination.state.tasks import input_task
 from peerdisco.execution.runner import Runner
 from peerdisco.node import Node
 from peerdisco.worker.tasks import Task

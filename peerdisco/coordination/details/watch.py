@@ -57,7 +57,7 @@ class Watch:
     def status(self, status: JobStatus, state: JobState) -> JobStatus:
         """Add the counters of the running tasks, of each only those of its first attempt."""
         counters: dict[int, list[tuple[str, int]]] = {}
-        for attempt, live in () if state.is_sampling else self._running(state):
+        for attempt, live in () if state.sampling.is_active else self._running(state):
             task = state.task((attempt.stage, attempt.task))
             if live.counters and task.running[0] == live.attempt and not task.is_reopened:
                 counters.setdefault(attempt.stage, []).extend(live.counters)

@@ -98,7 +98,7 @@ class Finalizer:
     def _may_be_killed(self) -> bool:
         """Whether the job may have been killed as lost before it was ready; computed once."""
         is_doubtful = asyncio.get_running_loop().time() >= self._doubtful_at
-        return is_doubtful and not self._replica.state.ready_at
+        return is_doubtful and not self._replica.state.temporary.ready_at
 
     @property
     def is_unknown(self) -> bool:
@@ -236,7 +236,7 @@ class Finalizer:
     async def _withhold(self) -> bool:
         """Commit that no client has seen the job ready, if that is so; False when that failed."""
         state = self._replica.state
-        is_unseen = self.is_saving and not self.is_unknown and not state.ready_at
+        is_unseen = self.is_saving and not self.is_unknown and not state.temporary.ready_at
         # The job's output may be in place despite an error, so such a job must not be killed.
         is_unseen = is_unseen and not (state.spec is not None and state.spec.output)
         if is_unseen and not state.is_withheld and supports(state.wire, Feature.WITHHELD_RESULTS):

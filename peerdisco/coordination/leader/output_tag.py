@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from peerdisco.coordination.ports import Ports
-from peerdisco.coordination.state.output_stage import stored_outputs
+from peerdisco.coordination.state.parts.commit import stored_outputs
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import ErrorKind, JobSpec, TaskError
 from peerdisco.spec.table_changes import APPEND, Misfit, Write

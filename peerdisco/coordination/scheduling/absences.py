@@ -58,7 +58,7 @@ class Absences:
             return {}
         return {
             key: before
-            for key, before in draft.left_behind.items()
+            for key, before in draft.temporary.left_behind.items()
             if not (task := draft.task(key)).done
             and task.finished_version == before.finished_version
         }

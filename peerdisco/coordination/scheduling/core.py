@@ -65,7 +65,6 @@ from peerdisco.coordination.state.log_events import (
     StageRepeated,
 )
 from peerdisco.coordination.state.messages import AddItems, Heartbeat, HeartbeatResponse, TaskReport
-from peerdisco.coordination.state.output_stage import delays_kill
 from peerdisco.coordination.state.repetition import stage_to_repeat
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import (
@@ -76,7 +75,7 @@ from peerdisco.coordination.state.tasks import (
     TaskKey,
     has_output,
 )
-from peerdisco.coordination.state.transitions import apply
+from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import (
     RETURNED,
     YIELDED,
@@ -275,7 +274,7 @@ class CoordinatorCore:
 
     def delays_kill(self, wall: float) -> bool:
         """Whether the job commits its output, which must not be stopped halfway."""
-        return not self.ended and delays_kill(self._draft.spec, self._draft.stages, wall)
+        return not self.ended and self._draft.commit.delays_kill(self._draft.stages, wall)
 
     def outputs_wanted(self, stage: int, tasks: Sequence[int], lost: Sequence[str]) -> bool:
         """Have lost outputs of these tasks recomputed for a reader outside the job.
@@ -420,8 +419,8 @@ class CoordinatorCore:
     def _check_disks(self, now: float) -> Collection[str]:
         """Release outputs or warn if disks are short; return the nodes that must delete some."""
         draft = self._draft
-        is_exempt = draft.ended or draft.is_sampling or not supports(draft.wire, Feature.FORECASTS)
-        if is_exempt or not self._disks.may_matter:
+        is_exempt = draft.ended or not supports(draft.wire, Feature.FORECASTS)
+        if is_exempt or draft.sampling.is_active or not self._disks.may_matter:
             return ()
         replicas = len(self._locate(ANY_BLOB)) or 1
         if (release := self._disks.release(self._able, replicas, now, self._wall)) is not None:
@@ -526,7 +525,7 @@ class CoordinatorCore:
                 stage, size = attempt.stage, None if outcome.made_by else outcome.bytes_in
                 self._compare(attempt)
                 self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
-                if not (draft.ended or draft.is_sampling or draft.items):
+                if not (draft.ended or draft.sampling.is_active or draft.items):
                     self._warn(self._forecasts.task_finished(stage, outcome))
             elif attempt is not None:
                 if not draft.reads_job_inputs((attempt.stage, attempt.task)):
@@ -647,7 +646,7 @@ class CoordinatorCore:
         while draft.fatal_error is None and (stage := draft.next_stage) is not None:
             self._record(StageOpened(stage, self._wall))
         self._cut_batches(now)
-        if draft.fatal_error is None and (ranges := draft.sampled_ranges) is not None:
+        if draft.fatal_error is None and (ranges := draft.sampling.found(draft.stages)) is not None:
             self._record(RangesFixed(ranges, self._wall))
             self._begin_to_schedule()
             self._advance(now)
@@ -698,7 +697,8 @@ class CoordinatorCore:
 
     def _has_enough(self, pull: _Request, stage: int) -> bool:
         """Whether a node has a task for each slot, and the stage's tasks may be long."""
-        if stage in self._draft.reservations and pull.request.need != self._draft.need(stage):
+        has_grown = stage in self._draft.reservations.by_stage
+        if has_grown and pull.request.need != self._draft.need(stage):
             return True  # it has asked before the stage needed more, and would not reserve that
         width, running = max(1, pull.request.width), len(pull.request.running)
         if self._draft.gains_inputs(stage):  # such attempts wait in their slots and block others
@@ -735,7 +735,7 @@ class CoordinatorCore:
             logged_bytes_max=draft.logged_bytes_max(stage),
             indexed=supports(draft.wire, Feature.CHECKSUMS) and not draft.is_final(stage),
             sample_keys=draft.sample_keys,
-            ranges="" if stage else draft.ranges or "",
+            ranges="" if stage else draft.sampling.ranges or "",
             bundled=draft.bundled(key),
             outputs_listed_max=OUTPUTS_LISTED_MAX if draft.may_bundle(stage) else 0,
             batch=None if self._cutter is None else self._cutter.batch(task),

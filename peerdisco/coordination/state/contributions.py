@@ -19,15 +19,15 @@ def contributions_before(state: JobState, stage: int) -> dict[str, Gathered]:
     """The contributions of the stages before one, by name."""
     if not state.with_side_results:
         return {}
-    if stage not in state.contributions:
-        state.contributions[stage] = gathered(
+    if stage not in state.cached.contributions:
+        state.cached.contributions[stage] = gathered(
             (name, size, put.url)
             for earlier in state.stages[:stage]
             for number in earlier.numbers
             if (put := earlier.tasks[number].side_results)
             for name, size in put.contributed
         )
-    return state.contributions[stage]
+    return state.cached.contributions[stage]
 
 
 def contributed_for(state: JobState, stage: int) -> tuple[Contributed, ...]:

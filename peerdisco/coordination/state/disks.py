@@ -3,7 +3,7 @@
 Outputs before the last finished stage are only needed if later ones are lost. They are *released*:
 they count as lost, so they are recomputed on demand, and their nodes delete them once that is
 committed. A stage that a reader outside the job has asked for stays, or its outputs might be
-deleted again each time before they are read. Part of `scheduling/core.py`.
+deleted again each time before they are read. Used by `scheduling/core.py`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from collections.abc import Collection
 from peerdisco.coordination.state.forecasts import SizeConfig, bytes_to_come
 from peerdisco.coordination.state.log_events import OutputsReleased
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import holds_segments
 from peerdisco.messages import Failed, Finished, Outcome
 from peerdisco.spec.disk_space import says_no_space
 
@@ -21,20 +20,6 @@ RELEASED_TASKS_MAX = 2000
 """The most tasks whose outputs are released in one turn."""
 DELETING_S = 10.0
 """How long nodes may take to delete released outputs, and to measure their free space again."""
-
-
-def apply_release(state: JobState, event: OutputsReleased) -> None:
-    """Mark released outputs as unavailable. No task waits for them, so none is re-opened."""
-    if not 0 <= event.stage < len(state.stages):
-        return
-    stage = state.stages[event.stage]
-    for number in range(event.start, min(event.stop, len(stage.tasks))):
-        if stage.tasks[number].available and holds_segments(stage.tasks[number]):
-            state.change_task(event.stage, number, available=False)
-    if event.stop >= len(stage.tasks):
-        stage.released = event.attempts
-        message = "Disk space is short: the outputs of %s are deleted, and recomputed if needed"
-        state.history.add_event(event.at, "", message, state.stage_name(event.stage))
 
 
 class Disks:

@@ -10,7 +10,7 @@ needs a new wire version, and appears only in the logs of jobs of that version (
 `OutputsSummed`, `ForecastMade`, `NodesLacking`, `NodeChecked`, `RangesFixed`, `ItemsAdded` and
 `CacheOpened`: 3; `StageRepeated`: 5).
 
-Next: `transitions.py`, which applies them.
+Next: `transitions/`, which applies them.
 """
 
 from __future__ import annotations

@@ -3,18 +3,13 @@
 A stage with findings is never complete, so nothing that follows it becomes a result. When its tasks
 are done, the job forgets it and all later stages, and opens it again. If its inputs change after
 that, the findings may be wrong or too few, so it *starts over* with a first round. See
-`peerdisco/spec/findings.py`. Part of `transitions.py`.
+`peerdisco/spec/findings.py`.
 """
 
 from __future__ import annotations
 
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import StageState
-from peerdisco.messages import ErrorKind, TaskError
-from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, Findings, joined, size_of
-
-REPEATED = "Stage %s runs once more, with what its tasks have found out about their inputs"
-STARTS_OVER = "WARNING: the inputs of stage %s have changed, so it starts over"
 
 
 def must_start_over(stage: StageState) -> bool:
@@ -32,18 +27,3 @@ def stage_to_repeat(state: JobState) -> int | None:
             # It is grouped anew, so it waits while outputs of the stage before are recomputed.
             return number if state.has_all_inputs(number) else None
     return None
-
-
-def forget_round(state: JobState, number: int, at: float) -> Findings | None:
-    """Discard a stage's round. Return the findings for its next one; None if it gets none."""
-    if stage_to_repeat(state) != number:
-        return None
-    stage = state.stages[number]
-    found = () if stage.is_outdated else joined(task.findings for task in stage.tasks)
-    if size_of(joined([found, state.findings_for(number - 1)])) > BYTES_MAX:
-        state.fatal_error = state.fatal_error or TaskError(ErrorKind.USER, TOO_LARGE)
-        return None
-    state.forget_stages(number)
-    state.logged_results = ()
-    state.history.add_event(at, "", REPEATED if found else STARTS_OVER, state.stage_name(number))
-    return found

@@ -18,7 +18,7 @@ def side_results(state: JobState, *, with_outdated: bool = False) -> tuple[SideR
     """The side results in the order of a run without failures: a repeated task keeps its place."""
     return tuple(
         replace(task.side_results, stage=key[0], task=key[1])
-        for key in (() if state.is_sampling else _in_order(state))
+        for key in (() if state.sampling.is_active else _in_order(state))
         if (task := state.task(key)).side_results and (with_outdated or not task.is_outdated)
     )
 
@@ -32,12 +32,14 @@ def look_up(state: JobState, stage: int, request: str) -> tuple[str, ...]:
         # Processes remember the answer until `put_version` changes, which it does not if an
         # outdated task puts the same again.
         return urls_among(side_results(state, with_outdated=True), stage, request)
-    if state.putters is None:
-        state.putters = {}
+    if state.cached.putters is None:
+        state.cached.putters = {}
         for key in _in_order(state):
             state.note_puts(key)
-    for earlier in reversed(range(0 if state.is_sampling else min(stage + 1, len(state.stages)))):
-        for number in reversed(state.putters.get((earlier, request), {})):
+    for earlier in reversed(
+        range(0 if state.sampling.is_active else min(stage + 1, len(state.stages)))
+    ):
+        for number in reversed(state.cached.putters.get((earlier, request), {})):
             task = state.task((earlier, number))
             if task.side_results and not task.is_outdated:
                 return (task.side_results.url,)

@@ -1,13 +1,15 @@
 """`JobState`: the replicated state of a job, the queries on it, and its copies. Pure.
 
-Only `transitions.py` changes a state, by applying log events. A *draft* is a coordinator's copy,
-which is ahead of the log. A snapshot omits what can be derived.
+Only `transitions/` changes a state, by applying log events. A *draft* is a coordinator's copy,
+which is ahead of the log. What only some jobs have is in `parts/`, and `snapshots.py` says what is
+stored.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from copy import copy
+from dataclasses import dataclass, field
 from typing import Self
 
 import msgspec
@@ -16,7 +18,6 @@ from peerdisco.coordination.state.bundles import Bundles
 from peerdisco.coordination.state.giving_up import out_of_memory
 from peerdisco.coordination.state.history import JobHistory
 from peerdisco.coordination.state.input_list import InputList
-from peerdisco.coordination.state.items import Items
 from peerdisco.coordination.state.kept_outputs import (
     KeptOutput,
     KeptOutputs,
@@ -24,16 +25,20 @@ from peerdisco.coordination.state.kept_outputs import (
     output_urls,
 )
 from peerdisco.coordination.state.log_events import JobPhase, Printed
-from peerdisco.coordination.state.messages import AttemptState, InputsRequest
-from peerdisco.coordination.state.output_stage import is_committing, stored_outputs
-from peerdisco.coordination.state.reservations import about_reservation, with_reservations
-from peerdisco.coordination.state.snapshots import COPIED, HISTORY, pieces
+from peerdisco.coordination.state.messages import AttemptState, InputsRequest, TaskAttempt
+from peerdisco.coordination.state.parts.commit import Commit
+from peerdisco.coordination.state.parts.failed_inputs import FailedInputs
+from peerdisco.coordination.state.parts.items import Items
+from peerdisco.coordination.state.parts.reservations import Reservations
+from peerdisco.coordination.state.parts.sampling import Sampling
+from peerdisco.coordination.state.parts.temporary import TemporaryResults
+from peerdisco.coordination.state.snapshots import JobSnapshot, pieces, read_fields, write_fields
 from peerdisco.coordination.state.task_blocks import TaskBlocks
 from peerdisco.coordination.state.tasks import (
+    PAST_MAX,
     READING_ALL,
     Attempt,
     Idle,
-    JobSnapshot,
     JobTask,
     StageState,
     TaskKey,
@@ -58,14 +63,36 @@ from peerdisco.spec.bundle_messages import Bundled
 from peerdisco.spec.contributions import Gathered
 from peerdisco.spec.findings import Findings, joined
 from peerdisco.spec.resources import memory_limit, resources_of
-from peerdisco.spec.sampling import STAGE_NAMES, keys_per_task
+from peerdisco.spec.sampling import STAGE_NAMES
 from peerdisco.spec.stage_inputs import read_later
+from peerdisco.spec.timing import Timing
 from peerdisco.spec.wire_versions import Feature, supports
-from peerdisco.spec.written_output import MANIFEST, commit_inputs, is_commit, is_writing
+from peerdisco.spec.written_output import MANIFEST
 from peerdisco_common.codec import decode
 
 LOGGING_TASKS_MAX = 16
 """A stage with more tasks keeps its results out of the log: one coordinator would be too slow."""
+
+
+@dataclass(slots=True)
+class Caches:
+    """What is derived from a state when it is first needed. Drafts begin without it.
+
+    Attributes:
+        grouped: For concurrent stages: the tasks by the label and node of their groups.
+        bundles: The bundles that each stage reads, with the tasks that have finished since.
+        putters: By stage and key, the tasks that have put it, in order (`side_results.py`).
+        contributions: By the stage that gets them (`contributions.py`).
+        common_inputs, equal_tasks: By stage (`task_keys.py`).
+    """
+
+    totals: dict[int, Totals] = field(default_factory=dict)
+    grouped: dict[int, dict[tuple[int, str], int]] = field(default_factory=dict)
+    bundles: dict[int, tuple[Bundles, dict[int, None]]] = field(default_factory=dict)
+    putters: dict[tuple[int, str], dict[int, None]] | None = None
+    contributions: dict[int, dict[str, Gathered]] = field(default_factory=dict)
+    common_inputs: dict[int, tuple[bytes, bytes]] = field(default_factory=dict)
+    equal_tasks: dict[int, tuple[dict[bytes, int], list[int]]] = field(default_factory=dict)
 
 
 class JobState:
@@ -73,7 +100,9 @@ class JobState:
 
     Attributes:
         spec: The job's specification; None until JobSubmitted.
-        inputs: The job's inputs; None while none are known.
+        logged_pack: The job pack, unless it is a blob.
+        wire: The job's wire version.
+        inputs: The job's inputs; None while none are known. Of a job over items, its batches.
         lacks_inputs: Whether more inputs are still to be listed.
         stages: The stages opened so far.
         attempts: All attempts that run, by number.
@@ -81,80 +110,74 @@ class JobState:
         attempts_given: The highest attempt number assigned.
         phase: ACTIVE until JobEnded.
         fatal_error: Why the job cannot succeed any more; the leader then commits JobEnded.
+        logged_results: The results that the coordinator has to make blobs of.
+        is_withheld: Whether the job counts as active although it has ended (`ResultsWithheld`).
+        version: Number of events applied while the job was active.
+        coordinators: The latest coordinators, each with the wall time from which it led.
+        lacks: A warning for each stage whose tasks no node can take now.
+        recipe_changes: What has changed since the last job of its name; None before `CacheOpened`.
         idle: For each stage its tasks that are neither done nor running.
         attempts_on: The numbers of the attempts that run on each node.
         segments_on: Nodes that may hold segments of the job.
         with_side_results: Tasks that have side results.
-        left_behind: Done tasks as they were when their node was lost, for `absences.py`. It is not
-            in snapshots: without it, a job only starts again.
         blocks: The encoded tasks.
-        version: Number of events applied while the job was active.
-        wire: The job's wire version.
-        failed_inputs: How many inputs the results lack, since their tasks failed permanently.
-        input_error: Why the latest of the failed inputs failed.
-        ready_at: When a job's temporary results were ready for the first time.
-        coordinators: The latest coordinators, each with the wall time from which it led.
-        logged_pack: The job pack, unless it is a blob.
-        logged_results: The results that the coordinator has to make blobs of.
-        ranges: The URL of the blob with the ranges of the job's keys; None before `RangesFixed`.
-        items: The items of a job over items, whose `inputs` are its batches.
-        lacks: A warning for each stage whose tasks no node can take now.
-        recipe_changes: What has changed since the last job of its name; None before `CacheOpened`.
-        reservations: By stage, the memory that tasks reserve unasked; see `reservations.py`.
-        putters: By stage and key, the tasks that have put it, in order; None until it is needed.
-        common_inputs, equal_tasks: Cached for `task_keys.py`, by stage.
-        contributions: Cached for `contributions.py`, by the stage that gets them.
     """
 
     def __init__(self) -> None:
-        self.history = JobHistory()
+        # What was submitted.
         self.spec: JobSpec | None = None
         self.pack = ""
         self.logged_pack = b""
-        self.logged_results: tuple[bytes, ...] = ()
-        self.ranges: str | None = None
-        self.items: Items | None = None
-        self.lacks: tuple[str, ...] = ()
-        self.recipe_changes: tuple[str, ...] | None = None
-        self.reservations: dict[int, int] = {}
+        self.wire = 1
         self.submitted_at = 0.0
         self.inputs: Sequence[Input] | None = None
         self.lacks_inputs = False
         self.input_nodes: tuple[str, ...] = ()
+        # The work.
         self.stages: list[StageState] = []
         self.attempts: dict[int, Attempt] = {}
         self.lost_attempts: dict[int, Attempt] = {}
         self.attempts_given = 0
+        # The end.
         self.phase = JobPhase.ACTIVE
-        self.results: tuple[tuple[str, ...], ...] = ()
-        self.error: TaskError | None = None
         self.fatal_error: TaskError | None = None
+        self.error: TaskError | None = None
+        self.results: tuple[tuple[str, ...], ...] = ()
+        self.logged_results: tuple[bytes, ...] = ()
         self.ended_at = 0.0
         self.is_withheld = False
-        """Whether the job counts as active although it has ended; see `ResultsWithheld`."""
-        self.coordinator = ""
+        # What users are shown.
+        self.history = JobHistory()
         self.version = 0
-        self.wire = 1
-        self.ready_at = 0.0
+        self.coordinator = ""
         self.coordinators: list[tuple[float, str]] = []
-        self.failed_inputs = 0
-        self.input_error: TaskError | None = None
+        self.lacks: tuple[str, ...] = ()
+        self.recipe_changes: tuple[str, ...] | None = None
+        # The parts.
+        self.items: Items | None = None
+        self.sampling = Sampling()
+        self.commit = Commit()
+        self.temporary = TemporaryResults()
+        self.failed_inputs = FailedInputs()
+        self.reservations = Reservations()
+        # Indexes and caches, which no snapshot has.
         self.idle: list[Idle] = []
         self.attempts_on: dict[str, dict[int, None]] = {}
         self.segments_on: dict[str, None] = {}
         self.with_side_results: dict[TaskKey, None] = {}
-        self.putters: dict[tuple[int, str], dict[int, None]] | None = None
-        self.left_behind: dict[TaskKey, JobTask] = {}
         self.blocks = TaskBlocks()
-        self.common_inputs: dict[int, tuple[bytes, bytes]] = {}
-        self.contributions: dict[int, dict[str, Gathered]] = {}
-        self.equal_tasks: dict[int, tuple[dict[bytes, int], list[int]]] = {}
-        self._totals: dict[int, Totals] = {}
-        """The totals of each stage for which they were requested, as a cache."""
-        self._grouped: dict[int, dict[tuple[int, str], int]] = {}
-        """For concurrent stages: the tasks by the label and node of their groups."""
-        self._bundles: dict[int, tuple[Bundles, dict[int, None]]] = {}
-        """The cached bundles that each stage reads, with the tasks that have finished since."""
+        self.cached = Caches()
+
+    def begin(self, spec: JobSpec, wire: int) -> None:
+        """Take the specification, and create the parts that it asks for."""
+        self.spec, self.wire = spec, wire
+        self.sampling = Sampling(spec.by_ranges)
+        self.sampling.start_over(self.reuse)
+        self.commit = Commit.of(spec)
+        self.temporary = TemporaryResults(spec.temporary)
+        if spec.blocks is not None:
+            self.items = Items(spec.is_open)
+            self.items.add(spec.blocks)
 
     @property
     def is_draft(self) -> bool:
@@ -166,26 +189,13 @@ class JobState:
         return self.phase is not JobPhase.ACTIVE
 
     @property
-    def is_sampling(self) -> bool:
-        """Whether the tasks only find the ranges of the job's keys (`spec/sampling.py`)."""
-        return self.ranges is None and self.spec is not None and self.spec.by_ranges
-
-    @property
     def sample_keys(self) -> int:
-        """How many keys a map may write while the job samples; else 0."""
-        return keys_per_task(self.partitions, len(self.stages[0].tasks)) if self.is_sampling else 0
+        return self.sampling.keys_max(self.stages, self.partitions)
 
     @property
     def reuse(self) -> Reuse | None:
         """What the job may reuse, if anything."""
         return self.spec.reuse if self.spec and supports(self.wire, Feature.REUSE) else None
-
-    @property
-    def sampled_ranges(self) -> str | None:
-        """The URL of the key ranges for `RangesFixed`; None unless that event is due."""
-        if not self.is_sampling or len(self.stages) < 2 or not self.stages[1].complete:
-            return None
-        return next((one.side_results.url for one in self.stages[1].tasks if one.side_results), "")
 
     @property
     def next_stage(self) -> int | None:
@@ -196,9 +206,9 @@ class JobState:
         if number == 0:
             needs_all = not self.grows or self.has_auto_partitions
             return None if self.lacks_inputs and needs_all else 0
-        if is_commit(self.spec, number):
-            is_settled = all(stage.complete for stage in self.stages) and not self.is_sampling
-            return number if is_settled else None
+        if number == self.commit.stage:
+            is_settled = all(stage.complete for stage in self.stages)
+            return number if is_settled and not self.sampling.is_active else None
         may_open = self.is_concurrent(number) or self.stages[number - 1].complete
         return number if may_open else None
 
@@ -207,14 +217,14 @@ class JobState:
         """Whether every task of every stage is done."""
         if self.spec is None or self.inputs is None or len(self.stages) < len(self.spec.stages):
             return False
-        if self.is_sampling:
+        if self.sampling.is_active:
             return False
         return self.stages[-1].complete if self.stages else not self.lacks_inputs
 
     @property
     def stages_over(self) -> tuple[int, ...]:
         """The stages that need no process any more, unless outputs are lost."""
-        maps_follow = self.is_sampling and not self.ended
+        maps_follow = self.sampling.is_active and not self.ended
         if maps_follow or not supports(self.wire, Feature.PER_PROCESS):
             return ()
         return tuple(n for n, stage in enumerate(self.stages) if self.ended or stage.is_done)
@@ -222,7 +232,7 @@ class JobState:
     @property
     def grows(self) -> bool:
         """Whether each input is one task, so the first stage begins before all are listed."""
-        is_split = self.grouping(0) is Grouping.SPLIT and not self.is_sampling
+        is_split = self.grouping(0) is Grouping.SPLIT and not self.sampling.is_active
         return is_split and isinstance(self.inputs, InputList) and not read_later(self.steps)
 
     @property
@@ -253,7 +263,7 @@ class JobState:
 
         It stays ready while lost ones are recomputed.
         """
-        return bool(self.ready_at) and not self.ended
+        return bool(self.temporary.ready_at) and not self.ended
 
     @property
     def is_at_limit(self) -> bool:
@@ -265,19 +275,11 @@ class JobState:
     def placed_spec(self) -> JobSpec:
         """The spec by which tasks are placed: with the memory that they reserve unasked."""
         assert self.spec is not None
-        return with_reservations(self.spec, self.reservations)
+        return self.reservations.applied_to(self.spec)
 
     def need(self, stage: int) -> Resources:
         """What a node reserves for the next task of a stage."""
         return resources_of(self.placed_spec, stage)
-
-    def reserve(self, stage: int, memory_bytes: int, at: float) -> None:
-        """Let the further tasks of a stage reserve at least this; see `resources_of` on nesting."""
-        assert self.spec is not None
-        may_reserve = supports(self.wire, Feature.EVICTIONS) and not self.spec.options.is_nested
-        if may_reserve and memory_bytes > self.reservations.get(stage, 0):
-            self.reservations[stage] = memory_bytes
-            self.history.add_event(at, "", about_reservation(self.stage_name(stage), memory_bytes))
 
     def has_backups(self, stage: int) -> bool:
         """Whether slow attempts of a stage get speculative copies."""
@@ -292,7 +294,7 @@ class JobState:
         is_reader = self.reads_job_inputs((attempt.stage, attempt.task))
         if not is_reader or self.spec is None or not may_skip:
             return False
-        if self.ready_at and supports(self.wire, Feature.CHECKSUMS):
+        if self.temporary.ready_at and supports(self.wire, Feature.CHECKSUMS):
             return False  # results that were ready never shrink
         has_one = attempt.stage > 0 or self.grouping(0) is Grouping.SPLIT
         return has_one and bool(self.spec.options.max_failed_inputs)
@@ -373,8 +375,8 @@ class JobState:
         if self.reads_job_inputs(key):
             assert self.inputs is not None
             return tuple(self.inputs[number] for number in self.task(key).input_numbers)
-        if self.spec is not None and is_commit(self.spec, key[0]):
-            return tuple(commit_inputs(stored_outputs(self.stages[key[0] - 1])))
+        if key[0] == self.commit.stage:
+            return self.commit.inputs(self.stages)
         if self.reads_bundles(key[0]):
             return ()
         before, reads_all = self.stages[key[0] - 1], self.grouping(key[0]) in READING_ALL
@@ -400,14 +402,14 @@ class JobState:
         )
 
     def _build_bundles(self, stage: int) -> bool:
-        if stage not in self._bundles:
-            self._bundles[stage] = Bundles(self.stages[stage - 1], self.stages[stage]), {}
-        return self._bundles[stage][0].build()
+        if stage not in self.cached.bundles:
+            self.cached.bundles[stage] = Bundles(self.stages[stage - 1], self.stages[stage]), {}
+        return self.cached.bundles[stage][0].build()
 
     def bundles(self, stage: int) -> Bundles:
         while self._build_bundles(stage):
             pass
-        bundles, finished = self._bundles[stage]
+        bundles, finished = self.cached.bundles[stage]
         if finished:
             bundles.renew(self.stages[stage - 1], finished)
             finished.clear()
@@ -471,15 +473,15 @@ class JobState:
     def is_final(self, stage: int) -> bool:
         """Whether the outputs of a stage become blobs."""
         assert self.spec is not None
-        is_last = stage == len(self.spec.stages) - 1 or is_writing(self.spec, stage)
-        return is_last and not (self.spec.temporary or self.is_sampling)
+        is_last = stage == len(self.spec.stages) - 1 or self.commit.follows(stage)
+        return is_last and not (self.temporary.is_wanted or self.sampling.is_active)
 
     def logged_bytes_max(self, stage: int) -> int:
         """How many bytes of results each task of a stage may put into the log."""
         known = self.stages[stage]
         is_small = not known.is_growing and len(known.tasks) <= LOGGING_TASKS_MAX
         may_log = is_small and self.is_final(stage) and supports(self.wire, Feature.SMALL_JOBS)
-        if self.spec is not None and is_writing(self.spec, stage):  # the commit needs blobs at once
+        if self.commit.follows(stage):  # the commit needs blobs at once
             return 0
         return LOGGED_BYTES_MAX // len(known.tasks) if may_log else 0
 
@@ -494,7 +496,7 @@ class JobState:
         if self.spec is not None and self.spec.temporary:
             urls = output_urls(self.spec.name, len(self.stages) - 1, outputs)
             return tuple((url,) for url in dict.fromkeys(urls))
-        if self.spec is not None and self.spec.output:  # the others are parts
+        if self.commit.stage is not None:  # the others are parts
             outputs = tuple(one for one in outputs if one.output.label == MANIFEST)
         return tuple((one.output.url,) for one in outputs)
 
@@ -502,7 +504,7 @@ class JobState:
     def keeps_stages(self) -> bool:
         """Whether the job is dead, and its finished stages can be reused for a while."""
         is_dead = self.phase is JobPhase.DEAD and self.spec is not None and self.spec.keep_s > 0
-        has_outputs = is_dead and not self.is_sampling
+        has_outputs = is_dead and not self.sampling.is_active
         return has_outputs and any(stage.complete and stage.tasks for stage in self.stages)
 
     @property
@@ -523,7 +525,7 @@ class JobState:
         Once temporary results are ready, an earlier stage runs again only to recompute them.
         """
         is_past = self.keeps_results and stage < len(self.stages) - 1
-        is_past |= is_committing(self.spec, self.stages)
+        is_past |= self.commit.has_begun(self.stages)
         return supports(self.wire, Feature.CHECKSUMS) and not self.ended and not is_past
 
     def kept_outputs(self, stage: int, tasks: Sequence[int]) -> KeptOutputs:
@@ -535,7 +537,9 @@ class JobState:
         why = ended_by(self.error) if self.ended else ""
         if self.keeps_results and stage < len(self.stages) - 1:
             why = "that could change its results, which are ready"
-        is_void = self.is_sampling or any(one.has_findings for one in self.stages[: stage + 1])
+        is_void = self.sampling.is_active or any(
+            one.has_findings for one in self.stages[: stage + 1]
+        )
         if not 0 <= stage < len(self.stages) or is_void:
             return KeptOutputs((), complete=False, ended_by=why)
         known = self.stages[stage]
@@ -554,18 +558,20 @@ class JobState:
 
     def tasks_by_group(self, stage: int) -> dict[tuple[int, str], int]:
         """The numbers of a stage's tasks by the label and node of their groups."""
-        if stage not in self._grouped:
+        if stage not in self.cached.grouped:
             tasks = self.stages[stage].tasks
-            self._grouped[stage] = {(task.label, task.node): n for n, task in enumerate(tasks)}
-        return self._grouped[stage]
+            self.cached.grouped[stage] = {
+                (task.label, task.node): n for n, task in enumerate(tasks)
+            }
+        return self.cached.grouped[stage]
 
     def totals(self, stage: int) -> Totals:
-        if stage not in self._totals:
-            totals = self._totals[stage] = Totals()
+        if stage not in self.cached.totals:
+            totals = self.cached.totals[stage] = Totals()
             for number, task in enumerate(self.stages[stage].tasks):
                 if task.done or task.is_reopened:
                     totals.count(number, task)
-        return self._totals[stage]
+        return self.cached.totals[stage]
 
     def holders(self) -> list[str]:
         """Nodes that run attempts or may hold segments, each once."""
@@ -608,7 +614,7 @@ class JobState:
 
     def stage_name(self, stage: int) -> str:
         assert self.spec is not None
-        return STAGE_NAMES[stage] if self.is_sampling else self.spec.stages[stage].name
+        return STAGE_NAMES[stage] if self.sampling.is_active else self.spec.stages[stage].name
 
     def task_name(self, stage: int, task: int) -> str:
         return f"{self.stage_name(stage)}:{task}"
@@ -618,36 +624,40 @@ class JobState:
         stage = self.stage_name(attempt.stage)
         return msgspec.structs.replace(error, stage=stage, task=attempt.task)
 
-    # Changes that keep the indexes and caches right; for `transitions.py`.
+    # Changes that keep the indexes and caches right; for `transitions/`.
 
     def change_task(self, stage: int, number: int, **changes: object) -> JobTask:
         """Replace a task by a changed copy, since drafts share the tasks."""
         tasks = self.stages[stage].tasks
-        if self.equal_tasks and changes.get("digest", tasks[number].digest) != tasks[number].digest:
-            self.equal_tasks.pop(stage + 1, None)
+        if "digest" in changes and changes["digest"] != tasks[number].digest:
+            self.cached.equal_tasks.pop(stage + 1, None)
         before = tasks[number].side_results
         task = tasks[number] = msgspec.structs.replace(tasks[number], **changes)
         if task.side_results != before:
             self.stages[stage].put_version = self.version
-            self.putters = None if before else self.putters
+            self.cached.putters = None if before else self.cached.putters
             self.note_puts((stage, number))
         self.blocks.changed(stage, number)
-        if (self.common_inputs or self.contributions) and "digest" in changes:
+        if (self.cached.common_inputs or self.cached.contributions) and "digest" in changes:
             self._forget_common_inputs(stage)
         return task
 
     def note_puts(self, key: TaskKey) -> None:
-        if self.putters is not None and (put := self.task(key).side_results):
+        if self.cached.putters is not None and (put := self.task(key).side_results):
             for name in put.keys:
-                self.putters.setdefault((key[0], name), {})[key[1]] = None
+                self.cached.putters.setdefault((key[0], name), {})[key[1]] = None
 
     def _forget_common_inputs(self, changed: int) -> None:
-        self.common_inputs = {n: one for n, one in self.common_inputs.items() if n <= changed}
-        self.contributions = {n: one for n, one in self.contributions.items() if n <= changed}
+        self.cached.common_inputs = {
+            n: one for n, one in self.cached.common_inputs.items() if n <= changed
+        }
+        self.cached.contributions = {
+            n: one for n, one in self.cached.contributions.items() if n <= changed
+        }
 
     def forget_tasks(self) -> None:
         """Discard all stages, attempts and outputs. Numbers of attempts are not used again."""
-        self.ranges = self.reuse.ranges if self.reuse else None
+        self.sampling.start_over(self.reuse)
         self.forget_stages(0)
 
     def forget_stages(self, first: int) -> None:
@@ -658,33 +668,68 @@ class JobState:
         self.attempts_on.clear()
         for number, attempt in self.attempts.items():
             self.attempts_on.setdefault(attempt.node, {})[number] = None
-        self.failed_inputs -= sum(stage.skipped for stage in self.stages[first:])
+        self.failed_inputs.forget_stages(self.stages, first)
+        self.temporary.forget_stages(first)
         if not first:
-            self.failed_inputs, self.segments_on = 0, {}
-        self.input_error = self.input_error if self.failed_inputs else None
+            self.segments_on = {}
         for stage in range(first, len(self.stages)):
             self.history.heavy_keys.pop(stage, None)
             self.invalidate(stage)
         del self.stages[first:], self.idle[first:]
-        self.left_behind = {key: one for key, one in self.left_behind.items() if key[0] < first}
         self.with_side_results = {key: None for key in self.with_side_results if key[0] < first}
-        self.putters = None
+        self.cached.putters = None
         self._forget_common_inputs(first - 1)
         self.blocks.forget_stages(first)
+
+    def retire(
+        self,
+        number: int,
+        at: float,
+        end_state: AttemptState,
+        reason: str,
+        *,
+        since: float = 0.0,
+        timing: Timing | None = None,
+    ) -> Attempt | None:
+        """Remove an attempt from the running ones; without another one, its task is idle."""
+        attempt = self.attempts.pop(number, None)
+        if attempt is None:
+            return None
+        here = self.attempts_on[attempt.node]
+        del here[number]
+        if not here:
+            del self.attempts_on[attempt.node]
+        running = self.task((attempt.stage, attempt.task)).running
+        ended = attempt.ended(number, at, end_state, reason, since=since, timing=timing)
+        task = self.change_task(
+            attempt.stage,
+            attempt.task,
+            running=tuple(one for one in running if one != number),
+            past=self.past_with(attempt, ended),
+        )
+        if not task.running and not task.done:
+            self.idle[attempt.stage].put_back(attempt.task)
+        return attempt
+
+    def past_with(self, attempt: Attempt, ended: TaskAttempt) -> tuple[TaskAttempt, ...]:
+        """A task's ended attempts with `ended` added; it replaces an earlier record as lost."""
+        past = self.task((attempt.stage, attempt.task)).past
+        others = (one for one in past if one.number != ended.number)
+        return past if self.is_draft else (*others, ended)[-PAST_MAX:]
 
     def count_done(self, stage: int, number: int) -> None:
         """Count a task that has just become done."""
         self.stages[stage].done += 1
-        if stage + 1 in self._bundles:
-            self._bundles[stage + 1][1][number] = None
-        if stage in self._totals:
-            self._totals[stage].count(number, self.task((stage, number)))
+        if stage + 1 in self.cached.bundles:
+            self.cached.bundles[stage + 1][1][number] = None
+        if stage in self.cached.totals:
+            self.cached.totals[stage].count(number, self.task((stage, number)))
 
     def reopen(self, stage: int, number: int) -> None:
         """Make a done task run again, since its outputs are lost."""
         task = self.task((stage, number))
-        if stage in self._totals:
-            self._totals[stage].reopened[number] = task
+        if stage in self.cached.totals:
+            self.cached.totals[stage].reopened[number] = task
         lost_bytes = task.bytes_out
         self.change_task(stage, number, done=False, outputs=(), holder="", lost_bytes=lost_bytes)
         self.stages[stage].done -= 1
@@ -693,29 +738,26 @@ class JobState:
     def invalidate(self, stage: int) -> None:
         """Drop what is cached of a stage, since its tasks were regrouped."""
         self._forget_common_inputs(stage)
-        self.equal_tasks.pop(stage, None)
-        self._totals.pop(stage, None)
-        self._grouped.pop(stage, None)
-        self._bundles.pop(stage, None)
-        self._bundles.pop(stage + 1, None)
+        self.cached.equal_tasks.pop(stage, None)
+        self.cached.totals.pop(stage, None)
+        self.cached.grouped.pop(stage, None)
+        self.cached.bundles.pop(stage, None)
+        self.cached.bundles.pop(stage + 1, None)
 
     # Copies.
 
     def draft(self) -> Self:
         """An independent copy that records no history."""
         draft = type(self)()
+        for name, value in vars(self).items():
+            if name not in ("history", "cached"):
+                setattr(draft, name, copy(value))
         draft.history = self.history.muted()
-        for name in COPIED:
-            setattr(draft, name, copy(getattr(self, name)))
         draft.stages = [
             msgspec.structs.replace(stage, tasks=list(stage.tasks)) for stage in self.stages
         ]
         draft.idle = [Idle(idle.untried, idle.again) for idle in self.idle]
         draft.attempts_on = {node: dict(here) for node, here in self.attempts_on.items()}
-        draft.segments_on = dict(self.segments_on)
-        draft.with_side_results = dict(self.with_side_results)
-        draft.left_behind = dict(self.left_behind)
-        draft.blocks = copy(self.blocks)
         return draft
 
     def snapshot(self) -> bytes:
@@ -725,9 +767,7 @@ class JobState:
     def snapshot_pieces(self) -> Iterator[bytes]:
         """The snapshot of the state as it is now; each piece is encoded when it is asked for."""
         state = self.draft()
-        values = {name: getattr(state, name) for name in COPIED}
-        for name in HISTORY:
-            values[name] = msgspec.to_builtins(getattr(self.history, name), builtin_types=(bytes,))
+        values = read_fields(state)
         if isinstance(state.inputs, InputList):
             stages = [msgspec.structs.replace(stage, tasks=[]) for stage in state.stages]
             values |= {"inputs": None, "listed": state.inputs.pieces, "stages": stages}
@@ -747,9 +787,9 @@ class JobState:
     def of(cls, image: JobSnapshot) -> Self:
         """The state of a decoded snapshot. Raises BadMessage."""
         state = cls()
-        state.history = JobHistory(**{name: getattr(image, name) for name in HISTORY})
-        for name in COPIED:
-            setattr(state, name, getattr(image, name))
+        if image.spec is not None:
+            state.begin(image.spec, image.wire)
+        write_fields(state, image)
         if image.listed is not None:
             state.inputs = InputList(image.listed)
             for number, blocks in enumerate(image.blocks or ()):

@@ -21,7 +21,6 @@ from peerdisco.messages import WHOLE, Finished, Input, StoredTask
 from peerdisco.spec.counters import named, unpacked
 from peerdisco.spec.output_index import NO_OUTPUTS
 from peerdisco.spec.wire_versions import Feature, outputs_wire, supports
-from peerdisco.spec.written_output import is_commit
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import JOB
 
@@ -34,7 +33,13 @@ def key_of(state: JobState, task: TaskKey) -> bytes:
     reads = (_reads(state, task), _equal_before(state, task)) if _has_own(state, task) else None
     assert state.spec is not None
     wire = outputs_wire(state.spec.wire, state.wire)
-    layout = wire, state.partitions, state.ranges, state.sample_keys, state.is_final(stage)
+    layout = (
+        wire,
+        state.partitions,
+        state.sampling.ranges,
+        state.sample_keys,
+        state.is_final(stage),
+    )
     of_scans, of_others = _common_inputs(state, stage)
     common = of_scans if known.is_scan else of_others
     parts = layout, state.grouping(stage), known.label_range, common, reads
@@ -45,7 +50,7 @@ def has_keys(state: JobState, stage: int) -> bool:
     """Whether the tasks of a stage can be reused at all."""
     if state.spec is None or not supports(state.wire, Feature.REUSE) or state.items is not None:
         return False
-    return not is_commit(state.spec, stage)
+    return stage != state.commit.stage
 
 
 def finished_tasks(state: JobState) -> list[Iterator[StoredTask]]:
@@ -86,7 +91,7 @@ def _reads(state: JobState, task: TaskKey) -> bytes:
 def _equal_before(state: JobState, task: TaskKey) -> int:
     """How many earlier tasks of the stage have the same inputs. Each is hashed only once."""
     stage, number = task
-    counts, ranks = state.equal_tasks.setdefault(stage, ({}, []))
+    counts, ranks = state.cached.equal_tasks.setdefault(stage, ({}, []))
     while len(ranks) <= number:
         reads = _reads(state, (stage, len(ranks)))
         ranks.append(counts.get(reads, 0))
@@ -109,7 +114,7 @@ def _common_inputs(state: JobState, stage: int) -> tuple[bytes, bytes]:
 
     That is findings and side results, and for the others perhaps all outputs of the stage before.
     """
-    if stage not in state.common_inputs:
+    if stage not in state.cached.common_inputs:
         putters = (state.task(key) for key in sorted(state.with_side_results) if key[0] < stage)
         put = [task.side_results.url for task in putters if task.side_results]
         if supports(state.wire, Feature.DATASETS):  # so that a further task may put the same
@@ -120,8 +125,8 @@ def _common_inputs(state: JobState, stage: int) -> tuple[bytes, bytes]:
             digests = (before.tasks[number].digest for number in before.numbers)
             outputs += (digest for digest in digests if digest != NO_OUTPUTS)
         told = list(_told(state, stage))
-        state.common_inputs[stage] = _hashed([*put, *told]), _hashed([*put, *outputs, *told])
-    return state.common_inputs[stage]
+        state.cached.common_inputs[stage] = _hashed([*put, *told]), _hashed([*put, *outputs, *told])
+    return state.cached.common_inputs[stage]
 
 
 def _told(state: JobState, stage: int) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""The parts of a job's state: tasks, attempts and stages, as stored in a snapshot.
+"""A job's tasks, attempts and stages, as stored in a snapshot.
 
 Tasks and attempts never change: `JobState` replaces them, so copies of a state share them.
 """
@@ -13,9 +13,7 @@ from itertools import chain
 
 import msgspec
 
-from peerdisco.coordination.state.items import Items
-from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.coordination.state.messages import AttemptState, Event, TaskAttempt
+from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.messages import (
     RETURNED,
     WHOLE,
@@ -26,15 +24,12 @@ from peerdisco.messages import (
     Grouping,
     Input,
     InputsLost,
-    JobSpec,
     Outcome,
     Output,
     SideResults,
-    TaskError,
 )
 from peerdisco.spec.bundle_messages import Sums
-from peerdisco.spec.counters import Counters, unpacked
-from peerdisco.spec.error_groups import ErrorGroup
+from peerdisco.spec.counters import unpacked
 from peerdisco.spec.findings import Findings
 from peerdisco.spec.timing import Timing
 from peerdisco_common.urls import SEGMENT
@@ -372,52 +367,6 @@ class Idle:
 
     def put_back(self, number: int) -> None:
         self.again[number] = None
-
-
-class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
-    """All of a state that cannot be derived, as stored on disk. For `newer` see `replica.py`."""
-
-    spec: JobSpec | None
-    pack: str
-    submitted_at: float
-    inputs: tuple[Input, ...] | None
-    input_nodes: tuple[str, ...]
-    stages: list[StageState]
-    attempts: dict[int, Attempt]
-    lost_attempts: dict[int, Attempt]
-    attempts_given: int
-    phase: JobPhase
-    results: tuple[tuple[str, ...], ...]
-    error: TaskError | None
-    fatal_error: TaskError | None
-    ended_at: float
-    events: list[Event]
-    events_total: int
-    coordinator: str
-    version: int
-    wire: int = 1
-    printed: list[Event] = []
-    warnings: list[Event] = []
-    ready_at: float = 0.0
-    listed: list[tuple[bytes, int]] | None = None
-    lacks_inputs: bool = False
-    blocks: list[list[bytes]] | None = None
-    coordinators: list[tuple[float, str]] = []
-    failed_inputs: int = 0
-    input_error: TaskError | None = None
-    logged_pack: bytes = b""
-    logged_results: tuple[bytes, ...] = ()
-    newer: bytes = b""
-    is_withheld: bool = False
-    column_orders: dict[str, int] = {}
-    ranges: str | None = None
-    items: Items | None = None
-    lacks: tuple[str, ...] = ()
-    recipe_changes: tuple[str, ...] | None = None
-    errors: tuple[ErrorGroup, ...] = ()
-    reservations: dict[int, int] = {}
-    builds: dict[str, tuple[float, float]] = {}
-    heavy_keys: dict[int, Counters] = {}
 
 
 def input_task(number: int) -> JobTask:

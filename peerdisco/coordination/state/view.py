@@ -51,7 +51,7 @@ def job_status(
         term=term,
         voters=voters,
         submitted=state.submitted_at,
-        ended=state.ready_at if is_ready else state.ended_at,
+        ended=state.temporary.ready_at if is_ready else state.ended_at,
         error=state.error,
         results=state.results,
         events=state.history.merged(),
@@ -63,7 +63,7 @@ def job_status(
         saved=bool(state.spec and state.spec.save_results),
         sources=_sources(state),
         sampling=_sampling(state),
-        ranges=state.ranges or "",
+        ranges=state.sampling.ranges or "",
         items=-1 if state.items is None else state.items.total,
         lacks=state.lacks,
         wire=state.wire,
@@ -155,7 +155,7 @@ def _stages(state: JobState) -> tuple[StageStatus, ...]:
         return ()
     shown = []
     for number, step in enumerate(state.spec.stages):
-        if number < len(state.stages) and not state.is_sampling:
+        if number < len(state.stages) and not state.sampling.is_active:
             shown.append(_stage(state, number))
         else:
             shown.append(StageStatus(step.name, description=step.description))
@@ -165,7 +165,7 @@ def _stages(state: JobState) -> tuple[StageStatus, ...]:
 def _sampling(state: JobState) -> tuple[StageStatus, ...]:
     return tuple(
         _stage(state, number) if number < len(state.stages) else StageStatus(name)
-        for number, name in enumerate(STAGE_NAMES if state.is_sampling else ())
+        for number, name in enumerate(STAGE_NAMES if state.sampling.is_active else ())
     )
 
 
@@ -179,7 +179,6 @@ def _stage(state: JobState, number: int) -> StageStatus:
     else:
         ready = sum(state.may_begin((number, task)) for task in idle)
     tried = (*idle.again, *idle.pausing) if state.ended else ()
-    skipped_later = sum(one.skipped for one in state.stages) if state.failed_inputs else 0
     return StageStatus(
         name=state.stage_name(number),
         pending=len(idle) - ready,
@@ -195,9 +194,9 @@ def _stage(state: JobState, number: int) -> StageStatus:
         bytes_in=totals.bytes_in,
         bytes_out=totals.bytes_out,
         failed_tasks=sum(state.has_failed((number, task)) for task in tried),
-        skipped=stage.skipped if number else state.failed_inputs - skipped_later,
+        skipped=state.failed_inputs.of_stage(state.stages, number),
         estimate=estimate(state, number),
-        counters=() if state.is_sampling else named(stage.counter_names, totals.counts),
+        counters=() if state.sampling.is_active else named(stage.counter_names, totals.counts),
         timing=totals.timing if totals.timing.total else None,
         description=state.spec.stages[number].description,
         decided=decisions_of(state, number),

@@ -18,7 +18,6 @@ from peerdisco.coordination.errors import JobUnreachable
 from peerdisco.coordination.leader.coordinator import FIRST_TERM
 from peerdisco.coordination.replica import JobReplica
 from peerdisco.coordination.state.contributions import decisions_of
-from peerdisco.coordination.state.items import may_be_of_item
 from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -40,6 +39,7 @@ from peerdisco.coordination.state.log_events import (
     StageRepeated,
 )
 from peerdisco.coordination.state.messages import JobHandle, JobStatus
+from peerdisco.coordination.state.parts.items import may_be_of_item
 from peerdisco.coordination.state.state import JobState
 from peerdisco.execution.paths import SEGMENTS, SPOOL, job_of
 from peerdisco.messages import (

@@ -12,7 +12,8 @@ from dataclasses import dataclass
 import msgspec
 
 from peerdisco.coordination.catalog.job_records import PREFIX
-from peerdisco.coordination.state.tasks import JobSnapshot, JobTask
+from peerdisco.coordination.state.snapshots import JobSnapshot
+from peerdisco.coordination.state.tasks import JobTask
 from peerdisco.messages import Input
 from peerdisco.node import Node
 from peerdisco.status.facts import LAYOUT_GROUP as LAYOUT

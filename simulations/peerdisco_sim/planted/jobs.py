@@ -11,11 +11,12 @@ from peerdisco.coordination.agent.headroom import Devices, Headroom
 from peerdisco.coordination.leader.coordinator import Coordinator
 from peerdisco.coordination.leader.finalizer import Finalizer
 from peerdisco.coordination.scheduling.turn import Turn
-from peerdisco.coordination.state import contributions, revising, task_keys, transitions
+from peerdisco.coordination.state import contributions, task_keys
 from peerdisco.coordination.state.grouping import InputGroup
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Attempt, JobTask, TaskKey
+from peerdisco.coordination.state.transitions import attempts, revising
 from peerdisco.execution.shuffle.merging import Merge
 from peerdisco.messages import GPU, WIRE, Finished
 from peerdisco.peers.service import Peers
@@ -74,7 +75,7 @@ def _slow_workers(seed: int) -> Schedule:
 @bug("J1", "J2", "wrong result", schedule=_slow_workers)
 def double_output() -> None:
     """Records are counted twice when a task and its backup both succeed."""
-    original = transitions._finished
+    original = attempts._finished
 
     def finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -> None:
         task = state.task((attempt.stage, attempt.task))
@@ -86,7 +87,7 @@ def double_output() -> None:
         original(state, attempt, outcome, at)
         state.lost_attempts.update(others)
 
-    put(transitions, "_finished", finished)
+    put(attempts, "_finished", finished)
 
 
 def _busy_gpus(seed: int) -> Schedule:
@@ -228,7 +229,7 @@ def forgotten_counts() -> None:
     original = JobState.reopen
 
     def reopen(self: JobState, stage: int, number: int) -> None:
-        self._totals.pop(stage, None)
+        self.cached.totals.pop(stage, None)
         original(self, stage, number)
 
     put(JobState, "reopen", reopen)

@@ -24,7 +24,6 @@ import re
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
-from peerdisco.coordination.state.output_stage import is_committing
 from peerdisco.execution.paths import split_segment_url
 from peerdisco_common.urls import SEGMENT
 from peerdisco_sim.run.schedule import BadSchedule
@@ -163,7 +162,7 @@ class TargetResolver:
         return [
             job
             for job, state in states.items()
-            if is_committing(state.spec, state.stages) and not state.ended
+            if state.commit.has_begun(state.stages) and not state.ended
         ]
 
     def _contributors(self) -> list[str]:

@@ -9,7 +9,7 @@ import pytest
 
 from peerdisco.coordination.replica import JobReplica, command
 from peerdisco.coordination.state.log_events import JobPhase, NodeLost
-from peerdisco.coordination.state.transitions import ALL_PAUSED, RESTARTED
+from peerdisco.coordination.state.transitions.job import ALL_PAUSED, RESTARTED
 from peerdisco.messages import WIRE
 
 TASKS = 6

@@ -11,11 +11,11 @@ import pytest
 from peerdisco.coordination.scheduling import batches
 from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.scheduling.core import CoordinatorCore
-from peerdisco.coordination.state import items
 from peerdisco.coordination.state.log_events import EventBatch, JobPhase
 from peerdisco.coordination.state.messages import AddItems, Heartbeat, TaskReport
+from peerdisco.coordination.state.parts import items
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.transitions import apply
+from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import (
     WIRE,
     Block,

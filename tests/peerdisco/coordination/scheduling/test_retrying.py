@@ -17,7 +17,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.messages import Heartbeat, TaskReport
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.transitions import apply
+from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import (
     ErrorKind,
     Failed,

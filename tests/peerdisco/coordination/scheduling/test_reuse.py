@@ -11,7 +11,7 @@ from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import Heartbeat, TaskReport
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.task_keys import finished_tasks
-from peerdisco.coordination.state.transitions import apply
+from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import (
     WIRE,
     ErrorKind,

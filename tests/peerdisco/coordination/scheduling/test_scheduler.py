@@ -18,7 +18,7 @@ from peerdisco.coordination.state.log_events import (
     StageOpened,
 )
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.transitions import apply
+from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import (
     RECOMPUTING,
     ErrorKind,

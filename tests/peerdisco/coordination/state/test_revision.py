@@ -30,7 +30,7 @@ from peerdisco.coordination.state.repetition import stage_to_repeat
 from peerdisco.coordination.state.side_results import look_up, urls_among
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.task_keys import key_of
-from peerdisco.coordination.state.transitions import apply
+from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import (
     YIELDED,

@@ -26,9 +26,10 @@ from peerdisco.coordination.state.log_events import (
     StageOpened,
 )
 from peerdisco.coordination.state.messages import InputsRequest
+from peerdisco.coordination.state.snapshots import JobSnapshot
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import LOSSES_MAX, STARVED_MAX, Attempt, JobSnapshot
-from peerdisco.coordination.state.transitions import apply
+from peerdisco.coordination.state.tasks import LOSSES_MAX, STARVED_MAX, Attempt
+from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import (
     YIELDED,
     ErrorKind,

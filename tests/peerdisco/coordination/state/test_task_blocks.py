@@ -14,9 +14,9 @@ from peerdisco.coordination.state.log_events import (
     NodeLost,
     StageOpened,
 )
+from peerdisco.coordination.state.snapshots import JobSnapshot
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import JobSnapshot
-from peerdisco.coordination.state.transitions import apply
+from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import Finished, Grouping, Input, JobSpec, Output, StageSpec
 from peerdisco_common.codec import decode, encode
 

@@ -11,7 +11,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.messages import RunningAttempt, StageStatus
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.transitions import apply
+from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.coordination.state.view import job_status, job_summary
 from peerdisco.messages import (
     ErrorKind,

@@ -1,12 +1,49 @@
-"""Lost outputs, and which of their tasks run again. Pure; part of `transitions.py`."""
+"""Lost outputs, and which of their tasks run again. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
+from peerdisco.coordination.state.log_events import OutputsLost, OutputsReleased
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import READING_ALL, JobTask, TaskKey
+from peerdisco.coordination.state.tasks import READING_ALL, JobTask, TaskKey, holds_segments
 from peerdisco.messages import Grouping
+
+
+def on_outputs_lost(state: JobState, event: OutputsLost) -> None:
+    if not 0 <= event.stage < len(state.stages):
+        return
+    lost = [(event.stage, number) for number in event.tasks if state.has_task(event.stage, number)]
+    for key in lost:
+        lose(state, key)
+    reopen_lost(state, event.at, lost if state.serves_readers(event.stage) else ())
+
+
+def on_released(state: JobState, event: OutputsReleased) -> None:
+    """Mark released outputs as unavailable. No task waits for them, so none is re-opened."""
+    if not 0 <= event.stage < len(state.stages):
+        return
+    stage = state.stages[event.stage]
+    for number in range(event.start, min(event.stop, len(stage.tasks))):
+        if stage.tasks[number].available and holds_segments(stage.tasks[number]):
+            state.change_task(event.stage, number, available=False)
+    if event.stop >= len(stage.tasks):
+        stage.released = event.attempts
+        message = "Disk space is short: the outputs of %s are deleted, and recomputed if needed"
+        state.history.add_event(event.at, "", message, state.stage_name(event.stage))
+
+
+def lose_node(state: JobState, node: str, at: float) -> None:
+    """Lose all outputs that only this node has."""
+    if node not in state.segments_on:
+        return
+    del state.segments_on[node]
+    for stage, opened in enumerate(state.stages):
+        for number, task in enumerate(opened.tasks):
+            if task.holder == node and holds_segments(task):
+                state.temporary.lose_holder((stage, number), task)
+                state.change_task(stage, number, available=False)
+    reopen_lost(state, at)
 
 
 def lose(state: JobState, key: TaskKey) -> None:

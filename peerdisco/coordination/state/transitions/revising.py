@@ -1,6 +1,6 @@
 """Notices that a task has made another version, and applies the revisions of later stages. Pure.
 
-Part of `transitions.py`; `revision.py` says what a revision changes.
+`revision.py` says what a revision changes.
 """
 
 from __future__ import annotations
@@ -9,12 +9,10 @@ from collections.abc import Sequence
 
 import msgspec
 
-from peerdisco.coordination.state.announcements import why_again
 from peerdisco.coordination.state.bundles import TASKS_LISTED_MAX
 from peerdisco.coordination.state.contributions import scan_groups
 from peerdisco.coordination.state.grouping import InputGroup
 from peerdisco.coordination.state.messages import AttemptState
-from peerdisco.coordination.state.retiring import retire
 from peerdisco.coordination.state.revision import INPUTS_CHANGED, VOID, discarded, revise
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import JobTask, TaskKey
@@ -74,7 +72,7 @@ def revise_stage(state: JobState, number: int, at: float) -> None:
     for task in changed:
         state.change_task(number - 1, task, is_changed=False)
     if begun:
-        state.history.warn(at, (why_again(state, number, changed, begun),), "")
+        state.history.warn(at, (_why_again(state, number, changed, begun),), "")
 
 
 def _stop_after(state: JobState, stage: int, at: float) -> None:
@@ -82,18 +80,18 @@ def _stop_after(state: JobState, stage: int, at: float) -> None:
     if supports(state.wire, Feature.REVISED_PUTS):
         for number, attempt in sorted((state.attempts | state.lost_attempts).items()):
             if attempt.stage > stage:
-                retire(state, number, at, AttemptState.STOPPED, INPUTS_CHANGED)
+                state.retire(number, at, AttemptState.STOPPED, INPUTS_CHANGED)
                 state.lost_attempts.pop(number, None)
 
 
 def _undo(state: JobState, key: TaskKey, at: float) -> None:
     """Discard all that a task has done, but keep its digest to compare with the next one."""
     for attempt in state.task(key).running:
-        retire(state, attempt, at, AttemptState.STOPPED, INPUTS_CHANGED)
+        state.retire(attempt, at, AttemptState.STOPPED, INPUTS_CHANGED)
     if state.task(key).is_skipped:  # its input gets another chance, here or in another stage
         state.change_task(*key, is_skipped=False)
         state.stages[key[0]].skipped -= 1
-        state.failed_inputs -= 1
+        state.failed_inputs.retry_one()
     if state.task(key).done:
         past = tuple(map(discarded, state.task(key).past))
         state.change_task(*key, done=False, available=False, outputs=(), holder="", past=past)
@@ -118,3 +116,16 @@ def _append(state: JobState, stage: int, groups: Sequence[InputGroup]) -> None:
         state.idle[stage].untried[len(tasks)] = None
         new = {"passed_on": True, "digest": NO_OUTPUTS, "is_outdated": True}
         tasks.append(msgspec.structs.replace(found.task(), **new))
+
+
+def _why_again(state: JobState, stage: int, changed: Sequence[int], begun: int) -> str:
+    """The warning that a stage's tasks run again, since their inputs have changed."""
+    what = "side results of an earlier stage"
+    if changed:
+        others = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
+        what = f"the outputs of {state.task_name(stage - 1, changed[0])}{others}"
+    tasks = "1 task" if begun == 1 else f"{begun} tasks"
+    return (
+        f"{what} were recomputed and differ from the first version, so the work of {tasks} of "
+        f"{state.stage_name(stage)} is discarded and done again"
+    )

@@ -7,13 +7,23 @@ only once and its result is a blob, each item has exactly one result.
 
 from __future__ import annotations
 
+import zlib
 from bisect import bisect_right
 from collections.abc import Sequence
 
 import msgspec
 
 from peerdisco.coordination.state.messages import DoneBatch
-from peerdisco.messages import Block, ErrorKind, Finished, ItemBatch, TaskError
+from peerdisco.messages import (
+    FIRST_FAILED,
+    FIRST_ITEMS,
+    Block,
+    ErrorKind,
+    Finished,
+    ItemBatch,
+    TaskError,
+)
+from peerdisco.spec.error_groups import ErrorGroup, Failing
 
 CRASHED_FEW = 20
 """A job ends when this many items have crashed their workers, and fewer than that have not."""
@@ -55,6 +65,12 @@ class Items(msgspec.Struct, array_like=True):
             self.total += block.count
             self.logged_bytes += len(block.data) + sum(map(len, block.urls))
 
+    def extend(self, first: int, blocks: Sequence[Block], *, is_last: bool) -> None:
+        """Add items to an open job, unless it has them already or lacks those before."""
+        if self.is_open and first == self.total:
+            self.add(blocks)
+            self.is_open = not is_last
+
     def is_full(self, tasks: int) -> bool:
         """Whether a job with this many tasks is too large for further items."""
         return max(tasks, len(self.blocks)) >= OPEN_TASKS_MAX or self.logged_bytes >= OPEN_BYTES_MAX
@@ -82,6 +98,18 @@ class Items(msgspec.Struct, array_like=True):
             DoneBatch(first, count, output.url, None, outcome.work_s, output.size, failed)
         )
 
+    def about_first_failures(self, errors: Sequence[ErrorGroup]) -> str:
+        """A warning if, with the latest batch, all of the first items have failed alike."""
+        if self.done[-1].first >= FIRST_ITEMS:
+            return ""
+        groups = [one for one in errors if one.failing is Failing.ITEM and one.examples]
+        early = [one for one in groups if any(each.number < FIRST_ITEMS for each in one.examples)]
+        ways = early or groups  # later items may have ended first, and become the examples
+        is_one_way = len(ways) == 1 and ways[0].signature and ways[0].count >= FIRST_ITEMS
+        if is_one_way and sum(map(_failed_early, self.done)) == FIRST_ITEMS:
+            return f"{FIRST_FAILED}: {ways[0].examples[0].message}"
+        return ""
+
     def crash(self, item: int, error: TaskError, items_done: int) -> TaskError | None:
         """Make an error the result of an item; return the job's error if too many crashed."""
         trace = error.traceback[-TRACEBACK_CHARACTERS_MAX:]
@@ -104,3 +132,13 @@ class Items(msgspec.Struct, array_like=True):
 def may_be_of_item(error: TaskError) -> bool:
     """Whether a single item may cause such a failure: by a crash, its time or its memory."""
     return error.out_of_memory or (error.kind is ErrorKind.WORKER_LOST and not error.is_unloadable)
+
+
+def _failed_early(batch: DoneBatch) -> int:
+    """How many of the job's first items have failed in a batch."""
+    if batch.first >= FIRST_ITEMS:
+        return 0
+    try:
+        return zlib.decompressobj().decompress(batch.failed, FIRST_ITEMS - batch.first).count(1)
+    except zlib.error:
+        return 0
