@@ -37,10 +37,10 @@ from peerdisco.dataset.arguments import (
     unique,
     with_constants,
 )
-from peerdisco.dataset.execution.running import Run, explained
+from peerdisco.dataset.execution.running import Run, explained, with_sources
 from peerdisco.dataset.habits import DATASET_WAYS, GROUPS_WAYS, refuse_attribute, showing_ways
 from peerdisco.dataset.plan.binding import node_of
-from peerdisco.dataset.plan.nodes import Node, has_unseen, rewritten, walk
+from peerdisco.dataset.plan.nodes import Node, has_unseen, walk
 from peerdisco.dataset.plan.order import check_sort_lasts, limited
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
@@ -648,19 +648,17 @@ def _on_first_files(root: Node, cluster: LazyCluster) -> Iterable[Node]:
     read, *later = walk(root)
     if any(len(one.inputs) != 1 or one.step.shuffle_keys(0) is not None for one in later):
         return
-    source, count = read.source, 1
-    assert source is not None
+    assert read.source is not None
+    source, count = read.source.listed(cluster), 1
     while True:
         inputs = source.inputs[: count + 1]
         if source.is_files:
             inputs = [file.given for file in files_of(cluster, source.inputs, count + 1)]
         if len(inputs) <= count:
             return
-        yield _with_source(root, replace(source, inputs=inputs[:count]))
+        yield _with_inputs(root, inputs[:count])
         count *= TAKE_GROWTH
 
 
-def _with_source(root: Node, source: Source) -> Node:
-    return rewritten(
-        root, lambda n, inputs: n.over(*inputs) if inputs else replace(n, source=source)
-    )
+def _with_inputs(root: Node, inputs: Sequence[Input]) -> Node:
+    return with_sources(root, lambda source: replace(source, inputs=inputs))

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 
 from aiohttp import web
+from msgspec.structs import asdict
 
 from peerdisco import jobpack
 from peerdisco.api.failures import translated
@@ -364,17 +365,12 @@ class JobsApi:
         )
 
     def _view(self, job: JobStatus, mask: Mask) -> JobView:
-        stages, summary = tuple(_stage(one, job.error) for one in job.stages), job_summary(job)
+        summary = job_summary(job)
+        line = asdict(self._line(summary, -1, with_stages=False))
+        line["stages"] = tuple(_stage(one, job.error) for one in job.stages)
+        line["reason"] = mask(summary.reason)
         return JobView(
-            name=job.name,
-            owner=job.owner,
-            state=STATES[job.status],
-            submitted_at=job.submitted,
-            finished_at=job.ended,
-            coordinator=self._name(job.coordinator),
-            tasks=sum(stage.total for stage in stages),
-            tasks_done=sum(stage.done for stage in stages),
-            stages=stages,
+            **line,
             version=job.version,
             inputs=job.inputs,
             voters=tuple(map(self._name, job.voters)),
@@ -405,15 +401,6 @@ class JobsApi:
             resume_obstacle=self._directory.resume_obstacle(job),
             resumes=job.resumes,
             cache_changes=job.cache_changes,
-            items=summary.items,
-            items_done=summary.items_done,
-            items_failed=summary.items_failed,
-            bad_records=sum(bad_records_in(one.counters) for one in job.stages),
-            commands_failed=job.commands_failed,
-            function=job.function,
-            subject=job.subject,
-            outcome=OUTCOMES[job.status],
-            reason=mask(summary.reason),
         )
 
 

@@ -269,6 +269,8 @@ def _find(
     """Resolve one input to local files, or to the URLs of inputs elsewhere."""
     if isinstance(entry, TableFile):
         in_table(entry := str(entry))
+        if is_foreign(entry):  # no pattern, whatever its folders are called
+            return [(entry,)]
     if isinstance(entry, Path):
         return _local_files(entry, in_table)
     if not isinstance(entry, str):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
@@ -107,13 +107,18 @@ def _with_statistics(query: Node, cluster: Cluster) -> Node:
         return query
     sides = ((node.step, side) for node in nodes for side in range(len(node.inputs)))
     compared = lowered(name for step, side in sides for name in step.reads(side))
+    return with_sources(query, lambda source: source.measured(cluster, compared))
 
-    def measured(node: Node, inputs: tuple[Node, ...]) -> Node:
+
+def with_sources(query: Node, change: Callable[[Source], Source]) -> Node:
+    """Replace each source of a query."""
+
+    def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
         if node.source is None:
             return node.over(*inputs)
-        return replace(node, source=node.source.measured(cluster, compared))
+        return replace(node, source=change(node.source))
 
-    return rewritten(query, measured)
+    return rewritten(query, rewrite)
 
 
 class Run:
@@ -136,6 +141,7 @@ class Run:
         """Run a query, perhaps to an `output`. Raises as `Job.result` does, and BadQuery."""
         limits = (self._options.get(name) for name in ("max_bad_records", "max_failed_inputs"))
         allows_shares = any(isinstance(one, Real) and 0 < float(one) < 1 for one in limits)
+        query = with_sources(query, lambda source: source.listed(self.cluster))
         plan = planned(query, self.cluster, allows_shares=allows_shares)
         job = Job(self._name, self._peer)
         arguments = self._arguments(plan, output.get("output", ""), layout) | output

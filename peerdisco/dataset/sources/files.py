@@ -74,6 +74,19 @@ class _Ranges(RangeFile):
         return self._read_at(offset, size) if size > 0 else b""
 
 
+def pinned(cluster: Cluster, given: Sequence[Input]) -> Sequence[Input]:
+    """Replace patterns and folders by their files, so that none is listed again. Raises BadInput.
+
+    Tags stay, since nodes expand them. So does all beside a protected one, which a job must know.
+    """
+    in_tables: set[str] = set()
+    protected: list[str] = []
+    places = find_inputs(cluster, given, protected=protected.append, in_table=in_tables.add)
+    names = (str(one) if isinstance(one, Path) else one[0] for one in places)
+    pairs = zip(places, names, strict=True)
+    return given if protected else [TableFile(n) if n in in_tables else one for one, n in pairs]
+
+
 def files_of(cluster: Cluster, given: Iterable[Input], count: int | None = None) -> list[File]:
     """List the first files of some inputs, or all. Raises BadInput and NotFound."""
     in_tables: set[str] = set()

@@ -15,7 +15,7 @@ from peerdisco.client.jobs.inputs import Input
 from peerdisco.dataflow.formats import text_of
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataset.plan.python_steps import Read
-from peerdisco.dataset.sources.files import File, files_of
+from peerdisco.dataset.sources.files import File, files_of, pinned
 from peerdisco.dataset.sources.statistics import Statistics, of_files, of_footers
 from peerdisco.dataset.tables.schemas import Wanted, is_wanted, names_of
 
@@ -74,6 +74,10 @@ class Source:
         skipping = "".join(f"; {one}" for one in skips if one)
         return f"read {self.name}: {', '.join(self._columns(wanted)) or 'no column'}{skipping}"
 
+    def listed(self, cluster: Cluster) -> Source:
+        """The source with the files that it has now: all steps of one action see the same."""
+        return replace(self, inputs=pinned(cluster, self.inputs)) if self.is_files else self
+
     def measured(self, cluster: Cluster, compared: Collection[str]) -> Source:
         """The source with its statistics, which have the extremes of the `compared` columns."""
         if self.statistics is not None:
@@ -88,7 +92,7 @@ class Source:
         return replace(self, statistics=found)
 
     def may_lack_tasks(self, cluster: Cluster) -> bool:
-        """Whether a job may make no task of it, as of a local text that is empty."""
+        """Whether a job may have no task for it: an empty local text is not uploaded."""
         first = files_of(cluster, self.inputs, 1) if self.is_files else self.inputs
         if not first or not isinstance(first[0], File) or not isinstance(first[0].place, Path):
             return not first
