@@ -10,7 +10,6 @@ import shutil
 import subprocess
 import sys
 import time
-import tomllib
 from contextlib import suppress
 
 from peerdisco import PeerdiscoError, connect
@@ -106,14 +105,7 @@ class Machine:
     def shell(self, command):
         """What a command prints there, as root."""
         words = ["ssh", "-F", "/dev/null", "-i", "key", "-p", str(self._ssh)]
-        words += [
-            "-o",
-            "UserKnownHostsFile=known",
-            "-o",
-            "BatchMode=yes",
-            "-o",
-            "ConnectTimeout=30",
-        ]
+        words += ["-oUserKnownHostsFile=known", "-oBatchMode=yes", "-oConnectTimeout=30"]
         done = subprocess.run(
             [*words, "root@127.0.0.1", command],
             cwd=self._folder,
@@ -139,7 +131,8 @@ class Machine:
             name: one for name, one in os.environ.items() if name != "PEERDISCO"
         } | variables
         subprocess.run(words, cwd=self._folder, env=variables, stdin=subprocess.DEVNULL, check=True)
-        self._peer = tomllib.loads((self._folder / "peerdisco/config.toml").read_text())["peer"]
+        (client_string,) = self._folder.glob("peerdisco/cluster-*")
+        self._peer = client_string.read_text().strip()
 
     def close(self):
         self.cut_power()
