@@ -1,5 +1,7 @@
 """The columns in the names of folders arrive as they were written, or a warning names them."""
 
+import os
+
 import pytest
 
 pytest.importorskip("duckdb")
@@ -7,7 +9,7 @@ pytest.importorskip("duckdb")
 import pyarrow as pa
 from pyarrow import parquet
 
-from peerdisco import read
+from peerdisco import from_items, read
 
 
 def sales(folder, *shops):
@@ -36,3 +38,14 @@ def test_a_column_that_the_files_have_is_not_missed(tmp_path):
     (tmp_path / "shop=a").mkdir()
     (tmp_path / "shop=a/0.csv").write_text("shop,n\na,1\n")
     assert 1 == read(f"{tmp_path}/*/*.csv").count(runner="inline")
+
+
+def test_an_action_lists_a_folder_once_and_the_next_one_sees_new_files(tmp_path, monkeypatch):
+    table = read(sales(tmp_path, "a", "b"))
+    query = table.filter("shop != 'a'").join(from_items([{"n": 1}]), on="n")
+    walked, walk = [], os.walk
+    monkeypatch.setattr(os, "walk", lambda top, **given: walked.append(top) or walk(top, **given))
+    assert 1 == query.count(runner="inline")
+    assert 1 == walked.count(tmp_path)
+    sales(tmp_path, "c")
+    assert 2 == query.count(runner="inline")
