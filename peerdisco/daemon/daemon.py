@@ -52,7 +52,12 @@ from peerdisco.host.hardware.own_address import (
 from peerdisco.host.local_tokens import published_token
 from peerdisco.host.logs import set_up_logging
 from peerdisco.host.machine import host_machine
-from peerdisco.host.memory import keep_collecting_cycles, keep_freed_memory, reduce_gc
+from peerdisco.host.memory import (
+    keep_collecting_cycles,
+    keep_freed_memory,
+    keep_releasing_memory,
+    reduce_gc,
+)
 from peerdisco.host.own_build import own_build
 from peerdisco.host.own_client import CLIENT_PATH
 from peerdisco.host.processes.deployer import host_deployer
@@ -188,6 +193,7 @@ async def _serve(machine: Machine, root: Path, options: Options, manager: Servic
         manager.notify("READY=1")
         reduce_gc()
         keep_collecting_cycles()
+        keep_releasing_memory()
 
     stop_signals = _StopSignals(_this_task().cancel)
     try:

@@ -25,6 +25,8 @@ GROWN_BLOCKS_MIN = 10_000
 SMALL_BLOCKS_MAX = 500_000
 """Every CYCLES_S, a heap that has grown by some objects is collected, if it is small enough to
 pause the loop for no more than some hundredths of a second."""
+RELEASE_S = 10.0
+"""How long freed memory is kept."""
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 
@@ -50,6 +52,23 @@ def keep_collecting_cycles(frozen_blocks: int | None = None, blocks: int = 0) ->
         blocks = sys.getallocatedblocks()
     blocks = min(blocks or now, now)
     asyncio.get_running_loop().call_later(CYCLES_S, keep_collecting_cycles, frozen_blocks, blocks)
+
+
+def keep_releasing_memory() -> None:
+    """Return free pages to the kernel now and then, for as long as the running loop does.
+
+    By itself the C library returns only the end of a heap, so the gaps that each peak leaves in
+    the heaps of all threads would add up.
+    """
+    loop = asyncio.get_running_loop()
+
+    def release() -> None:
+        trim(0)
+        loop.call_later(RELEASE_S, release)
+
+    if hasattr(library := ctypes.CDLL(None), "malloc_trim"):  # only glibc has it
+        trim = library.malloc_trim
+        release()
 
 
 def keep_freed_memory() -> bool:
