@@ -7,7 +7,7 @@ import inspect
 import os
 import threading
 import time
-from concurrent.futures import Future
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -74,8 +74,10 @@ class WholeNode:
         self._owns_thread = beside is None
         ready: Future[Node] = Future()
         self._running = self._thread.start(self._run(ready.set_result))
-        self._running.add_done_callback(lambda _: ready.cancel())
-        self.node = ready.result(START_TIMEOUT_S)
+        wait([ready, self._running], START_TIMEOUT_S, FIRST_COMPLETED)
+        if self._running.done():
+            self._running.result()  # raises why it could not start
+        self.node = ready.result(0)
 
     def do(self, function, *arguments, **more):
         """Call a function on the node's loop, and await its result if necessary."""

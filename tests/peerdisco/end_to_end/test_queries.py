@@ -112,6 +112,7 @@ def nodes(tmp_path, monkeypatch):
 @pytest.mark.parametrize("victim", ["coordinator", "small side"])
 @pytest.mark.parametrize("way", ["plain", "cache", "resume"])
 def test_a_node_that_dies_at_a_decision_loses_and_doubles_nothing(nodes, tmp_path, victim, way):
+    """Whether the small side runs again depends on who has fetched it; the simulator forces it."""
     peers = ",".join(node.http for node in nodes.values())
     options = {"backups": False, "retries": 0 if way == "resume" else None, "cache": way == "cache"}
     with ThreadPoolExecutor(1) as pool:
@@ -120,7 +121,6 @@ def test_a_node_that_dies_at_a_decision_loses_and_doubles_nothing(nodes, tmp_pat
         assert not result.done(), result.result()
         (listed,) = (cluster := Job("", peers).cluster).jobs().jobs
         (holder,) = (one.name.removeprefix("named-") for one in tmp_path.glob("named-*"))
-        (carried,) = cluster.tasks(listed.name, 1).tasks
         dead = cluster.job(listed.name).coordinator if victim == "coordinator" else holder
         if way == "resume":
             (tmp_path / "broken").touch()
@@ -133,8 +133,6 @@ def test_a_node_that_dies_at_a_decision_loses_and_doubles_nothing(nodes, tmp_pat
             result = pool.submit(query(tmp_path, peers).collect, resume=listed.name, backups=False)
         rows = result.result()
     check(rows.jobs[0], rows.rows())
-    if way == "plain" and dead == holder == carried.node:  # no copy of its rows was left
-        assert AGAIN == next(iter(rows))["name"]
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import platform
 import subprocess
 import sys
 import weakref
@@ -82,3 +83,28 @@ async def test_old_cycles_are_freed_once_the_heap_has_grown(monkeypatch):
     gc.collect()  # it is old now
     del cycle
     await asyncio.wait_for(freed.wait(), 60)
+
+
+GAPS = """
+import asyncio, re
+from peerdisco.host import memory
+
+def resident():
+    return int(re.search(r"RssAnon:\\s*(\\d+)", open("/proc/self/status").read())[1]) >> 10
+
+async def main():
+    memory.RELEASE_S = 0.01
+    memory.keep_releasing_memory()
+    parts = [b"x" * 100_000 for _ in range(1000)]
+    del parts[:-1]  # the last one keeps the end of the heap
+    before = resident()
+    await asyncio.sleep(0.02)
+    print(before - resident())
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="another C library")
+def test_gaps_in_the_heap_go_back_to_the_kernel():
+    assert int(subprocess.check_output([sys.executable, "-c", GAPS])) > 80
