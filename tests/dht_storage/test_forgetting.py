@@ -6,6 +6,7 @@ import asyncio
 import random
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from itertools import count
 
 import pytest
 
@@ -154,12 +155,19 @@ async def test_a_former_replica_revives_nothing_when_the_partition_comes_back(cl
     assert () == (await tags.list()).names
 
 
+@pytest.mark.parametrize("has_grown", [False, True])
 @in_cluster()
-async def test_nodes_whose_disks_are_set_back_keep_their_tags(cluster):
-    await cluster[0].storage.tags.append("kept", ENTRY)
+async def test_nodes_whose_disks_are_set_back_keep_their_tags(cluster, has_grown):
+    names = [f"kept{number}" for number in range(10)]
+    for name in names:
+        await cluster[0].storage.tags.append(name, ENTRY)
     await bury(cluster, "dead")
     snapshots = {number: dict(cluster[number].log.rows) for number in (1, 2)}
     await forget(cluster)
+    if has_grown:
+        await cluster.start("n3").storage.wait_started()
+        cluster.add(3)
+        await cluster.hand_over()
     for number, rows in snapshots.items():
         await cluster.crash(f"n{number}")
         cluster[number].log.rows.clear()
@@ -167,7 +175,52 @@ async def test_nodes_whose_disks_are_set_back_keep_their_tags(cluster):
         cluster.start(f"n{number}").storage.adopt(cluster.layout)
     await cluster.crash("n0")
     await asyncio.sleep(1)
-    assert await cluster[1].storage.tags.exists("kept")
+    assert all([await cluster[1].storage.tags.exists(name) for name in names])
+
+
+@in_cluster()
+async def test_a_proposer_of_an_earlier_release_creates_a_tag_of_unique_entries(
+    cluster, monkeypatch
+):
+    await bury(cluster, "dead")
+    await forget(cluster)
+    begins_with_version_1(monkeypatch)
+    assert 1 == (await cluster[0].storage.tags.append("new", ENTRY, unique=True)).version
+
+
+@in_cluster()
+async def test_unique_entries_are_appended_over_a_tombstone_below_the_first_version(cluster):
+    for _ in range(3):
+        old = await bury(cluster, "forgotten")
+    await forget(cluster, 1)
+    with pytest.MonkeyPatch.context() as patch:
+        begins_with_version_1(patch)
+        assert 1 == await bury(cluster, "low")
+    assert (await cluster[0].storage.tags.append("low", ENTRY, unique=True)).version > old
+
+
+@pytest.mark.parametrize("failing_call", [1, 2], ids=["clearing", "removing"])
+@pytest.mark.parametrize("is_created_again", [False, True])
+@in_cluster()
+async def test_a_round_may_end_halfway(cluster, failing_call, is_created_again):
+    old = await bury(cluster, "again")
+    await forget(cluster, 1)
+    handlers, calls = cluster[2].rpc.handlers, count(1)
+    erase = handlers[forgetter.ERASE.name]
+
+    async def failing(peer, body):
+        if next(calls) == failing_call:
+            raise OSError("the disk is full")
+        return await erase(peer, body)
+
+    handlers[forgetter.ERASE.name] = failing
+    with pytest.raises(FAILURES):
+        await forget(cluster, 1)
+    tags = cluster[1].storage.tags
+    if is_created_again:
+        assert (await tags.append("again", ENTRY)).version > old + 1
+    await forget(cluster, 4)
+    assert is_created_again == await tags.exists("again") == bool(holders(cluster, "again"))
 
 
 @in_cluster()
@@ -256,8 +309,8 @@ async def keep_forgetting(cluster, story, number, until):
     rng, loop = random.Random(f"{cluster.seed}/forgetter/{number}"), asyncio.get_running_loop()
     while loop.time() < until:
         with suppress(*FAILURES, asyncio.CancelledError):
-            count = await any_node(cluster, rng).forgetter.forget(committer(cluster))
-            story.forgotten += count
+            forgotten = await any_node(cluster, rng).forgetter.forget(committer(cluster))
+            story.forgotten += forgotten
         await asyncio.sleep(rng.expovariate(1.5))
 
 

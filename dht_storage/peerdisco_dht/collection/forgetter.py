@@ -125,7 +125,9 @@ class Forgetter:
                 after = marked.after or None
 
         await each(nodes, mark)
-        return Forgetting(layout.epoch, layout.forgetting.epoch, version) if tombstones else None
+        if not tombstones:
+            return None
+        return Forgetting(layout.epoch, layout.forgetting.epoch, version, tuple(nodes))
 
     async def _adopted(self, epoch: int) -> int:
         for _ in range(ADOPTION_CHECKS_MAX):

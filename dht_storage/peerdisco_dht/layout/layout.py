@@ -132,11 +132,13 @@ class Forgetting(Message, frozen=True, array_like=True):
         epoch: The latest in which all storing nodes have marked their tombstones; 0 for none.
         before: The one before. Tombstones that were marked until then may be gone.
         version: No tombstone that is gone had a higher version.
+        nodes: Those that have marked in `epoch`. Any other may have values that are gone.
     """
 
     epoch: int = 0
     before: int = 0
     version: int = 0
+    nodes: tuple[str, ...] = ()
 
 
 class Layout(Message, frozen=True, array_like=True):

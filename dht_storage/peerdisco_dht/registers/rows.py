@@ -92,7 +92,7 @@ class AcceptorRows:
         layout = self._layouts.layout
         if self._written_in >= layout.forgetting.epoch:
             return False
-        if layout.since > layout.forgetting.epoch or not self._stores():
+        if self._me not in layout.forgetting.nodes:
             return True
         # It has taken part, so its disk was set back. The others still count on its rows.
         logger.warning(f"event=registers_set_back to_epoch={self._written_in}")

@@ -489,8 +489,11 @@ class Tags:
         new: dict[object, Urls] = {}
         for entry in entries:
             new.setdefault(entry_name(entry), entry)
-        for _ in range(UNIQUE_TRIES_MAX):
+        for attempt in range(UNIQUE_TRIES_MAX):
             version, head = await self._head(name, stale_ok=False)
+            if not (version or attempt):
+                # Only a guess at the proposer's first version, which is 0 in earlier releases.
+                version = self._site.layouts.layout.forgetting.version
             current = await self._expand(head.items) if head is not None else ()
             known = dict.fromkeys(map(entry_name, current))
             fresh = [entry for key, entry in reversed(new.items()) if key not in known]
@@ -531,9 +534,7 @@ class Tags:
         read = self._router.read_stale if stale_ok else self._router.read
         value = await read(PREFIX + name)
         head = open_content(name, value)
-        if head is None:  # the version that a proposer would begin with
-            return max(value.version, self._site.layouts.layout.forgetting.version), None
-        return value.version, None if head.deleted else head
+        return value.version, head if head is not None and not head.deleted else None
 
     async def _items(self, entries: Sequence[Urls]) -> tuple[Item, ...]:
         """Turn entries into items of a head; a large batch is stored as segments right away."""
