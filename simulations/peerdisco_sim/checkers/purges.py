@@ -7,7 +7,8 @@ again: late copies then wait for the garbage collection. That a purge deletes no
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from itertools import product
 
 from peerdisco.node import Node
 from peerdisco_common.urls import PINNED_INPUTS_TAG
@@ -36,19 +37,19 @@ class PurgeChecker:
     def _observe(self, name: str, node: Node) -> None:
         self._freed[name] = {}
 
-        def purge(job: str) -> taps.Observer:
+        def purge(jobs: Sequence[str]) -> taps.Observer:
             began = self._arena.world.now
 
             def purged(_: object) -> None:
                 if not hides_data(self._arena.recorder.events, began):
-                    for machine in self._freed:
+                    for machine, job in product(self._freed, jobs):
                         self._free(machine, job)
                         self._free(machine, PINNED_INPUTS_TAG + job)
 
             return purged
 
         node.storage.on_forgetting(self._excuse_all)
-        taps.around_async(node.coordination.jobs, "purge", purge)
+        taps.around_async(node.coordination.jobs, "purge_all", purge)
         taps.before(node.storage.blobs._disowner, "_release", lambda one: self._free(name, one))
 
     def _excuse_all(self) -> None:
