@@ -95,7 +95,7 @@ def list_jobs(
             for row in (headers, *rows):
                 del row[place]
     output.table(headers, rows, page.jobs)
-    if page.incomplete:
+    if page.incomplete and not page.lacks_only_details:
         click.echo("Some nodes do not respond, so jobs may be missing.", err=True)
     if page.next:
         are = "may be" if states or owner else "are"
@@ -117,6 +117,7 @@ def find_jobs(
 
     jobs: list[JobSummary] = []
     after, incomplete, is_search = "", False, bool(states or owner)
+    has_gaps = False
     with progress_line() as show:
         while True:
             page = cluster.jobs(
@@ -130,9 +131,15 @@ def find_jobs(
             )
             jobs += page.jobs
             after, incomplete = page.next, incomplete or page.incomplete
+            has_gaps = has_gaps or (page.incomplete and not page.lacks_only_details)
             is_one_page = limit <= PAGE_MAX and not (is_search or name)
             if not after or len(jobs) >= limit or is_one_page:
-                return JobPage(jobs=tuple(jobs), next=after, incomplete=incomplete)
+                return JobPage(
+                    jobs=tuple(jobs),
+                    next=after,
+                    incomplete=incomplete,
+                    lacks_only_details=incomplete and not has_gaps,
+                )
             left = f", {page.unsearched:,} to search" if page.unsearched else ""
             show(f"{len(jobs):,} jobs found{left}")
 

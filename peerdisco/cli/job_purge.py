@@ -96,7 +96,8 @@ def _selected(selection: JobFilter, cluster: Cluster, *, with_sizes: bool) -> li
     page = find_jobs(
         cluster, prefix, states=selection.states, owner=selection.owner, with_sizes=with_sizes
     )
-    if page.incomplete:
+    # A job without details counts as active, although it may have ended.
+    if page.incomplete and (not page.lacks_only_details or "active" in selection.states):
         raise Unavailable(
             "cannot list all jobs, so none was purged: see `peerdisco status` and try again, or "
             "give full names"

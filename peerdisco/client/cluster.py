@@ -406,6 +406,8 @@ class Cluster:
 
     def purge_all(self, names: Sequence[str]) -> None:
         """Purge jobs, much faster than one by one. After an error, any of them may be left."""
+        if isinstance(names, str):
+            raise TypeError("purge_all takes a list of names; for one job, call purge")
         for start in range(0, len(names), PURGES_MAX):
             some = JobNames(jobs=tuple(names[start : start + PURGES_MAX]))
             try:

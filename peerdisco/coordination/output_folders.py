@@ -22,6 +22,7 @@ from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import (
     ArchivedJob,
     Discard,
+    JobStatus,
     RecordState,
     Response,
     ResponseCode,
@@ -31,7 +32,7 @@ from peerdisco.spec.resources import resources_of
 from peerdisco.spec.written_output import is_folder, resumed_writers
 from peerdisco_common.background import Spawn
 from peerdisco_common.codec import BadMessage
-from peerdisco_common.urls import FILE
+from peerdisco_common.urls import FILE, JOB_TAG
 
 logger = logging.getLogger(__name__)
 
@@ -77,7 +78,7 @@ class OutputFolders:
         names = list(resumed_writers(spec))
         if job.status.status is JobPhase.READY or not (names or job.status.stages[-2].opened):
             return
-        unneeded = [one for one in (spec.name, *names) if await self._is_unneeded(one, spec.name)]
+        unneeded = [one for one in (spec.name, *names) if await self._is_unneeded(one, job)]
         if unneeded:
             await self._ask(spec, Discard(spec.name, tuple(unneeded)))
 
@@ -99,11 +100,24 @@ class OutputFolders:
                     return
         logger.warning("event=output_not_cleared job=%s output=%s", spec.name, spec.output)
 
-    async def _is_unneeded(self, name: str, purged: str) -> bool:
-        record = await self._job_records.read(name)
-        if record is None or (name != purged and record.state is not RecordState.PURGED):
+    async def _is_unneeded(self, name: str, purged: ArchivedJob) -> bool:
+        record, is_own = await self._job_records.read(name), name == purged.status.name
+        if record is None:
+            return not is_own and await self._is_forgotten(name, purged.status)
+        if not is_own and record.state is not RecordState.PURGED:
             return False
         return not await self._finished.needed_until(record)
+
+    async def _is_forgotten(self, writer: str, resumer: JobStatus) -> bool:
+        """Whether a writer without a record was purged here, and is not another cluster's job.
+
+        It ran here if its resumer did, which a restored one has not, and found its parts here.
+        """
+        return (
+            resumer.stages[-2].reused > 0
+            and await self._job_records.read(resumer.name) is not None
+            and not await self._ports.tags.exists(JOB_TAG + writer)
+        )
 
     async def _discard(self, request: Discard, has_failed: asyncio.Event) -> None:
         try:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from contextlib import suppress
 
 from peerdisco.coordination.catalog.job_records import JobRecords
@@ -20,6 +21,8 @@ logger = logging.getLogger(__name__)
 
 SUSPECTS_MAX = 10_000
 """Tags that one check remembers for the next; further ones wait for a later check."""
+_GENERATED = re.compile(r".+@[0-9a-f]+:[0-9a-f]+:[0-9a-f]+")
+"""The names that clients and nodes give to jobs."""
 
 
 class StrayUploads:
@@ -63,6 +66,8 @@ class StrayUploads:
             self._checked_at = loop.time()
 
     async def _is_stray(self, job: str) -> bool:
+        if _GENERATED.fullmatch(job) is None:  # users may have tags with the same prefix
+            return False
         record = await self._job_records.read(job)
         if record is not None and record.state is not RecordState.PURGED:
             return False

@@ -3,9 +3,11 @@
 import os
 import subprocess
 import sys
+from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
+from peerdisco import Job, JobError
 from tests.released.nodes import RELEASES, ROOT, Node, NoHistory, environment, take_out
 
 PROGRAM = """
@@ -65,10 +67,15 @@ def test_resume_says_why_it_keeps_nothing(tmp_path, release, kind, reason):
         node.run(ROOT)
         node.wait_ready()
         shown = show(ROOT)
-        resumed = python(ROOT, program, node.http, kind, shown.stdout.split()[0])
+        name = shown.stdout.split()[0]
+        with pytest.raises(JobError) as waited:
+            Job(name, node.http).wait(show=False)
+        with build_opener(ProxyHandler({})).open(f"http://{node.http}/jobs/{name}") as response:
+            page = response.read().decode()
+        resumed = python(ROOT, program, node.http, kind, name)
     finally:
         node.stop()
-    assert "--resume" not in shown.stdout
+    assert "--resume" not in shown.stdout + str(waited.value) + page
     assert reason in shown.stderr
     assert reason in resumed.stderr
     assert resumed.stdout == "3\n"

@@ -269,6 +269,15 @@ async def test_a_list_of_jobs_keeps_no_results_in_memory(jobs):
         assert (JobSummary, stages) == (type(shown), shown.stages)
 
 
+async def test_a_list_shows_the_new_job_of_a_name_that_was_purged():
+    jobs = AsyncMock()
+    progress = StageLoader(jobs)
+    for at, state in ((1.0, JobState.DEAD), (2.0, JobState.READY)):
+        listed = JobSummary(name="j", owner="", state=state, submitted_at=at)
+        jobs.status.return_value = listed
+        assert [listed] == await progress.of([listed])
+
+
 async def test_the_page_of_a_job_says_how_to_read_its_results(jobs, web):
     """The linked files have a format of peerdisco."""
     jobs.add("j", JobState.READY, results=(("blob:b3-1",),))

@@ -40,7 +40,8 @@ class StageLoader:
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
-        self._ended: BoundedDict[str, JobSummary] = BoundedDict(CACHED_MAX)
+        self._ended: BoundedDict[tuple[str, float], JobSummary] = BoundedDict(CACHED_MAX)
+        """By name and time of submission, since a purged name may be used again."""
         self._semaphore = asyncio.Semaphore(CONCURRENT_MAX)
 
     async def of(self, jobs: Sequence[JobSummary]) -> list[JobSummary]:
@@ -59,8 +60,8 @@ class StageLoader:
     async def _fill(self, job: JobSummary) -> JobSummary:
         if job.stages:
             return job
-        if job.name in self._ended:
-            return self._ended[job.name]
+        if (ended := self._ended.get((job.name, job.submitted_at))) is not None:
+            return ended
         try:
             async with self._semaphore:
                 status = await self._jobs.status(job.name)
@@ -69,7 +70,7 @@ class StageLoader:
         # The status of a large job is megabytes of results, which no list shows.
         full = msgspec.convert(status, JobSummary, from_attributes=True)
         if full.state.is_final:
-            self._ended[job.name] = full
+            self._ended[job.name, full.submitted_at] = full
         return full
 
 

@@ -93,8 +93,8 @@ class Jobs(Protocol):
     async def status(self, name: str) -> JobView:
         """The current status of the job."""
 
-    async def resumable_stages(self, name: str) -> Sequence[str]:
-        """The stages with finished tasks that a job with `resume` can reuse."""
+    async def can_resume(self, job: JobView) -> bool:
+        """Whether a program of this release could take over any of a job's finished tasks."""
 
     async def events(self, name: str, *, after: int, limit: int) -> Sequence[EventView]:
         """The events of a job with a number above `after`, oldest first."""

@@ -326,6 +326,8 @@ class JobPage(View, frozen=True, kw_only=True):
     Attributes:
         next: Pass as `after` for the next page; empty at the end.
         incomplete: Jobs may be missing, because not all nodes responded.
+        lacks_only_details: Although it is `incomplete`, no job is missing. One is shown as active,
+            without its details, as while it is being submitted.
         unsearched: With `state` or `owner`: the page ended early, perhaps empty, and the node has
             yet to read this number of jobs. Follow `next`, or ask again in a moment.
     """
@@ -334,6 +336,7 @@ class JobPage(View, frozen=True, kw_only=True):
     next: str = ""
     incomplete: bool = False
     unsearched: int = 0
+    lacks_only_details: bool = False
 
 
 class Submitted(View, frozen=True, kw_only=True):

@@ -31,7 +31,9 @@ from peerdisco.coordination.state.view import job_summary
 from peerdisco.messages import TaskError
 from peerdisco.spec.bad_records import bad_records_in
 from peerdisco.spec.counters import visible
+from peerdisco.spec.earlier_queries import is_earlier_query
 from peerdisco.spec.timing import MICROSECONDS, Timing
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import (
     STATE_FILTERS,
@@ -275,6 +277,7 @@ class JobsApi:
             next=found.next,
             incomplete=not found.whole,
             unsearched=found.unsearched,
+            lacks_only_details=found.has_all_names and not found.whole,
         )
 
     async def active(self) -> Sequence[str]:
@@ -309,6 +312,15 @@ class JobsApi:
         """The stages with finished tasks that a job with `resume` can reuse."""
         with translated_jobs():
             return await self._directory.resumable_stages(name)
+
+    async def can_resume(self, job: JobView) -> bool:
+        """Whether a program of this release could take over any of a job's finished tasks."""
+        if job.resume_obstacle or not await self.resumable_stages(job.name):
+            return False
+        # A pack may be large, so it is read only for what may be a query of an earlier release.
+        if supports(job.wire, Feature.STAGE_INPUTS) or not any(s.description for s in job.stages):
+            return True
+        return not is_earlier_query(jobpack.parse(await self.pack(job.name), python=None).spec)
 
     async def pack(self, name: str) -> bytes:
         with translated_jobs(), translated(f"the functions of {name}"):

@@ -17,11 +17,12 @@ from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.jobs.plain_names import ask_for_full_name, instead_of_shorthand
-from peerdisco.client.jobs.traits import DATASET, OF_COLUMNS
+from peerdisco.client.jobs.traits import OF_COLUMNS
 from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
 from peerdisco.messages import EARLIER_MAX, WIRE, ErrorKind, JobSpec, Reuse, StageSpec
 from peerdisco.spec.auto_labels import label_count
+from peerdisco.spec.earlier_queries import is_earlier_query
 from peerdisco.spec.wire_versions import Feature, outputs_wire
 from peerdisco_common.display import moment
 from peerdisco_common.rest.jobs import JobState, JobView
@@ -61,7 +62,7 @@ class ResumedJob:
         taken = [n for n, one in enumerate(self.spec.stages[:count]) if one.name in self._finished]
         if not taken:
             return spec
-        if _is_earlier_query(self.spec):
+        if is_earlier_query(self.spec):
             warn(f"no task of job {self.spec.name} is kept, since {EARLIER_QUERY}")
             return spec
         if misfit := next(_misfits(self.spec, spec, count, taken), ""):
@@ -116,12 +117,8 @@ def obstacle_of(cluster: Cluster, view: JobView) -> str:
     if may_be_query and not view.resume_obstacle:
         with suppress(Refused):
             spec = jobpack.parse(cluster.job_pack(view.name), python=None).spec
-            return EARLIER_QUERY if _is_earlier_query(spec) else ""
+            return EARLIER_QUERY if is_earlier_query(spec) else ""
     return view.resume_obstacle
-
-
-def _is_earlier_query(spec: JobSpec) -> bool:
-    return spec.wire < Feature.STAGE_INPUTS.since and DATASET in _traits(spec, 0)
 
 
 def _check_kept(view: JobView, spec: JobSpec) -> None:

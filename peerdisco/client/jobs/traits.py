@@ -17,6 +17,7 @@ from peerdisco.messages import JobSpec
 from peerdisco.program.bytecode import attributes_read, code_names, codes, may_use_argument
 from peerdisco.program.extras import STAGES
 from peerdisco.program.modules import own_modules_by_value
+from peerdisco.spec.earlier_queries import DATASET
 from peerdisco.spec.job_options import BYTES, is_total
 from peerdisco.spec.stage_inputs import may_read, read_later
 from peerdisco.spec.written_output import is_tag
@@ -24,7 +25,6 @@ from peerdisco.spec.written_output import is_tag
 HELPERS_MAX = 50
 """How many of a map's functions are searched for `Columns`, which must not be mixed with pairs."""
 HASH_BYTES = 8
-DATASET = "a dataset's SQL, types and tables"
 OF_COLUMNS = -1
 """The stage number of the traits, named `INPUT=COLUMN`, that give a partition column's type.
 

@@ -126,7 +126,9 @@ class Listing:
         found = {**names.live, **await self._summaries_of(page, names.live)}
         jobs = [found[name] for name in page if name in found]
         following = page[-1] if len(page) < len(names.ordered) else ""
-        return JobList(_by_time(jobs), names.whole and len(jobs) == len(page), following)
+        is_read = len(jobs) == len(page)
+        whole, has_all = names.whole and is_read, names.has_all and is_read
+        return JobList(_by_time(jobs), whole, following, has_all_names=has_all)
 
     async def search(
         self,

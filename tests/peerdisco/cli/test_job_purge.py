@@ -17,6 +17,7 @@ from peerdisco import DDFS, Job, JobError, connect, result_iterator
 from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.coordination import JobPhase, JobSummary
 from peerdisco.coordination.catalog.archive import Archive
+from peerdisco.coordination.catalog.job_records import JobRecords
 from peerdisco.coordination.catalog.listing import Listing
 from peerdisco.coordination.retention import Limits, expired
 from peerdisco.coordination.state.messages import JobSummaries
@@ -362,9 +363,9 @@ def test_a_node_sweeps_by_itself():
         node.close()
 
 
-def test_a_job_that_is_being_submitted_does_not_hold_up_retention(jobs, monkeypatch):
-    jobs.ready("old")
-    jobs.cluster.set_retention(max_age_s=1e-3)
+def test_a_job_that_is_being_submitted_holds_up_no_purge(run, jobs, monkeypatch):
+    for name in ("old", "first", "second"):
+        jobs.ready(name)
     reports = Listing._reports
 
     async def with_a_new_job(listing, **options):
@@ -376,6 +377,11 @@ def test_a_job_that_is_being_submitted_does_not_hold_up_retention(jobs, monkeypa
 
     monkeypatch.setattr(Listing, "_reports", with_a_new_job)
     monkeypatch.setattr(Listing, "_drop_purged", keep)
+    assert not run("job", "list").stderr
+    assert "none was purged" in run("job", "purge", "--state", "running").stderr
+    assert ["first"] == plain(run("job", "purge", "f*", "none*"))
+    assert ["second"] == plain(run("job", "purge", "s*", "--state", "done"))
+    jobs.cluster.set_retention(max_age_s=1e-3)
     assert 1 == jobs.sweep().purged
 
 
@@ -383,6 +389,8 @@ def test_jobs_are_purged_together_or_one_by_one_by_an_earlier_release(jobs):
     names = [jobs.ready(name) for name in ("one", "two", "three")]
     jobs.cluster.append(f"disco:job:oob:{names[0]}", [["raw://a"]])
     jobs.cluster.purge_all([*names[:2], names[0], *(f"unknown@1:2:{n}" for n in range(70))])
+    with pytest.raises(TypeError, match="a list of names"):
+        jobs.cluster.purge_all(names[2])
     assert ["three"] == jobs.names()
     assert (f"disco:job:{names[2]}",) == jobs.cluster.tags(prefix="disco:").names
     api = jobs.node.node.api
@@ -398,8 +406,9 @@ def test_uploads_without_a_job_are_deleted_by_the_second_check(jobs, tmp_path):
     kept = f"disco:input:{jobs.ready('kept', inputs=[str(tmp_path / 'text')])}"
     stray, growing = "disco:input:never@1:2:3", "disco:input:later@1:2:3"
     uploads = StrayUploads(jobs.retention._ports, interval_s=0.0)
-    jobs.cluster.append(stray, [["raw://a"]])
-    for left in ({kept, stray, growing}, {kept, growing}):
+    for tag in (stray, own := "disco:input:weather"):
+        jobs.cluster.append(tag, [["raw://a"]])
+    for left in ({kept, own, stray, growing}, {kept, own, growing}):
         jobs.cluster.append(growing, [["raw://a"]])
         jobs.node.do(uploads.sweep)
         assert left == set(jobs.cluster.tags(prefix="disco:input:").names)
@@ -446,3 +455,32 @@ def test_a_purged_name_is_refused_until_it_is_forgotten_and_then_is_a_new_job(mo
         monkeypatch.setattr("peerdisco.joining.layout_group.lacks_forgetting", lambda _: True)
         assert not nodes[0].do(layout_group.can_forget)
         assert "upgrade these nodes" in nodes[0].do(layout_group.change, again)
+
+
+@pytest.mark.parametrize(("is_restored", "left"), [(False, 0), (True, 1)])
+def test_a_purge_clears_the_parts_of_a_forgotten_job_unless_it_may_be_foreign(
+    jobs, tmp_path, monkeypatch, is_restored, left
+):
+    pytest.importorskip("fsspec")
+    options = {"output": tmp_path.as_uri(), "output_format": "csv", "retries": 0, "max_cores": 1}
+
+    def number(line, params):
+        yield int(line), 1
+
+    def failed(**more):
+        job = jobs.start("parts", ["raw://1", "raw://x"], map=number, **options, **more)
+        assert job.exception()
+        return jobs.archived(job)
+
+    first = failed()
+    second = failed(resume=first)
+    jobs.cluster.purge(first)
+    assert 1 == len(list(tmp_path.glob("_temporary/*/*")))
+    read, missing = JobRecords.read, (first, second) if is_restored else (first,)
+
+    async def read_but_missing(records, job):
+        return None if job in missing else await read(records, job)
+
+    monkeypatch.setattr(JobRecords, "read", read_but_missing)
+    jobs.cluster.purge(second)
+    assert left == len(list(tmp_path.glob("_temporary/*/*")))

@@ -196,7 +196,7 @@ class JobPages:
             return False
         try:
             async with asyncio.timeout(DETAILS_TIMEOUT_S):
-                return bool(await self._views.jobs.resumable_stages(job.name))
+                return await self._views.jobs.can_resume(job)
         except (ApiError, OSError):
             return True
 
