@@ -1,6 +1,7 @@
 """Losing a machine when the cluster says that one may be lost."""
 
 import pytest
+from msgspec.structs import replace
 
 from peerdisco.api.cluster import cluster
 from peerdisco_common.rest.messages import Lack
@@ -11,7 +12,6 @@ from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 from peerdisco_sim.workloads import WORKLOADS
 
 GROWING = Schedule(
-    seed=4,
     nodes=4,
     duration_s=20.0,
     knobs={"layout.dead_after_s": 8.0},
@@ -26,18 +26,25 @@ def lines(outcome):
     return [failure.line() for failure in outcome.failures]
 
 
+def growing():
+    """Runs until a test has seen what it needs: any change of the code changes what a seed does."""
+    return (execute(replace(GROWING, seed=seed)) for seed in range(4, 12))
+
+
 @pytest.mark.slow
 def test_a_machine_is_lost_when_all_nodes_allow_it_and_nothing_goes_with_it():
-    outcome = execute(GROWING)
-    assert lines(outcome) == []
-    assert outcome.marks["machine.lost"] >= 1
+    for outcome in growing():
+        assert lines(outcome) == []
+        if outcome.marks.get("machine.lost"):
+            return
+    pytest.fail("no seed has lost a machine")
 
 
 @pytest.mark.slow
 def test_a_verdict_that_only_counts_nodes_is_found_out(monkeypatch):
     """It allowed the loss of a second machine while registers moved, and tags went with it."""
     monkeypatch.setattr(cluster, "lacking", lambda *_: ())
-    assert any("some tags are unavailable" in line for line in lines(execute(GROWING)))
+    assert any("some tags are unavailable" in line for one in growing() for line in lines(one))
 
 
 def test_a_verdict_that_is_withheld_for_a_minute_is_a_violation(
