@@ -12,7 +12,7 @@ from peerdisco.coordination.state.messages import (
     Event,
     JobHandle,
     JobStatus,
-    JobSummary,
+    ListedJob,
     RunningAttempt,
     StageStatus,
 )
@@ -30,7 +30,7 @@ __all__ = [
     "Ports",
     "JobHandle",
     "JobStatus",
-    "JobSummary",
+    "ListedJob",
     "ArchivedJob",
     "JobPhase",
     "StageStatus",

@@ -41,7 +41,7 @@ from peerdisco.coordination.state.messages import (
     JobRequest,
     JobStatus,
     JobSummaries,
-    JobSummary,
+    ListedJob,
     Over,
     RecordState,
     Response,
@@ -435,7 +435,7 @@ class JobGroups:
         shown = [self._shown(hosted) for hosted in self._hosted.values()]
         jobs = [job_summary(status) for status in shown if status]
         unopened = (name.removeprefix(PREFIX) for name in self._waiting)
-        jobs += [JobSummary(job, "", JobPhase.ACTIVE, 0.0) for job in unopened]
+        jobs += [ListedJob(job, "", JobPhase.ACTIVE, 0.0) for job in unopened]
         voterless = self.voterless.summaries()
         changes = self.changes.report(asyncio.get_running_loop().time())
         return JobSummaries((*jobs, *voterless.jobs), voterless.whole, changes)

@@ -20,7 +20,7 @@ from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.needed import Needed
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.coordination.state.messages import JobSummary
+from peerdisco.coordination.state.messages import ListedJob
 from peerdisco.coordination.stray_uploads import StrayUploads
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.display import moment
@@ -213,8 +213,8 @@ class Retention:
         if notices := self._wrong_clocks():
             raise _Postponed(" ".join(notices))
 
-    async def _ended(self) -> list[JobSummary]:
-        jobs: list[JobSummary] = []
+    async def _ended(self) -> list[ListedJob]:
+        jobs: list[ListedJob] = []
         after = ""
         while True:
             page = await self._jobs.listing.search(
@@ -249,7 +249,7 @@ class Retention:
 
 
 def expired(
-    ended: Sequence[JobSummary], limits: Limits, now: float, grace_s: float
+    ended: Sequence[ListedJob], limits: Limits, now: float, grace_s: float
 ) -> dict[str, str]:
     """The ended jobs that exceed a limit, newest first, each with the reason."""
     # The clocks of a job's coordinator and of its client must both say that it is old.

@@ -24,7 +24,7 @@ from peerdisco.coordination.state.messages import (
     JobRecord,
     JobStatus,
     JobSummaries,
-    JobSummary,
+    ListedJob,
     Over,
     RecordState,
 )
@@ -64,7 +64,7 @@ class VoterlessJobs:
     def summaries(self) -> JobSummaries:
         """What the records say about the jobs without voters."""
         jobs = (
-            JobSummary(job, record.owner, JobPhase.ACTIVE, record.submitted, is_voterless=True)
+            ListedJob(job, record.owner, JobPhase.ACTIVE, record.submitted, is_voterless=True)
             for job, record in self._found().items()
         )
         return JobSummaries(tuple(jobs), whole=self._active.is_complete)

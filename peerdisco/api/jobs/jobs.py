@@ -17,8 +17,8 @@ from peerdisco.coordination import (
     JobPhase,
     JobRefused,
     JobStatus,
-    JobSummary,
     JobUnreachable,
+    ListedJob,
     NoNodeFits,
     NoSuchJob,
     StageStatus,
@@ -44,6 +44,7 @@ from peerdisco_common.rest.jobs import (
     JobPage,
     JobResults,
     JobState,
+    JobSummary,
     JobView,
     Outcome,
     ResumableStages,
@@ -51,7 +52,6 @@ from peerdisco_common.rest.jobs import (
     Submitted,
     is_owner,
 )
-from peerdisco_common.rest.jobs import JobSummary as JobLine
 from peerdisco_common.rest.space import PURGES_MAX, JobNames
 from peerdisco_common.rest.tasks import TimingView
 from peerdisco_common.urls import SEGMENT
@@ -249,7 +249,7 @@ class JobsApi:
         if prefix and jobpack.NAME.fullmatch(prefix) is None:
             return JobPage(jobs=())
 
-        def matches(job: JobSummary) -> bool:
+        def matches(job: ListedJob) -> bool:
             return OUTCOMES[job.status] in outcomes and is_owner(owner, job.owner)
 
         with translated_jobs():
@@ -283,9 +283,9 @@ class JobsApi:
     async def active(self) -> Sequence[str]:
         return await self._directory.active()
 
-    async def all_jobs(self) -> Sequence[JobLine]:
+    async def all_jobs(self) -> Sequence[JobSummary]:
         """All jobs, newest first, for callers that need a complete list. Raises Unavailable."""
-        jobs: list[JobLine] = []
+        jobs: list[JobSummary] = []
         after = ""
         while True:
             for _ in range(PAGE_TRIES):
@@ -353,8 +353,8 @@ class JobsApi:
     def _name(self, node: str) -> str:
         return self._name_of(node) if node else ""
 
-    def _line(self, job: JobSummary, size: int, *, with_stages: bool) -> JobLine:
-        return JobLine(
+    def _line(self, job: ListedJob, size: int, *, with_stages: bool) -> JobSummary:
+        return JobSummary(
             name=job.name,
             owner=job.owner,
             state=STATES[job.status],

@@ -23,7 +23,7 @@ from peerdisco.coordination.catalog.known_names import KnownNames
 from peerdisco.coordination.catalog.quiet_nodes import NODES_MIN, QUIET, QuietNodes
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.scheduling.config import CoordinationConfig
-from peerdisco.coordination.state.messages import JobSummaries, JobSummary, RecordState
+from peerdisco.coordination.state.messages import JobSummaries, ListedJob, RecordState
 from peerdisco.coordination.state.view import job_summary
 from peerdisco_common.background import AT_ONCE_MAX, each, set_within
 from peerdisco_common.bounded import BoundedDict
@@ -62,7 +62,7 @@ class JobList:
         has_all_names: Like `whole`, but a job may lack its details, as while it is being submitted.
     """
 
-    jobs: Sequence[JobSummary]
+    jobs: Sequence[ListedJob]
     whole: bool
     next: str = ""
     unsearched: int = 0
@@ -74,7 +74,7 @@ class _Names:
     """Names of jobs, newest first, and the summaries of those that are not archived."""
 
     ordered: list[str]
-    live: Mapping[str, JobSummary]
+    live: Mapping[str, ListedJob]
     whole: bool
     has_all: bool
 
@@ -87,7 +87,7 @@ class Listing:
         self._archive = archive
         self._config = config
         self._job_records = JobRecords(ports.registers, config.wire)
-        self._summaries: BoundedDict[str, JobSummary] = BoundedDict(config.summaries_cached_max)
+        self._summaries: BoundedDict[str, ListedJob] = BoundedDict(config.summaries_cached_max)
         self._sizes: BoundedDict[str, int] = BoundedDict(config.summaries_cached_max)
         self._failed_at: BoundedDict[str, float] = BoundedDict(WANTED_MAX)
         self._known_names = KnownNames()
@@ -132,7 +132,7 @@ class Listing:
 
     async def search(
         self,
-        matches: Callable[[JobSummary], bool],
+        matches: Callable[[ListedJob], bool],
         prefix: str = "",
         *,
         text: str = "",
@@ -151,7 +151,7 @@ class Listing:
         rejected = self._rejected.setdefault(periodic_as, {}) if is_periodic else {}
         if rejected:
             names = replace(names, ordered=[one for one in names.ordered if one not in rejected])
-        jobs: list[JobSummary] = []
+        jobs: list[ListedJob] = []
         is_read, deadline, asked_until = True, loop.time() + wait_s, 0
 
         def page(following: str = "", unsearched: int = 0) -> JobList:
@@ -194,7 +194,7 @@ class Listing:
         self._summaries.pop(name, None)
         self._sizes.pop(name, None)
 
-    async def live(self) -> tuple[Sequence[JobSummary], bool]:
+    async def live(self) -> tuple[Sequence[ListedJob], bool]:
         """The jobs that are not archived, and whether the list is complete.
 
         Voters report jobs that have no coordinator; after a restart they may lack the start time.
@@ -248,7 +248,7 @@ class Listing:
             ordered = [name for name in ordered if text in name.lower()]
         return _Names(ordered, live, whole and _are_detailed(jobs), whole)
 
-    async def _followed(self) -> tuple[Sequence[JobSummary], bool]:
+    async def _followed(self) -> tuple[Sequence[ListedJob], bool]:
         """The jobs that are not archived, as `_merged` gives them; also updates the known names."""
         now, known = asyncio.get_running_loop().time, self._known_names
         async with self._periodic:
@@ -273,7 +273,7 @@ class Listing:
         await asyncio.sleep(0)
         return [key[-1] for key in sorted(keys)], is_whole
 
-    async def _drop_purged(self, live: dict[str, JobSummary]) -> None:
+    async def _drop_purged(self, live: dict[str, ListedJob]) -> None:
         """Remove purged jobs, which a node reports until it has deleted their groups."""
 
         async def check(name: str) -> None:
@@ -287,7 +287,7 @@ class Listing:
             async with asyncio.timeout(RECORDS_TIMEOUT_S):
                 await each(doubtful, check)
 
-    def _known(self, name: str, names: _Names) -> JobSummary | None:
+    def _known(self, name: str, names: _Names) -> ListedJob | None:
         return names.live.get(name) or self._summaries.use(name)
 
     def _has_failed(self, name: str) -> bool:
@@ -309,8 +309,8 @@ class Listing:
             await self._read_first(name)
 
     async def _summaries_of(
-        self, names: Sequence[str], live: Mapping[str, JobSummary]
-    ) -> dict[str, JobSummary]:
+        self, names: Sequence[str], live: Mapping[str, ListedJob]
+    ) -> dict[str, ListedJob]:
         """The summaries of the archived jobs that can be read within `list_timeout_s`."""
         # A local copy is needed: new summaries may evict others of this list from the cache.
         known = {name: self._summaries[name] for name in names if name in self._summaries}
@@ -325,7 +325,7 @@ class Listing:
                 await each(unread, summarise)
         return known
 
-    async def _summarise(self, name: str) -> JobSummary | None:
+    async def _summarise(self, name: str) -> ListedJob | None:
         try:
             job = await self._archive.read(name)
         except (LookupError, BadMessage) as error:
@@ -409,21 +409,21 @@ class _Reader:
             self._progressed = asyncio.Event()
 
 
-def _merged(responses: Sequence[JobSummaries]) -> tuple[Sequence[JobSummary], bool]:
+def _merged(responses: Sequence[JobSummaries]) -> tuple[Sequence[ListedJob], bool]:
     """Pick the best report of each job; also return whether all nodes have reported all."""
     found = sorted((job for response in responses for job in response.jobs), key=_completeness)
     known = {job.name: job for job in found}.values()
     return list(known), all(response.whole for response in responses)
 
 
-def _are_detailed(jobs: Sequence[JobSummary]) -> bool:
+def _are_detailed(jobs: Sequence[ListedJob]) -> bool:
     return all(job.coordinator or job.submitted or job.is_voterless for job in jobs)
 
 
-def _by_time(jobs: Sequence[JobSummary]) -> list[JobSummary]:
+def _by_time(jobs: Sequence[ListedJob]) -> list[ListedJob]:
     return sorted(jobs, key=lambda job: (-job.submitted, job.name))
 
 
-def _completeness(job: JobSummary) -> tuple[bool, bool, bool]:
+def _completeness(job: ListedJob) -> tuple[bool, bool, bool]:
     """Sort key for the reports of one job: the best last."""
     return job.coordinator != "", job.tasks > 0, job.submitted > 0 or job.is_voterless

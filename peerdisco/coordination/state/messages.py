@@ -608,7 +608,7 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
     has_ended: bool = False
 
 
-class JobSummary(Message, frozen=True, array_like=True, gc=False):
+class ListedJob(Message, frozen=True, array_like=True, gc=False):
     """One line in a list of jobs. A voterless job has only what its record says.
 
     Attributes:
@@ -648,6 +648,6 @@ class JobSummaries(Message, frozen=True, array_like=True):
         changes: Jobs that the node just archived or purged (`known_names.py`); None if unknown.
     """
 
-    jobs: tuple[JobSummary, ...] = ()
+    jobs: tuple[ListedJob, ...] = ()
     whole: bool = True
     changes: tuple[JobChange, ...] | None = None

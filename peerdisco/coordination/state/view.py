@@ -15,7 +15,7 @@ from peerdisco.coordination.state.messages import (
     DoneBatches,
     Event,
     JobStatus,
-    JobSummary,
+    ListedJob,
     ResultSource,
     RunningAttempt,
     StageStatus,
@@ -109,12 +109,12 @@ def _active(status: JobStatus) -> JobStatus:
     return replace(status, status=JobPhase.ACTIVE, ended=0.0, results=(), sources=())
 
 
-def job_summary(status: JobStatus) -> JobSummary:
+def job_summary(status: JobStatus) -> ListedJob:
     """Summarise a job's status for a list of jobs."""
     counts = [stage.pending + stage.waiting + stage.running for stage in status.stages]
     done = sum(stage.done for stage in status.stages)
     has_items = status.items > 0
-    return JobSummary(
+    return ListedJob(
         name=status.name,
         owner=status.owner,
         status=status.status,

@@ -9,7 +9,7 @@ import pytest
 from peerdisco import jobpack
 from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.client.names import unique_job_name
-from peerdisco.coordination import JobPhase, JobStatus, JobSummary
+from peerdisco.coordination import JobPhase, JobStatus, ListedJob
 from peerdisco.coordination.catalog.listing import JobList
 from peerdisco.coordination.state.messages import Event
 from peerdisco.messages import Grouping, JobSpec, StageSpec
@@ -150,7 +150,7 @@ class FakeDirectory:
         return {}
 
     async def page(self, prefix, *, text, after, limit, is_periodic=False):
-        job = JobSummary(f"{prefix}@{after}", "me", JobPhase.KILLED, 1.0, coordinator="n1")
+        job = ListedJob(f"{prefix}@{after}", "me", JobPhase.KILLED, 1.0, coordinator="n1")
         return JobList([job][:limit], self.whole, job.name)
 
 

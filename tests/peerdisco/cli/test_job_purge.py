@@ -15,7 +15,7 @@ import pytest
 
 from peerdisco import DDFS, Job, JobError, connect, result_iterator
 from peerdisco.api.jobs.jobs import JobsApi
-from peerdisco.coordination import JobPhase, JobSummary
+from peerdisco.coordination import JobPhase, ListedJob
 from peerdisco.coordination.catalog.archive import Archive
 from peerdisco.coordination.catalog.job_records import JobRecords
 from peerdisco.coordination.catalog.listing import Listing
@@ -317,7 +317,7 @@ def test_nothing_is_purged_on_an_incomplete_list_or_a_wrong_clock(run, jobs, mon
 
 def test_a_job_is_old_only_by_the_clocks_of_its_coordinator_and_its_client():
     now = 0x705 * 10**6
-    ended = [JobSummary(name, "", JobPhase.READY, 1.0, 2.0) for name in ("a@705:0:0", "b@1:0:0")]
+    ended = [ListedJob(name, "", JobPhase.READY, 1.0, 2.0) for name in ("a@705:0:0", "b@1:0:0")]
     assert ["b@1:0:0"] == list(expired(ended, Limits(DAY_S), now, 0))
 
 
@@ -369,7 +369,7 @@ def test_a_job_that_is_being_submitted_holds_up_no_purge(run, jobs, monkeypatch)
     reports = Listing._reports
 
     async def with_a_new_job(listing, **options):
-        new = JobSummary("new@1:2:3", "", JobPhase.ACTIVE, 0.0)
+        new = ListedJob("new@1:2:3", "", JobPhase.ACTIVE, 0.0)
         return [*await reports(listing, **options), JobSummaries((new,))]
 
     async def keep(*_):

@@ -132,7 +132,7 @@ GOLDEN: list[tuple[object, str]] = [
         "84818a636a40316462332d7000636d617000010081868169626c6f623a62332d31000a20026002f48103f4f4",
     ),
     (
-        m.JobSummaries((m.JobSummary("j@1", "me", f.JobPhase.ACTIVE, 1.0),)),
+        m.JobSummaries((m.ListedJob("j@1", "me", f.JobPhase.ACTIVE, 1.0),)),
         "818188636a4031626d6566616374697665fb3ff0000000000000fb0000000000000000600000",
     ),
 ]
