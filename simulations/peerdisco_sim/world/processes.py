@@ -106,6 +106,11 @@ class SimProcesses:
         self._draws = node.world.stream(node.name, "workers")
         self._next_pid = _FIRST_PID
 
+    @property
+    def started(self) -> range:
+        """The process ids of all workers so far, also of those that have ended."""
+        return range(_FIRST_PID + 1, self._next_pid + 1)
+
     async def prepare(self) -> None:
         pass
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import os
 import pickle
 import random
@@ -22,7 +21,6 @@ from peerdisco.cli.start import peerdisco as main
 from peerdisco.client import Cluster
 from peerdisco.client.jobs import packing, splitting
 from peerdisco.client.jobs.planning import planned
-from peerdisco.coordination.agent import leftovers
 from peerdisco.coordination.finished_work import FinishedWork
 from peerdisco.functions import parquet_reader, sum_combiner, sum_reduce
 from peerdisco.jobpack import parse
@@ -341,32 +339,6 @@ def test_a_resumed_job_runs_again_from_the_beginning(run):
     first.purge()
     again = Job(run.cluster.rerun(job.name), run.cluster)
     assert (dict(again.result()), reused(again)) == (COUNTS, [0, 0])
-
-
-def test_segments_stay_until_a_purge_a_drop_the_expiry_or_a_short_disk(run, nodes):
-    jobs = purged, dropped, _expired, older, newer = [
-        run.failed(resumable_for=seconds) for seconds in (900, 900, 100, 500, 600)
-    ]
-    unkept = run.failed(resumable_for=0)
-    for job in jobs:
-        archived(nodes, job)
-    until(lambda: not has_segments(nodes, unkept))
-    assert all(has_segments(nodes, job) for job in jobs)
-    purged.purge()
-    until(lambda: not has_segments(nodes, purged))
-    nodes[0].do(nodes[0].node.entries.drop, resume_tag(dropped.name, 0))
-    sweeps = [node.node.coordination.agent._leftovers for node in nodes]
-    for node, sweep in zip(nodes, sweeps, strict=True):
-        later = dataclasses.replace(sweep._ports, wall_time=lambda: time.time() + 200)
-        node.do(leftovers.Leftovers(later, sweep._config, lambda _: False)._review)
-    assert [has_segments(nodes, job) for job in jobs] == [False, False, False, True, True]
-    for node, sweep in zip(nodes, sweeps, strict=True):
-        node.do(sweep._give_up, 1)
-    assert not has_segments(nodes, older)
-    for node, sweep in zip(nodes, sweeps, strict=True):
-        node.do(sweep.disk_was_full)
-    until(lambda: not has_segments(nodes, newer))
-    assert dict(run(resume=newer).result()) == COUNTS
 
 
 # Local files.

@@ -470,7 +470,7 @@ class LossyPeers(Peers):
     def __init__(self, node):
         super().__init__(
             node.name,
-            _Trusting(node.name),
+            Trusting(node.name),
             lambda peer: (node.world.machine(peer).ip, PORT),
             lambda peer, frame: node.groups.receive(peer, frame),
             lambda peer: node.groups.link_lost(peer),
@@ -524,7 +524,7 @@ class RecordedGroups(Groups):
         return super()._admit(name, recovered, machine)
 
 
-class _Trusting:
+class Trusting:
     """A `TransportSecurity` that believes the name that a caller gives, so names can be ids."""
 
     def __init__(self, me):

@@ -1,328 +1,186 @@
-"""Nodes without a network: a real disk each, workers in this process, and the real storage."""
+"""Runners without a coordinator, on the simulator's machines and in its virtual time.
 
-from __future__ import annotations
+The test hands out the assignments. Storage and peer transport are the product's. All nodes share
+the test's event loop, so it can await any of their parts.
+"""
 
 import asyncio
 import io
-import os
-import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, redirect_stdout, suppress
+from collections import Counter
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from types import SimpleNamespace
 
 import pytest
+from aiohttp import web
 
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
 from peerdisco.execution import ExecutionConfig, JobServices, Runner
-from peerdisco.host.storage.disk import HostDisk
-from peerdisco.machine import NoEnvironments, SameInstallation
 from peerdisco.messages import Assignment, Finished, Grouping, JobSpec, StageSpec
+from peerdisco.peers import Peers
 from peerdisco.spec.moves import MoversConfig
-from peerdisco.worker.local_files import LocalFiles
-from peerdisco.worker.messages import waits_for_node
 from peerdisco.worker.service import Service
+from peerdisco_common.codec import encode
 from peerdisco_common.urls import blob_id
-from peerdisco_sim.world.movers import READ, MoverFaults, SimMovers
-from tests.dht_storage.conftest import CONFIG, Cluster
+from peerdisco_dht import AddNodes, LayoutMachine, Site, Storage, StorageNode
+from peerdisco_sim.world.machine import sim_machine
+from peerdisco_sim.world.node import SimNode
+from tests.peerdisco.coordination.world import STORAGE_NODE, ClientLoop, Trusting
+from tests.simulated import bury, frozen_heap  # noqa: F401 - a fixture
 
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 
 
-class Ddfs:
-    """The real storage. A node that runs no tasks has all replicas; the others have caches."""
-
-    def __init__(self):
-        self._cluster = Cluster(1, CONFIG)
-
-    @asynccontextmanager
-    async def running(self):
-        self._cluster.start("n0")
-        self._cluster.add(0)
-        await self._cluster[0].storage.wait_started()
-        self.blobs = self._cluster[0].storage.blobs
-        try:
-            yield self
-        finally:
-            for node in list(self._cluster.network.up.values()):
-                await self._cluster.crash(node.name)
-
-    async def join(self, name, disk):
-        """Start the storage of a node on its disk; returns its `Blobs`."""
-        storage = self._cluster.start(name, disk).storage
-        storage.adopt(self._cluster.layout)
-        await storage.wait_started()
-        return storage.blobs
-
-    async def add(self, data):
-        """Store a blob on the node with the replicas; returns its id."""
-        return (await self.blobs.put_bytes(data)).id
-
-    async def read(self, url):
-        return await self.blobs.read(blob_id(url), limit_bytes=1 << 30)
-
-    async def disown(self, *owners):
-        await self.blobs.disown(owners)
-
-    async def go_down(self):
-        """Crash the node with the replicas."""
-        await self._cluster.crash("n0")
-
-    @property
-    def fetches(self):
-        """How often a node has fetched a blob from another one."""
-        return self._cluster.network.calls.get("dht/blob/get", 0)
+def pytest_asyncio_loop_factories(item):
+    is_real = item.path.name == "test_real_workers.py"
+    return {"real": asyncio.new_event_loop} if is_real else {"simulated": ClientLoop}
 
 
-class Network:
-    """Peer streams that can be cut after some bytes, or be refused."""
-
-    def __init__(self):
-        self.handlers: dict[tuple[str, str], Callable[[str, bytes], AsyncIterator[bytes]]] = {}
-        self.called: dict[tuple[str, str], Callable[[str, bytes], Awaitable[bytes]]] = {}
-        self.calls = 0
-        self.cuts: list[int] = []
-        self.refused: set[str] = set()
-        self.fetches = 0
-
-    def of(self, me):
-        return Peer(self, me)
+def pytest_runtest_logfinish():
+    bury()
 
 
-class Peer:
-    """One node's `Rpc`."""
+def new_machine(name="one"):
+    return sim_machine(SimNode(asyncio.get_running_loop().world, name), Service)
 
-    def __init__(self, network, me):
-        self._network = network
-        self.me = me
 
-    @asynccontextmanager
-    async def fetch(self, peer, method, body, *, timeout):
-        self._network.fetches += method != READ
-        if peer in self._network.refused or (peer, method) not in self._network.handlers:
-            raise ConnectionRefusedError(f"{peer} refused")
-        pieces = self._network.handlers[peer, method](self.me, body)
-        yield self._cut(pieces, self._network.cuts.pop(0) if self._network.cuts else None)
+class WatchedPeers(Peers):
+    """Counts what a node asks of others, and breaks off its responses as `Runners.cuts` says."""
 
-    async def _cut(self, pieces, after):
-        """In other pieces than they were sent: the network keeps no borders."""
-        sent = 0
-        async for piece in pieces:
-            step = max(7, len(piece) // 20)
-            for start in range(0, len(piece), step):
-                if after is not None and sent >= after:
-                    raise ConnectionResetError("cut")
-                part = piece[start : start + step]
-                sent += len(part)
-                yield part
+    def __init__(self, world, name, machine):
+        self.world = world
+        super().__init__(
+            name,
+            Trusting(name),
+            world.addresses.get,
+            lambda *_: None,
+            lambda _: None,
+            movers=lambda peers: machine.movers(peers, world.movers),
+        )
 
-    async def call(self, peer, method, body, *, timeout):
-        self._network.calls += 1
-        if peer in self._network.refused or (peer, method) not in self._network.called:
-            raise ConnectionRefusedError(f"{peer} refused")
-        async with asyncio.timeout(timeout):
-            return await self._network.called[peer, method](self.me, body)
+    def call(self, peer, method, body, *, timeout):
+        self.world.asked[method] += 1
+        return super().call(peer, method, body, timeout=timeout)
 
-    def serve(self, method, handler):
-        self._network.called[self.me, method] = handler
+    def fetch(self, peer, method, body, *, timeout):
+        self.world.asked[method] += 1
+        return super().fetch(peer, method, body, timeout=timeout)
 
     def serve_fetch(self, method, handler):
-        self._network.handlers[self.me, method] = handler
+        async def cut(peer, body):
+            left = self.world.cuts.pop(0) if self.world.cuts else 1 << 60
+            async with aclosing(handler(peer, body)) as pieces:
+                async for piece in pieces:
+                    yield piece[:left]
+                    if (left := left - len(piece)) < 0:
+                        await asyncio.sleep(0.01)  # a reset would overtake the bytes before it
+                        raise ConnectionResetError("cut")
+
+        super().serve_fetch(method, cut)
 
 
-class LocalProcess:
-    """A worker in this process; a test may make it die amid its next task."""
+class Runners:
+    """Nodes, and the job to run on them. Only `ddfs` has replicas; the others have caches.
 
-    def __init__(self, service, pid):
-        self._service = service
-        self._frames: Iterator[bytes] = iter(())
-        self._ended = asyncio.Event()
-        self.status = 0
-        self.pid = pid
-        self.dies = False
-        self.stalls = False
-        self.starves = False
-        self.busy = False
-        self.began = False
-        self._is_asking, self._respond = False, None
+    Attributes:
+        asked: How often each method of a peer was called.
+        cuts: After how many bytes the next streams break.
+    """
 
-    async def send(self, frame, output):
-        if self._ended.is_set():
-            raise ConnectionError("ended")
-        self._output = output
-        if self._is_asking:
-            self._respond = frame
-            return
-        self.busy, self.began = True, False
-        self._frames = self._service.handle(frame)
+    def __init__(self, stack):
+        self.stack, self.addresses, self.movers = stack, {}, MoversConfig()
+        self.asked, self.cuts, self.mover_crashes, self.attempts = Counter(), [], 0.0, 0
+        self.layouts = LayoutMachine(lambda _: None)
+        self.layouts.apply(0, encode(AddNodes((StorageNode(STORAGE_NODE),))))
 
-    async def receive(self):
-        await asyncio.sleep(0)
-        if self.stalls:
-            await self._ended.wait()
-        if self.dies and self.began:
-            self._output.write(b"last words\n")
-            self.kill()
-        self.began = True
-        if self._ended.is_set():
-            return None
-        with redirect_stdout(io.StringIO()) as printed:
-            frame = self._frames.send(self._respond) if self._respond else next(self._frames)
-        self._respond, self._is_asking = None, waits_for_node(frame)
-        self._output.write(printed.getvalue().encode())
-        return frame
-
-    def kill(self):
-        if not self._ended.is_set():
-            self.status = -9
-            self._ended.set()
-
-    @property
-    def alive(self):
-        return not self._ended.is_set()
-
-    async def wait(self):
-        await self._ended.wait()
-        return self.status
-
-    def ran_out_of_memory(self):
-        return self.starves
-
-
-class LocalProcesses:
-    """Starts workers in this process."""
-
-    def __init__(self, root):
-        self._root = root
-        self.started: list[LocalProcess] = []
-        self.broken = False
-        self.stillborn = False
-        self.prepared = False
-
-    async def prepare(self):
-        self.prepared = True
-
-    def forget(self, pack):
-        pass
-
-    async def close(self):
-        pass
-
-    async def start_worker(self, pack, path, variables=()):
-        if self.broken:
-            raise OSError("no more processes")
-        process = LocalProcess(Service(LocalFiles(self._root)), 1000 + len(self.started))
-        self.started.append(process)
-        if self.stillborn:
-            process.kill()
-        return process
-
-    @property
-    def alive(self):
-        return sum(process.alive for process in self.started)
-
-
-class Node:
-    """A runner, with the machine and the services that it uses; tests may replace those."""
-
-    environments, installation, installer, build = NoEnvironments(), SameInstallation(), "", ""
-    wall_time = float
-
-    def __init__(self, name, root, world):
-        root.mkdir()
-        self.root = root
-        self.id = name
-        self.disk = HostDisk(root)
-        self.processes = LocalProcesses(root)
-        self.rpc = world.network.of(name)
-        self.rpc.movers = SimMovers(self.disk, world.mover_faults, self.rpc, world.movers)
-
-    def new_runner(self, config):
+    async def start(self, name, machine=None, port=None, **settings):
+        """Start a node. A test may replace the services that its runner asks of coordination."""
+        machine = machine or new_machine(name)
+        self.addresses[name] = "127.0.0.1", 7000 + len(self.addresses) if port is None else port
+        rpc = WatchedPeers(self, name, machine)
+        stores = machine.open_store("log"), machine.open_store("index")
+        for store in stores:
+            self.stack.push_async_callback(store.close)
+        if self.mover_crashes:
+            rpc.movers.faults.crash = self.mover_crashes
+        members = SimpleNamespace(alive=lambda: sorted(self.addresses))
+        site = Site(name, *stores, machine.disk, rpc, members, machine.rng("dht"), machine.entropy)
+        storage = Storage(site, datagrams=None, owner_of=lambda *_: None)
+        storage.adopt(self.layouts.layout)
+        node = SimpleNamespace(id=name, rpc=rpc, blobs=storage.blobs, stack=AsyncExitStack())
+        node.disk, node.processes = machine.disk, machine.processes
+        node.side_result = node.find_bundle = nothing
         services = JobServices(
             lend=lambda *_: None,
-            side_result=lambda *args: self.side_result(*args),
-            more_inputs=lambda *args: self.more_inputs(*args),
-            logged_pack=self.nothing,
-            find_bundle=lambda *args: self.find_bundle(*args),
-            add_entries=lambda *args: self.add_entries(*args),
+            side_result=lambda *args: node.side_result(*args),
+            more_inputs=lambda *args: node.more_inputs(*args),
+            logged_pack=nothing,
+            find_bundle=lambda *args: node.find_bundle(*args),
+            add_entries=lambda *args: node.add_entries(*args),
         )
-        return Runner(self.id, f"host-{self.id}", self, self.blobs, self.rpc, services, config)
-
-    async def nothing(self, *_):
-        return None
-
-    side_result = find_bundle = nothing
-    memory_levels = tuple
-
-    def files(self):
-        """The files below its data directory, which may be changing, but those of the storage."""
-        paths = sorted(
-            os.path.relpath(os.path.join(folder, name), self.root)
-            for folder, _, names in os.walk(self.root)
-            for name in names
-        )
-        return [path for path in paths if not path.startswith("dht/")]
-
-
-class World:
-    """Nodes, blobs, and a job to run on them."""
-
-    def __init__(self, root, stack, ddfs):
-        self._root = root
-        self._stack = stack
-        self._attempts = 0
-        self._disks = []
-        self.ddfs = ddfs
-        self.network = Network()
-        self.movers, self.mover_faults = MoversConfig(), MoverFaults(random.Random(1).random)
-
-    async def start(self, name, **settings):
-        settings = {"fetch_pause_s": 0.001, "fetch_timeout_s": 5.0} | settings
-        node = Node(name, self._root / name, self)
-        self._disks.append(node.disk)
-        node.blobs = await self.ddfs.join(name, node.disk)
-        node.runner = node.new_runner(ExecutionConfig(**settings))
-        await self._stack.enter_async_context(serving(node.runner.serve()))
+        config = ExecutionConfig(**settings)
+        node.runner = Runner(name, f"host-{name}", machine, node.blobs, rpc, services, config)
+        await self.stack.enter_async_context(node.stack)
+        listening = rpc.listening(*self.addresses[name], web.RouteTableDef())
+        await node.stack.enter_async_context(listening)
+        for service in (node.runner.serve, storage.run):
+            await node.stack.enter_async_context(serving(service()))
+        await storage.wait_started()
         return node
 
-    def close(self):
-        for disk in self._disks:
-            disk.close()
+    async def stop(self, node):
+        await node.stack.aclose()
 
-    def pack_bytes(self, functions):
-        return jobpack.build(JobSpec("job@1", "ada@home", STAGES, (), 1, jobpack.PYTHON), functions)
+    async def add(self, data):
+        return (await self.ddfs.blobs.put_bytes(data)).id
+
+    async def read(self, url):
+        return await self.ddfs.blobs.read(blob_id(url), limit_bytes=1 << 30)
 
     async def pack(self, functions):
-        return await self.ddfs.add(self.pack_bytes(functions))
+        return await self.add(pack_of(functions))
 
-    def assignment(
-        self,
-        pack,
-        stage,
-        inputs,
-        *,
-        partitions=1,
-        label=0,
-        final=False,
-    ):
-        self._attempts += 1
-        return Assignment(
-            "job@1",
-            pack,
-            int(stage == "reduce"),
-            stage,
-            self._attempts,
-            self._attempts,
-            label,
-            tuple(inputs),
-            partitions,
-            final,
-        )
+    def assignment(self, pack, stage, inputs, *, partitions=1, label=0, final=False):
+        number = self.attempts = self.attempts + 1
+        place = int(stage == "reduce"), stage, number, number, label
+        return Assignment("job@1", pack, *place, tuple(inputs), partitions, final)
 
     async def results(self, outcome):
         """The records in the final blobs of an outcome."""
         assert isinstance(outcome, Finished), outcome
-        blobs = [await self.ddfs.read(output.url) for output in outcome.outputs]
+        blobs = [await self.read(output.url) for output in outcome.outputs]
         return [record for blob in blobs for record in read_records(io.BytesIO(blob))]
+
+
+async def nothing(*_):
+    return None
+
+
+def pack_of(functions):
+    return jobpack.build(JobSpec("job@1", "ada@home", STAGES, (), 1, jobpack.PYTHON), functions)
+
+
+def files_of(node):
+    """The paths on a node's disk, but those of the storage."""
+    paths = (path.lstrip("/") for path in node.disk.files.paths(""))
+    return [path for path in paths if not path.startswith("dht/")]
+
+
+def bytes_of(node, path):
+    """The content of a file. Changing it damages the file, under each of its names."""
+    return node.disk.files.open(path).data
+
+
+def alive(node):
+    """Of each process that a node has started, whether it still runs."""
+    return [pid in node.processes.running for pid in node.processes.started]
+
+
+async def until(condition):
+    """Wait for what sends no event: files that disappear, processes that start."""
+    async with asyncio.timeout(60):
+        while not condition():  # noqa: ASYNC110 - see above
+            await asyncio.sleep(0.01)
 
 
 @asynccontextmanager
@@ -338,11 +196,15 @@ async def serving(service):
 
 
 @pytest.fixture
-async def world(tmp_path):
+async def machine():
+    return new_machine()
+
+
+@pytest.fixture
+async def world():
     async with AsyncExitStack() as stack:
-        world = World(tmp_path, stack, Ddfs())
-        stack.callback(world.close)
-        await stack.enter_async_context(world.ddfs.running())
+        world = Runners(stack)
+        world.ddfs = await world.start(STORAGE_NODE)
         yield world
 
 
@@ -350,17 +212,5 @@ async def world(tmp_path):
 def any_way(request, world):
     """Lets outputs of any size take each of the ways that large ones can take."""
     world.movers = MoversConfig(bytes_min=1 << 40 if request.param == "streamed" else 1)
-    world.mover_faults.crash = 0.2 if request.param == "movers die" else 0.0
+    world.mover_crashes = 0.2 if request.param == "movers die" else 0.0
     return request.param
-
-
-@pytest.fixture
-def until():
-    """Wait for what sends no event: files that disappear, processes that start."""
-
-    async def wait(condition):
-        async with asyncio.timeout(20):
-            while not condition():  # noqa: ASYNC110 - see above
-                await asyncio.sleep(0.001)
-
-    return wait

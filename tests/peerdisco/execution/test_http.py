@@ -84,18 +84,13 @@ async def test_a_compressed_body_that_never_begins_is_an_error():
     assert await fetched(response(b"", "gzip")) == b""
 
 
-async def test_a_busy_server_gets_the_time_that_it_asks_for(monkeypatch):
-    sleep, waits = asyncio.sleep, []
-
-    async def noted(seconds):
-        waits.append(seconds)
-        await sleep(0)
-
-    monkeypatch.setattr(asyncio, "sleep", noted)
+async def test_a_busy_server_gets_the_time_that_it_asks_for():
+    clock = asyncio.get_running_loop().time
+    began = clock()
     day = "Tue, 01 Dec 2026 10:00"
     dated = busy(f"Date: {day}:00 GMT", f"Retry-After: {day}:30 GMT")
     assert await fetched(busy("Retry-After: 7"), dated, response(TEXT)) == TEXT
-    assert list(filter(None, waits)) == [7, 30]
+    assert clock() - began == pytest.approx(7 + 30, abs=0.1)
     with pytest.raises(OSError, match="429 Busy and asks to wait 3600 s"):
         await fetched(busy("Retry-After: 3600"))
     with pytest.raises(OSError, match="429 Busy and asks to wait 1 s"):

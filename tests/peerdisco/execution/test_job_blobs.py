@@ -1,17 +1,18 @@
 """The blobs of a job's items travel to a node once, and take a bounded part of its disk."""
 
 import asyncio
-import shutil
 from contextlib import asynccontextmanager
 
 import pytest
 
 from peerdisco.execution import ExecutionConfig
 from peerdisco.execution.job_blobs import JobBlobs
-from peerdisco.host.storage.disk import HostDisk
 from peerdisco_common.urls import blob_id, blob_url
 from peerdisco_dht.blobs.identity import chunk_list_of
-from tests.peerdisco.execution.conftest import Ddfs
+from tests.peerdisco.execution.conftest import (
+    bytes_of,
+    files_of,
+)
 
 A, B, C, D = (letter * 1000 for letter in (b"a", b"b", b"c", b"d"))
 
@@ -23,8 +24,8 @@ def url_of(data):
 class Node:
     """A node with room for two of these blobs, whose fetches can stall or break after a piece."""
 
-    def __init__(self, root, disk, ddfs, blobs):
-        self.root, self.ddfs, self.blobs = root, ddfs, blobs
+    def __init__(self, disk, blobs):
+        self.disk, self.blobs = disk, blobs
         self.copies = JobBlobs(disk, self, ExecutionConfig(shared_bytes_max=2500))
         self.local_path = self.blobs.local_path
         self.stalled = asyncio.Event()
@@ -52,41 +53,39 @@ class Node:
 
     async def read(self, *contents, job="job"):
         async with self.held(*contents, job=job) as paths:
-            found = {url: (self.root / path).read_bytes() for url, path in paths.items()}
+            found = {url: bytes_of(self, path) for url, path in paths.items()}
         assert {url_of(data): data for data in contents} == found
 
     def files(self):
-        return sorted(path.read_bytes() for path in self.root.glob("spool/**/*") if path.is_file())
+        return sorted(bytes_of(self, path) for path in files_of(self))
 
 
 @pytest.fixture
-async def node(tmp_path):
-    disk = HostDisk(tmp_path)
-    async with Ddfs().running() as ddfs:
-        for data in (A, B, C, D):
-            await ddfs.add(data)
-        yield Node(tmp_path, disk, ddfs, await ddfs.join("one", disk))
-    disk.close()
+async def node(world):
+    for data in (A, B, C, D):
+        await world.add(data)
+    one = await world.start("one")
+    return Node(one.disk, one.blobs)
 
 
-async def test_concurrent_and_later_attempts_share_one_fetch(node):
+async def test_concurrent_and_later_attempts_share_one_fetch(world, node):
     await asyncio.gather(*(node.read(A, B) for _ in range(5)))
     await node.read(B, A)
-    assert (2, [A, B]) == (node.ddfs.fetches, node.files())
+    assert (2, [A, B]) == (world.asked["dht/blob/get"], node.files())
 
 
-async def test_a_replica_is_read_where_it_is(node):
+async def test_a_replica_is_read_where_it_is(world, node):
     await node.blobs.put_bytes(A)
     await node.read(A)
-    assert (0, []) == (node.ddfs.fetches, node.files())
+    assert (0, []) == (world.asked["dht/blob/get"], node.files())
 
 
-async def test_the_least_recently_used_copy_makes_room(node):
+async def test_the_least_recently_used_copy_makes_room(world, node):
     for data in (A, B, A, C):
         await node.read(data)
     assert [A, C] == node.files()
     await node.read(B)
-    assert (4, [B, C]) == (node.ddfs.fetches, node.files())
+    assert (4, [B, C]) == (world.asked["dht/blob/get"], node.files())
 
 
 async def test_copies_in_use_stay_beyond_the_limit(node):
@@ -127,7 +126,7 @@ async def test_another_attempt_fetches_what_a_cancelled_one_had_begun(node):
 async def test_the_copies_of_a_job_that_is_over_take_no_room(node):
     await node.read(A, B, job="old")
     node.copies.forget("old")
-    shutil.rmtree(node.root / "spool" / "old")
+    await node.disk.remove_tree("spool/old")
     await node.read(C)
     await node.read(D)
     assert [C, D] == node.files()
@@ -135,8 +134,7 @@ async def test_the_copies_of_a_job_that_is_over_take_no_room(node):
 
 async def test_a_copy_whose_file_is_gone_is_fetched_again(node):
     await node.read(A, B)
-    for path in [path for path in node.root.rglob("*") if path.is_file()]:
-        path.unlink()
+    await node.disk.remove_tree("spool")
     await node.read(A)
     await node.read(B)
     assert [A, B] == node.files()

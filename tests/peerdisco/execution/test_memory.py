@@ -11,7 +11,6 @@ from peerdisco_sim.run.schedule import Place
 from peerdisco_sim.workloads.programs import add_up
 from peerdisco_sim.world.processes import computing
 from tests.peerdisco.joining.test_coming_and_going import scene  # noqa: F401 - a fixture
-from tests.simulated import frozen_heap  # noqa: F401 - a fixture
 
 MIB = 1 << 20
 SMALL = Place(slots=4, memory_bytes=4096 * MIB)

@@ -11,7 +11,13 @@ from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.persistent import Hold
 from peerdisco.execution.pool import WorkerPool
 from peerdisco.messages import GPU, Failed, Resources
-from tests.peerdisco.execution.test_pool import no_answer, request_of, started
+from tests.peerdisco.execution.conftest import (
+    alive,
+    nothing,
+    serving,
+    until,
+)
+from tests.peerdisco.execution.test_pool import request_of
 
 
 class Model:
@@ -25,99 +31,90 @@ class Broken(Model):
 
 
 @pytest.fixture
-async def node(world):
-    return await world.start("one")
-
-
-@pytest.fixture
-def run(world, node):
+def run(machine):
     """Runs a task of the job of that name, whose map is a `per_process`."""
     requests = {}
 
     async def run(pool, job, devices=(), *, stage=0, pack="", kind=Model, **resources):
         pack = pack or job
         if pack not in requests:
-            requests[pack] = request_of(node, world, pack, map=per_process(kind))
+            requests[pack] = request_of(machine, pack, map=per_process(kind))
         request = requests[pack]
         task = replace(request.assignment, job=job, stage=stage, resources=Resources(**resources))
         request = replace(request, assignment=task)
-        completed = await pool.execute(request, io.BytesIO(), no_answer, devices)
+        completed = await pool.execute(request, io.BytesIO(), nothing, devices)
         assert (kind is Broken) == isinstance(completed.outcome, Failed), completed
 
     return run
 
 
-async def test_it_takes_no_task_of_another_stage_or_job_even_with_the_same_pack(node, run):
-    pool = WorkerPool(node.processes, ExecutionConfig(slots=2, worker_tasks_max=1))
+async def test_it_takes_no_task_of_another_stage_or_job_even_with_the_same_pack(machine, run):
+    pool = WorkerPool(machine.processes, ExecutionConfig(slots=2, worker_tasks_max=1))
     for _ in range(2):
         await run(pool, "one")
         await run(pool, "one", stage=1)
         await run(pool, "other", pack="one")
-    assert [True] * 3 == started(node)
+    assert [True] * 3 == alive(machine)
     pool.end_stages("one", [0])
-    assert [False, True, True] == started(node)
+    assert [False, True, True] == alive(machine)
 
 
-async def test_it_survives_pauses_up_to_a_time_of_its_own(node, run, until):
-    pool = WorkerPool(node.processes, ExecutionConfig(worker_idle_s=0.001))
-    brief = WorkerPool(node.processes, ExecutionConfig(worker_idle_s=0.001, lasting_idle_s=0.02))
-    services = [asyncio.ensure_future(one.supervise()) for one in (pool, brief)]
-    await run(pool, "one")
-    await run(brief, "other")
-    await until(lambda: not brief.has_persistent("other"))
-    assert [True, False] == started(node)
-    for service in services:
-        service.cancel()
-    await asyncio.wait(services)
+async def test_it_survives_pauses_up_to_a_time_of_its_own(machine, run):
+    pool = WorkerPool(machine.processes, config := ExecutionConfig())
+    async with serving(pool.supervise()):
+        await run(pool, "one")
+        await asyncio.sleep(config.lasting_idle_s - 1)
+        assert [True] == alive(machine)
+        await until(lambda: not pool.has_persistent("one"))
+        assert [False] == alive(machine)
 
 
-async def test_none_is_started_ahead_after_a_failure(node, run):
-    pool = WorkerPool(node.processes, ExecutionConfig(slots=2))
-    service = asyncio.ensure_future(pool.supervise())
-    for _ in range(3):
-        await run(pool, "one", kind=Broken)
-    assert [False] * 3 == started(node)
-    service.cancel()
-    await asyncio.wait([service])
+async def test_none_is_started_ahead_after_a_failure(machine, run):
+    pool = WorkerPool(machine.processes, ExecutionConfig(slots=2))
+    async with serving(pool.supervise()):
+        for _ in range(3):
+            await run(pool, "one", kind=Broken)
+        await asyncio.sleep(1)
+        assert [False] * 3 == alive(machine)
 
 
-async def test_a_task_on_another_device_replaces_the_process(node, run):
-    pool = WorkerPool(node.processes, ExecutionConfig(slots=2))
+async def test_a_task_on_another_device_replaces_the_process(machine, run):
+    pool = WorkerPool(machine.processes, ExecutionConfig(slots=2))
     for device in (0, 0, 1):
         await run(pool, "one", (device,), gpus=GPU)
-    assert [False, True] == started(node)
+    assert [False, True] == alive(machine)
 
 
-async def test_only_those_make_way_whose_share_of_a_device_is_needed(node, run):
-    pool = WorkerPool(node.processes, ExecutionConfig(slots=4))
+async def test_only_those_make_way_whose_share_of_a_device_is_needed(machine, run):
+    pool = WorkerPool(machine.processes, ExecutionConfig(slots=4))
     await run(pool, "elsewhere", (1,), gpus=GPU)
     for job in ("first", "second", "first"):
         await run(pool, job, (0,), gpus=GPU // 2)
     await run(pool, "without")
-    assert [True] * 4 == started(node)
+    assert [True] * 4 == alive(machine)
     await run(pool, "third", (0,), gpus=GPU // 4)
-    assert [True, True, False, True, True] == started(node)
+    assert [True, True, False, True, True] == alive(machine)
     await run(pool, "wide", (0, 1), gpus=2 * GPU)
-    assert [False, False, False, True, False, True] == started(node)
+    assert [False, False, False, True, False, True] == alive(machine)
 
 
-async def test_they_make_way_for_reserved_memory(node, run):
-    pool = WorkerPool(node.processes, ExecutionConfig(slots=4), memory_bytes=10 << 30)
+async def test_they_make_way_for_reserved_memory(machine, run):
+    pool = WorkerPool(machine.processes, ExecutionConfig(slots=4), memory_bytes=10 << 30)
     await run(pool, "unknown")
     for job in ("first", "second", "third"):
         await run(pool, job, memory_bytes=4 << 30)
-    assert [True, False, True, True] == started(node)
+    assert [True, False, True, True] == alive(machine)
     await run(pool, "alone", memory_bytes=20 << 30)
-    assert [False] * 4 + [True] == started(node)
+    assert [False] * 4 + [True] == alive(machine)
     await run(pool, "unknown")
-    assert [False] * 5 + [True] == started(node)
+    assert [False] * 5 + [True] == alive(machine)
 
 
-async def test_a_node_keeps_a_limited_number_of_idle_ones(node, run):
-    pool = WorkerPool(node.processes, ExecutionConfig(slots=1, lasting_idle_max=2))
+async def test_a_node_keeps_a_limited_number_of_idle_ones(machine, run):
+    pool = WorkerPool(machine.processes, ExecutionConfig(slots=1, lasting_idle_max=2))
     for job in ("first", "second", "first", "third"):
         await run(pool, job)
-    assert [True, False, True] == started(node)
+    assert [True, False, True] == alive(machine)
 
 
 def test_stages_that_reserve_the_same_share_no_process_if_their_memory_limits_differ():

@@ -8,9 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.persistent import Hold
 from peerdisco.execution.pool import STARTS_MAX, NoSlot, WorkerLost, WorkerPool
-from peerdisco.messages import Assignment, Finished, Resources
+from peerdisco.messages import Assignment, Finished
 from peerdisco.worker.messages import (
     InputKind,
     InputsArrived,
@@ -19,236 +18,185 @@ from peerdisco.worker.messages import (
     RunTask,
     encode,
 )
+from peerdisco_sim.world.processes import computing
+from tests.peerdisco.execution.conftest import (
+    alive,
+    nothing,
+    pack_of,
+    serving,
+    until,
+)
 
 
-def request_of(node, world, name="one", **functions):
-    """A task of the job of that name, whose pack lies on the node."""
-    functions = {"map": lambda line, params: [(line, 1)], "name": name} | functions
-    data = world.pack_bytes(functions)
+def obey(line, params):
+    if line == "stall":
+        computing().spend(1000.0)
+    computing().is_doomed = line == "crash"
+    return [(line, 1)]
+
+
+def request_of(machine, name="one", **functions):
+    """A task of the job of that name, whose pack lies on the machine."""
+    data = pack_of({"map": obey, "name": name} | functions)
     pack = hashlib.sha256(data).hexdigest()
-    (node.root / pack).write_bytes(data)
-    assignment = Assignment("job", pack, 0, "map", 0, 0, 0, (), 0, False)
-    text = LocalInput("raw://x", InputKind.TEXT, text="x")
-    return RunTask(assignment, pack, (text,), "out", 1 << 20)
+    machine.disk.files.create(pack).write(0, data)
+    return saying(
+        "x",
+        RunTask(Assignment("job", pack, 0, "map", 0, 0, 0, (), 0, False), pack, (), "out", 1 << 20),
+    )
 
 
-async def no_answer(_):
-    return None
+def saying(text, request):
+    return replace(request, inputs=(LocalInput("raw://x", InputKind.TEXT, text=text),))
 
 
 async def run(pool, request):
-    completed = await pool.execute(request, io.BytesIO(), no_answer)
+    completed = await pool.execute(request, io.BytesIO(), nothing)
     assert isinstance(completed.outcome, Finished), completed
 
 
-def started(node):
-    """Of each process that was started, whether it is alive."""
-    return [process.alive for process in node.processes.started]
+async def test_processes_end_with_the_pool(machine):
+    pool = WorkerPool(machine.processes, ExecutionConfig(slots=2))
+    async with serving(pool.supervise()):
+        for _ in range(3):
+            await run(pool, request_of(machine))
+        assert [True] == alive(machine), "a few short tasks need only one"
+    assert [False] == alive(machine)
 
 
-@pytest.fixture
-async def node(world):
-    return await world.start("one")
-
-
-async def test_processes_are_made_ready_before_they_are_needed_and_end_with_the_pool(
-    world, node, until
-):
-    pool = WorkerPool(node.processes, ExecutionConfig(slots=2))
-    service = asyncio.ensure_future(pool.supervise())
-    await until(lambda: node.processes.prepared)
-    await run(pool, request_of(node, world))
-    assert any(started(node))
-    service.cancel()
-    await asyncio.wait([service])
-    assert not any(started(node))
-
-
-async def test_short_tasks_of_one_job_share_a_process_until_it_has_done_its_share(world, node):
-    pool = WorkerPool(node.processes, ExecutionConfig(worker_tasks_max=3))
-    request = request_of(node, world)
+async def test_short_tasks_of_one_job_share_a_process_until_it_has_done_its_share(machine):
+    pool = WorkerPool(machine.processes, ExecutionConfig(worker_tasks_max=3))
+    request = request_of(machine)
     for _ in range(4):
         await run(pool, request)
-    assert [False, True] == started(node)
+    assert [False, True] == alive(machine)
 
 
-async def test_tasks_of_different_jobs_never_share_a_process(world, node):
-    pool = WorkerPool(node.processes, ExecutionConfig())
-    one, other = request_of(node, world), request_of(node, world, "other")
+async def test_tasks_of_different_jobs_never_share_a_process(machine):
+    pool = WorkerPool(machine.processes, ExecutionConfig())
+    one, other = request_of(machine), request_of(machine, "other")
     for request in (one, other, one, other):
         await run(pool, request)
-    assert [True, True] == started(node)
+    assert [True, True] == alive(machine)
 
 
-async def test_a_job_can_refuse_to_share(world, node):
-    pool = WorkerPool(node.processes, ExecutionConfig())
+async def test_a_job_can_refuse_to_share(machine):
+    pool = WorkerPool(machine.processes, ExecutionConfig())
     for _ in range(3):
-        await run(pool, request_of(node, world, isolated=True))
-    assert [False] * 3 == started(node)
+        await run(pool, request_of(machine, isolated=True))
+    assert [False] * 3 == alive(machine)
 
 
-async def test_once_a_job_has_used_up_a_process_the_next_is_started_ahead(world, node, until):
-    pool = WorkerPool(node.processes, ExecutionConfig(slots=2))
-    service = asyncio.ensure_future(pool.supervise())
-    request = request_of(node, world, isolated=True)
-    await run(pool, request)
-    stuck = asyncio.ensure_future(run(pool, request))
-    await until(lambda: len(node.processes.started) == 3)
-    assert [False, False, True] == started(node) or started(node)[2]
-    await stuck
-    pool.forget(request.assignment.pack)
-    await until(lambda: not any(started(node)))
-    service.cancel()
-    await asyncio.wait([service])
-
-
-async def test_a_few_short_tasks_need_one_process(world, node, until):
-    pool = WorkerPool(node.processes, ExecutionConfig(slots=2))
-    service = asyncio.ensure_future(pool.supervise())
-    await until(lambda: node.processes.prepared)
-    request = request_of(node, world)
-    for _ in range(3):
+async def test_once_a_job_has_used_up_a_process_the_next_is_started_ahead(machine):
+    pool = WorkerPool(machine.processes, ExecutionConfig(slots=2))
+    request = request_of(machine, isolated=True)
+    async with serving(pool.supervise()):
         await run(pool, request)
-    assert [True] == started(node)
-    service.cancel()
-    await asyncio.wait([service])
+        async with serving(run(pool, saying("stall", request))):
+            await asyncio.sleep(1)
+            assert [False, True, True] == alive(machine)
+        pool.forget(request.assignment.pack)
+        assert not any(alive(machine))
 
 
-async def test_slots_bound_the_tasks_and_waiting_for_one_has_an_end(world, node):
-    pool = WorkerPool(node.processes, ExecutionConfig(slots=1, slot_wait_s=0.01))
-    request = request_of(node, world)
+async def test_slots_bound_the_tasks_and_waiting_for_one_has_an_end(machine):
+    pool = WorkerPool(machine.processes, ExecutionConfig(slots=1))
+    request = request_of(machine)
+    async with serving(run(pool, saying("stall", request))):
+        await asyncio.sleep(1)
+        with pytest.raises(NoSlot):
+            await run(pool, request)
     await run(pool, request)
-    node.processes.started[0].stalls = True
-    stuck = asyncio.ensure_future(run(pool, request))
-    await asyncio.sleep(0)
-    with pytest.raises(NoSlot):
-        await run(pool, request)
-    stuck.cancel()
-    await asyncio.wait([stuck])
+    assert [False, True] == alive(machine)
+
+
+@pytest.mark.parametrize("count", [1, STARTS_MAX])
+async def test_idle_processes_that_have_ended_cost_no_attempt(machine, count):
+    pool = WorkerPool(machine.processes, ExecutionConfig(slots=count))
+    request = request_of(machine)
+    await asyncio.gather(*(run(pool, saying("stall", request)) for _ in range(count)))
+    assert [True] * count == alive(machine)
+    machine.processes.process_died()
     await run(pool, request)
-    assert [False, True] == started(node)
+    assert [False] * count + [True] == alive(machine)
 
 
-async def test_a_process_that_ended_before_it_began_costs_no_attempt(world, node):
-    pool = WorkerPool(node.processes, ExecutionConfig())
-    request = request_of(node, world)
-    await run(pool, request)
-    node.processes.started[0].kill()
-    await run(pool, request)
-    assert [False, True] == started(node)
-
-
-async def test_idle_processes_that_have_ended_are_not_taken_for_a_job_that_cannot_begin(
-    world, node
-):
-    pool = WorkerPool(node.processes, ExecutionConfig(slots=STARTS_MAX))
-    request = request_of(node, world)
-    for process in range(STARTS_MAX):
-        hold = Hold("job", 0, Resources(), ())
-        pool._idle.append(await pool._start(request.assignment.pack, request.pack_path, hold))
-        node.processes.started[process].kill()
-    await run(pool, request)
-
-
-async def test_processes_that_never_begin_are_given_up(world, node):
+async def test_processes_that_never_begin_are_given_up(machine):
     """The job's imports may crash whatever process loads them."""
-    node.processes.stillborn = True
-    pool = WorkerPool(node.processes, ExecutionConfig())
+    machine.processes.faults.crash = 1.0
+    pool = WorkerPool(machine.processes, ExecutionConfig())
     with pytest.raises(WorkerLost, match="loading the job's functions"):
-        await run(pool, request_of(node, world))
-    assert [False] * STARTS_MAX == started(node)
+        await run(pool, request_of(machine))
+    assert [False] * STARTS_MAX == alive(machine)
 
 
-async def test_a_process_that_dies_amid_a_task_is_lost(world, node):
+async def test_a_process_that_dies_amid_a_task_is_lost(machine):
     """The task may have run for hours, and would kill the next process, too."""
-    pool = WorkerPool(node.processes, ExecutionConfig())
-    request = request_of(node, world)
+    pool = WorkerPool(machine.processes, ExecutionConfig())
+    request = request_of(machine)
     await run(pool, request)
-    node.processes.started[0].dies = True
-    with pytest.raises(WorkerLost, match="SIGKILL") as lost:
-        await run(pool, request)
+    with pytest.raises(WorkerLost, match="SIGSEGV") as lost:
+        await run(pool, saying("crash", request))
     assert not lost.value.out_of_memory
-    assert [False] == started(node)
+    assert [False] == alive(machine)
 
 
-async def test_a_process_that_dies_while_it_waits_for_an_answer_is_lost(world, node):
-    """The node was blamed, and a task that had run out of memory was tried again and again."""
-    request = request_of(node, world)
+async def test_a_process_that_dies_while_it_waits_for_an_answer_is_lost(machine):
+    """If the node were blamed, a task that runs out of memory would be tried again and again."""
+    request = request_of(machine)
     missing = replace(request, assignment=replace(request.assignment, missing=(0,)))
 
     async def kill(response):
         if not isinstance(response, InputsWanted):
             return None
-        node.processes.started[0].kill()
+        machine.processes.process_died()
         return encode(InputsArrived((), (), is_last=True))
 
     with pytest.raises(WorkerLost, match="killed by SIGKILL"):
-        await WorkerPool(node.processes, ExecutionConfig()).execute(missing, io.BytesIO(), kill)
+        await WorkerPool(machine.processes, ExecutionConfig()).execute(missing, io.BytesIO(), kill)
 
 
-async def test_running_out_of_memory_is_called_that(world, node):
-    pool = WorkerPool(node.processes, ExecutionConfig())
-    request = request_of(node, world)
-    await run(pool, request)
-    process = node.processes.started[0]
-    process.dies = process.starves = True
+async def test_running_out_of_memory_is_called_that(machine):
+    machine.processes.faults.leak = 0.5  # which lasts for the report that the task has begun
     with pytest.raises(WorkerLost, match="ran out of memory") as lost:
-        await run(pool, request)
+        await run(WorkerPool(machine.processes, ExecutionConfig()), request_of(machine))
     assert lost.value.out_of_memory
 
 
-async def test_a_task_has_a_time_limit(world, node):
-    pool = WorkerPool(node.processes, ExecutionConfig())
-    request = request_of(node, world)
-    await run(pool, request)
-    node.processes.started[0].stalls = True
-    limited = replace(request, assignment=replace(request.assignment, timeout_s=0.2))
+async def test_a_task_has_a_time_limit(machine):
+    pool = WorkerPool(machine.processes, ExecutionConfig())
+    request = saying("stall", request_of(machine))
+    limited = replace(request, assignment=replace(request.assignment, timeout_s=5.0))
     with pytest.raises(WorkerLost, match="exceeded its time limit"):
         await run(pool, limited)
-    assert [False] == started(node)
+    assert [False] == alive(machine)
 
 
-async def test_idle_processes_are_ended(world, node, until):
-    pool = WorkerPool(node.processes, ExecutionConfig(slots=3, worker_idle_s=0.01))
-    service = asyncio.ensure_future(pool.supervise())
-    request = request_of(node, world)
-    await asyncio.gather(*(run(pool, request) for _ in range(3)))
-    await until(lambda: not any(started(node)))
-    service.cancel()
-    await asyncio.wait([service])
+async def test_idle_processes_are_ended(machine):
+    pool = WorkerPool(machine.processes, ExecutionConfig(slots=3))
+    async with serving(pool.supervise()):
+        await asyncio.gather(*(run(pool, request_of(machine)) for _ in range(3)))
+        assert any(alive(machine))
+        await until(lambda: not any(alive(machine)))
 
 
-async def test_a_process_that_answers_nonsense_is_ended(world, node):
-    class Babbling:
-        def handle(self, frame):
-            return iter([b"invalid response"])
-
-    pool = WorkerPool(node.processes, ExecutionConfig())
-    request = request_of(node, world)
-    await run(pool, request)
-    node.processes.started[0]._service = Babbling()
+async def test_a_process_that_answers_nonsense_is_ended(machine):
+    machine.processes.lies = lambda: [b"nonsense"]
     with pytest.raises(WorkerLost, match="invalid response"):
-        await run(pool, request)
-    assert [False] == started(node)
+        await run(WorkerPool(machine.processes, ExecutionConfig()), request_of(machine))
+    assert [False] == alive(machine)
 
 
-async def test_an_answer_that_comes_when_the_pool_has_ended_is_of_a_lost_worker(world, node, until):
-    pool = WorkerPool(node.processes, ExecutionConfig(workers_warm=0))
-    service = asyncio.ensure_future(pool.supervise())
-    request = request_of(node, world)
-    await run(pool, request)
-    [process] = node.processes.started
-    answered = asyncio.Event()
+async def test_an_answer_that_comes_when_the_pool_has_ended_is_of_a_lost_worker(machine):
+    pool = WorkerPool(machine.processes, ExecutionConfig())
 
-    async def late():
-        await answered.wait()
-        return next(process._frames)
+    async def read_slowly(response):
+        await asyncio.sleep(10)  # while the outcome waits in the pipe
 
-    process.receive, process.busy = late, False
-    attempt = asyncio.ensure_future(run(pool, request))
-    await until(lambda: process.busy)
-    service.cancel()
-    answered.set()
+    async with serving(pool.supervise()):
+        attempt = asyncio.ensure_future(
+            pool.execute(request_of(machine), io.BytesIO(), read_slowly)
+        )
+        await asyncio.sleep(5)
     with pytest.raises(WorkerLost, match="the node is shutting down"):
         await attempt
-    await asyncio.wait([service])

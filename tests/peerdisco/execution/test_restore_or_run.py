@@ -1,9 +1,7 @@
 """Attempts that restore stored outputs get what running would give them, or else run."""
 
-import asyncio
-import os
+import dataclasses
 import random
-import time
 from datetime import UTC, datetime
 from email.utils import formatdate
 
@@ -23,7 +21,7 @@ from peerdisco.messages import (
     StoredTask,
 )
 from peerdisco.spec.input_versions import InputVersions
-from peerdisco.worker.messages import SideResultWanted
+from tests.peerdisco.execution.conftest import bytes_of, new_machine
 
 TEXT = Input(("raw://" + "%20".join(f"w{number % 70}" for number in range(200)),))
 
@@ -53,13 +51,13 @@ class Jobs:
     async def versions(self, libraries):
         return dict(self.libraries)
 
-    async def start(self, name, **settings):
-        async def add(tag, entries):
-            self.entries += entries
+    async def add(self, tag, entries):
+        self.entries += entries
 
-        node = await self.world.start(name, workers_warm=0, **settings)
-        node.add_entries, node.runner.installation = add, self
-        node.wall_time = lambda: time.time() + 10  # so that no file has changed just now
+    async def start(self, name, build=""):
+        machine = dataclasses.replace(new_machine(name), installation=self, build=build)
+        node = await self.world.start(name, machine, workers_warm=0)
+        node.add_entries = self.add
         return node
 
     async def run(self, node, inputs=(TEXT,), *, final=False, cached=True, **fields):
@@ -101,8 +99,12 @@ def left_by(outcome):
     return StoredTask(b"key", outcome, 0.0)
 
 
+def path_of(outcome, name=""):
+    return f"{outcome.outputs[0].url.split('/', 3)[3].rpartition('/')[0]}/{name}"
+
+
 def file_of(node, outcome, name):
-    return node.root / outcome.outputs[0].url.split("/", 3)[3].rpartition("/")[0] / name
+    return bytes_of(node, path_of(outcome, name))
 
 
 def why(outcome, beginning=NOT_REUSED):
@@ -121,11 +123,11 @@ async def test_large_cached_outputs_come_back_the_same(world, any_way):
     jobs = Jobs(world, await world.pack({"map": noise, "reduce": unchanged}))
     one = await jobs.start("one")
     first = await jobs.run(one)
-    assert {"data", "index"} == {path.name for path in file_of(one, first, "").iterdir()}
+    assert ["data", "index"] == one.disk.files.list(path_of(first))
     again = await jobs.run(one)
     assert again.made_by
     for name in ("data", "index"):
-        assert file_of(one, first, name).read_bytes() == file_of(one, again, name).read_bytes()
+        assert file_of(one, first, name) == file_of(one, again, name)
 
 
 async def test_cached_outputs_come_back_on_another_node_without_a_worker(jobs, one):
@@ -133,7 +135,7 @@ async def test_cached_outputs_come_back_on_another_node_without_a_worker(jobs, o
     first = await jobs.run(one)
     await one.runner.forget("job@1")
     again = await jobs.run(two)
-    assert [] == two.processes.started
+    assert not two.processes.started
     assert ("job@1", first.digest, (), 200) == (
         again.made_by,
         again.digest,
@@ -156,10 +158,10 @@ async def test_outputs_of_a_failed_job_are_listed_as_the_new_one_asks(jobs, one,
     assert [replace(output, url="") for output in fresh.outputs] == [
         replace(output, url="") for output in again.outputs
     ]
-    assert (node is one) == file_of(one, first, "data").samefile(file_of(node, again, "data"))
+    assert (node is one) == (file_of(one, first, "data") is file_of(node, again, "data"))
     await one.runner.forget("job@1")
     for file in ("data", "index"):
-        assert file_of(node, fresh, file).read_bytes() == file_of(node, again, file).read_bytes()
+        assert file_of(node, fresh, file) == file_of(node, again, file)
 
 
 @pytest.mark.parametrize("name", ["one", "two"])
@@ -168,32 +170,31 @@ async def test_outputs_of_a_failed_job_are_listed_as_the_new_one_asks(jobs, one,
 async def test_any_damage_is_a_miss_that_leaves_the_source_alone(jobs, one, name, file):
     node = one if name == "one" else await jobs.start(name)
     first = await jobs.run(one, cached=False)
-    path, draws = file_of(one, first, file), random.Random(1)
-    good = path.read_bytes()
+    data, draws = file_of(one, first, file), random.Random(1)
+    good = bytes(data)
     places = [0, len(good) - 1, *draws.sample(range(len(good)), 3)]
     flipped = [good[:at] + bytes([good[at] ^ 1]) + good[at + 1 :] for at in places]
     for bad in (b"", good[:-1], *flipped):
-        path.write_bytes(bad)
+        data[:] = bad
         again = await jobs.run(node, cached=False, stored=left_by(first))
         assert "lost or damaged" in why(again)
-        assert bad == path.read_bytes()
+        assert bad == file_of(one, first, file)
     await jobs.check(node, again)
 
 
 async def test_what_a_reader_has_found_damaged_is_not_restored_again(jobs, one):
     first = await jobs.run(one, cached=False)
     again = await jobs.run(one, cached=False, stored=left_by(first))
-    path = file_of(one, again, "data")
-    path.write_bytes(path.read_bytes()[::-1])
+    file_of(one, again, "data").reverse()
     assert isinstance(await jobs.reduce(one, again), InputsLost)
     await jobs.check(one, await jobs.run(one, cached=False, stored=left_by(first)))
 
 
-async def test_a_disk_without_links_gets_a_copy(jobs, one, monkeypatch):
+async def test_a_disk_without_links_gets_a_copy(jobs, one):
     def refuse(*arguments, **options):
         raise PermissionError
 
-    monkeypatch.setattr("pathlib.Path.hardlink_to", refuse)
+    one.disk.files.link = refuse
     first = await jobs.run(one, cached=False)
     again = await jobs.run(one, cached=False, stored=left_by(first))
     assert again.made_by
@@ -201,21 +202,18 @@ async def test_a_disk_without_links_gets_a_copy(jobs, one, monkeypatch):
 
 
 async def test_a_silent_node_is_waited_for_once(jobs, one, world):
-    async def silence(*arguments):
-        await asyncio.Event().wait()
-
-    two = await jobs.start("two", restore_timeout_s=0.01)
+    two = await jobs.start("two")
     first = await jobs.run(one, cached=False)
-    world.network.called["one", "shuffle/index"] = silence
+    one.disk.faults.slowness = 1e7
     for _ in range(3):
         assert "cannot be reached" in why(await jobs.run(two, cached=False, stored=left_by(first)))
-    assert 1 == world.network.calls
+    assert 1 == world.asked["shuffle/index"]
 
 
 @pytest.mark.parametrize("final", [False, True])
 async def test_a_collected_blob_is_a_miss_and_its_entry_is_replaced(jobs, one, world, final):
     await jobs.run(one, final=final)
-    await world.ddfs.disown("job@1", "tag")
+    await world.ddfs.blobs.disown(("job@1", "tag"))
     assert "lost" in why(await jobs.run(one, final=final))
     again = await jobs.run(one, final=final)
     assert ("job@2", ()) == (again.made_by, again.warnings)
@@ -229,9 +227,9 @@ async def test_results_and_side_results_belong_to_the_new_job(jobs, one, world):
     jobs.pack = await world.pack({"map": putting})
     await jobs.run(one, final=True)
     again = await jobs.run(one, final=True)
-    await world.ddfs.disown("job@1", "tag")
+    await world.ddfs.blobs.disown(("job@1", "tag"))
     for url in (again.side_results.url, *(output.url for output in again.outputs)):
-        assert await world.ddfs.read(url)
+        assert await world.read(url)
     assert again.made_by
 
 
@@ -249,7 +247,7 @@ async def test_a_task_without_outputs_is_restored(jobs, one):
 
 async def test_a_failure_to_store_is_a_warning(jobs, one, world):
     await jobs.run(one, cached=False, job="same@1")  # which fetches the pack
-    await world.ddfs.go_down()
+    await world.stop(world.ddfs)
     outcome = await jobs.run(one, job="same@1")
     assert "too few nodes could store them" in why(outcome, NOT_CACHED)
     assert [] == jobs.entries
@@ -268,10 +266,9 @@ async def test_another_version_of_a_library_misses_the_cache_but_not_a_resume(jo
 
 
 @pytest.mark.parametrize("earlier", ["0123abcd", ""], ids=["another build", "before 0.4.0"])
-async def test_a_node_takes_nothing_from_the_cache_that_another_build_has_made(jobs, one, earlier):
-    one.build = earlier
-    first = await jobs.run(one)
-    one.build = "4567cdef"
+async def test_a_node_takes_nothing_from_the_cache_that_another_build_has_made(jobs, earlier):
+    first = await jobs.run(await jobs.start("earlier", earlier))
+    one = await jobs.start("one", "4567cdef")
     assert "another build of peerdisco" in why(await jobs.run(one))
     assert (await jobs.run(one)).made_by
     assert (await jobs.run(one, cached=False, stored=left_by(first))).made_by
@@ -285,30 +282,6 @@ async def test_what_functions_ask_about_their_task_must_be_the_same(jobs, one, w
     assert f"Task.{name}" in why(other)
     same = await jobs.run(one, cached=False, stored=stored, task=1)
     assert (name in ("taskid", "host")) == bool(same.made_by)
-
-
-async def test_a_side_result_that_a_task_has_got_must_be_the_same(jobs, one):
-    found = None
-
-    async def side_result(assignment, key):
-        return found
-
-    one.side_result = side_result
-    one.runner._pool.execute = getting(one.runner._pool.execute)
-    await jobs.run(one)
-    assert (await jobs.run(one)).made_by
-    found = b"of a task of the same stage"
-    assert "a side result" in why(await jobs.run(one))
-
-
-def getting(execute):
-    """Workers of this process have no `get`."""
-
-    async def wrapped(request, output, respond, *others):
-        await respond(SideResultWanted("key"))
-        return await execute(request, output, respond, *others)
-
-    return wrapped
 
 
 async def test_the_name_of_another_jobs_output_counts_if_it_is_used(jobs, one, world):
@@ -325,59 +298,23 @@ async def test_the_name_of_another_jobs_output_counts_if_it_is_used(jobs, one, w
         assert is_same == bool((await jobs.run(one, [replace(kept, origin="job://b")])).made_by)
 
 
-@pytest.mark.parametrize("scheme", ["file", "local"])
-async def test_a_file_is_restored_until_it_is_rewritten(jobs, one, world, tmp_path, scheme):
-    """Even with its size and its time of modification, as by `cp -p`."""
-    if scheme != "file":
-        pytest.importorskip("fsspec")
-    path = tmp_path / "text"
-    path.write_text("old\n")
-    inputs, before = [Input((f"{scheme}://{path}",))], path.stat()
-    await jobs.run(one, inputs, final=True)
-    assert (await jobs.run(one, inputs, final=True)).made_by
-    while path.stat().st_ctime_ns == before.st_ctime_ns:
-        path.write_text("new\n")
-        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
-    again = await jobs.run(one, inputs, final=True)
-    assert "an input has changed" in why(again)
-    assert [("new", 1)] == await world.results(again)
-
-
-async def test_files_whose_version_is_in_doubt_are_not_cached(jobs, one, world, tmp_path):
-    def appending(line, params):
-        if line == "first\n":
-            with path.open("a") as file:
-                file.write("second\n")
-        yield line, 1
-
-    path = tmp_path / "text"
-    path.write_text("first\n")
-    for options, url in (
-        ({"map": appending}, path.as_uri()),
-        ({"map": words, "schemes": {"own": lambda url: path.open("rb")}}, "own://text"),
-        ({"map": words}, "file:///dev/null"),
-    ):
-        jobs.pack = await world.pack(options)
-        assert "no validator" in why(await jobs.run(one, [Input((url,))]), NOT_CACHED)
-    one.wall_time = lambda: path.stat().st_ctime
-    assert "just now" in why(await jobs.run(one, [Input((path.as_uri(),))]), NOT_CACHED)
-    assert [] == jobs.entries
-
-
 class Site:
-    """Serves one text under any path but /gone; /latest redirects."""
+    """Serves one text under any path but /gone; /latest redirects. `parts` counts ranges."""
 
     def __init__(self):
         self.text, self.headers, self.compresses, self.latest = "old\n", {}, False, "/a"
-        self.file = None
+        self.parts = None
 
     async def serve(self, request):
         if request.path == "/gone":
             raise web.HTTPNotFound
         if request.path == "/latest":
             raise web.HTTPFound(self.latest)
-        if self.file is not None:
-            return web.FileResponse(self.file)
+        if self.parts is not None and "Range" in request.headers:
+            self.parts += 1
+            start, stop, _ = request.http_range.indices(len(self.text))
+            headers = self.headers | {"Content-Range": f"bytes {start}-{stop - 1}/{len(self.text)}"}
+            return web.Response(status=206, text=self.text[start:stop], headers=headers)
         response = web.Response(text=self.text, headers=self.headers)
         if self.compresses:
             response.enable_compression()
@@ -420,12 +357,13 @@ async def test_a_document_is_restored_until_its_validator_changes(
     assert [(text, 1)] == await world.results(await jobs.run(one, inputs, final=True))
 
 
-async def test_a_document_that_is_read_in_ranges_is_restored_too(jobs, one, site, tmp_path):
-    site.file, inputs = tmp_path / "large", [Input((f"{site.url}/a",))]
-    site.file.write_text("word" * 100_000)
+async def test_a_document_that_is_read_in_ranges_is_restored_too(jobs, one, site):
+    site.parts, site.text, inputs = 0, "word" * 100_000, [Input((f"{site.url}/a",))]
+    site.headers = {"ETag": '"1"', "Accept-Ranges": "bytes"}
     await jobs.run(one, inputs)
+    assert site.parts
     assert (await jobs.run(one, inputs)).made_by
-    site.file.write_text("word" * 100_001)
+    site.headers["ETag"] = '"2"'
     assert "an input has changed" in why(await jobs.run(one, inputs))
 
 

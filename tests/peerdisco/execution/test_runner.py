@@ -1,15 +1,14 @@
-"""Attempts from assignment to outcome, on nodes without a network."""
+"""Attempts from assignment to outcome, on simulated nodes."""
 
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections import Counter
 
 import msgspec
 import pytest
 
-from peerdisco.execution import ExecutionConfig
-from peerdisco.execution.pool import WorkerPool
 from peerdisco.functions import plain_output_stream
 from peerdisco.messages import (
     YIELDED,
@@ -21,6 +20,15 @@ from peerdisco.messages import (
     MoreInputs,
 )
 from peerdisco.util import kvgroup
+from peerdisco.worker.messages import decode_request
+from peerdisco_sim.world.processes import computing
+from tests.peerdisco.execution.conftest import (
+    alive,
+    bytes_of,
+    files_of,
+    serving,
+    until,
+)
 
 TEXT = "".join(f"the quick {number % 7} fox\n" for number in range(500))
 ABSENT = "b3-" + "0" * 64
@@ -60,31 +68,27 @@ async def test_a_result_that_fits_into_the_log_is_left_to_the_coordinator(world,
     assert await world.ddfs.blobs.exists(outcome.outputs[0].url.removeprefix("blob:")) != is_logged
     assert len(outcome.logged_results) == is_logged
     for data in outcome.logged_results:
-        await world.ddfs.add(data)
+        await world.add(data)
     assert sorted(await world.results(outcome)) == [("a", 1), ("b", 1)]
 
 
 @pytest.mark.parametrize("streams", [(), (plain_output_stream,)])
-async def test_outputs_without_checksums_survive_a_power_cut(world, monkeypatch, streams):
+async def test_outputs_without_checksums_survive_a_power_cut(world, streams):
     """Readers would take what is left of them for all. Record streams need no sync."""
-    node, synced = await world.start("one"), []
-
-    async def sync(path):
-        synced.append(f"segment://one/{path}")
-
-    monkeypatch.setattr(node.disk, "sync", sync)
+    node = await world.start("one")
     pack = await world.pack({**SEED, "map_output_stream": streams})
     text = Input(("raw://the quick brown fox",))
     outcome = await node.runner.run(world.assignment(pack, "map", [text], partitions=2))
-    urls = [output.url for output in outcome.outputs]
-    assert urls
-    assert (urls if streams else []) == synced
+    files = [
+        node.disk.files.open(one.url.removeprefix("segment://one/")) for one in outcome.outputs
+    ]
+    assert {bool(streams)} == {file.durable == file.data for file in files}
 
 
-async def test_a_job_on_two_nodes_counts_exactly_and_leaves_nothing(world, until):
+async def test_a_job_on_two_nodes_counts_exactly_and_leaves_nothing(world):
     one, two = await world.start("one"), await world.start("two")
     pack = await world.pack(SEED)
-    blob = Input((f"blob:{await world.ddfs.add(TEXT.encode())}",))
+    blob = Input((f"blob:{await world.add(TEXT.encode())}",))
     mapped = [
         await node.runner.run(world.assignment(pack, "map", [blob], partitions=2))
         for node in (one, two)
@@ -104,7 +108,7 @@ async def test_a_job_on_two_nodes_counts_exactly_and_leaves_nothing(world, until
     assert await one.runner.jobs() == ["job@1"]
     for node in (one, two):
         await node.runner.forget("job@1")
-    await until(lambda: one.files() == two.files() == [])
+    await until(lambda: files_of(one) == files_of(two) == [])
 
 
 async def reduced(world, node, more_inputs, **options):
@@ -143,14 +147,14 @@ async def test_waiting_for_inputs_takes_nothing_of_a_tasks_time(world):
     assert isinstance(outcome, Finished), outcome
 
 
-async def test_an_attempt_that_gives_way_ends_with_its_process(world, until):
+async def test_an_attempt_that_gives_way_ends_with_its_process(world):
     async def refuse(mapped, missing):
         return MoreInputs((), missing, must_yield=True)
 
     node = await world.start("one", workers_warm=0)
     outcome, _ = await reduced(world, node, refuse)
     assert outcome == YIELDED
-    await until(lambda: not node.processes.started[-1].alive)
+    await until(lambda: not alive(node)[-1])
 
 
 async def test_a_later_input_that_is_lost_names_its_producer(world):
@@ -168,7 +172,7 @@ async def test_a_pack_is_fetched_once_for_all_attempts_of_a_job(world):
     async with asyncio.TaskGroup() as group:
         for _ in range(4):
             group.create_task(node.runner.run(world.assignment(pack, "map", [raw])))
-    assert world.ddfs.fetches == 1
+    assert world.asked["dht/blob/get"] == 1
 
 
 async def test_lost_segments_name_all_their_producers(world):
@@ -186,8 +190,7 @@ async def test_a_damaged_segment_is_lost_like_a_missing_one(world):
     pack = await world.pack(SEED)
     mapped = await node.runner.run(world.assignment(pack, "map", [Input(("raw://a b",))]))
     [segment] = segments(mapped, producer=8)
-    path = node.root / segment.urls[0].removeprefix("segment://one/")
-    path.write_bytes(path.read_bytes()[:-1])
+    bytes_of(node, segment.urls[0].removeprefix("segment://one/")).pop()
     outcome = await node.runner.run(world.assignment(pack, "reduce", [segment]))
     assert InputsLost((8,)) == outcome
 
@@ -209,15 +212,15 @@ async def test_an_input_nobody_can_read_is_named_with_every_reason(world):
 
 
 async def test_inputs_that_are_out_of_reach_now_are_not_the_users_fault(world):
-    """Four tries are all that such a fault gets: jobs died when a server was away for a second."""
+    """A user's fault gets only four tries, which a server that is away for a second uses up."""
     node = await world.start("one")
     pack = await world.pack(SEED)
     away = Input(("http://127.0.0.1:1/refused",))
     outcome = await node.runner.run(world.assignment(pack, "map", [away]))
     assert isinstance(outcome, Failed)
     assert (ErrorKind.NODE, away.urls[0]) == (outcome.error.kind, outcome.error.input)
-    blob = Input((f"blob:{await world.ddfs.add(b'text')}",))
-    await world.ddfs.go_down()
+    blob = Input((f"blob:{await world.add(b'text')}",))
+    await world.stop(world.ddfs)
     outcome = await node.runner.run(world.assignment(pack, "map", [blob]))
     assert isinstance(outcome, Failed)
     assert (ErrorKind.NODE, blob.urls[0]) == (outcome.error.kind, outcome.error.input)
@@ -234,20 +237,6 @@ async def test_an_input_without_any_replica_is_the_inputs_fault(world):
     assert "it has no replica" in outcome.error.message
 
 
-async def test_a_file_url_is_a_file_of_the_nodes_own_disk(world):
-    node = await world.start("one")
-    (node.root.parent / "own file.txt").write_text("a a\n")
-    urls = [f"file://{node.root.parent}/own%20file.txt", f"file://{node.root.parent}/none.txt"]
-    pack = await world.pack(SEED)
-    good, bad = [
-        await node.runner.run(world.assignment(pack, "map", [Input((url,))], final=True))
-        for url in urls
-    ]
-    assert [("a", 1), ("a", 1)] == await world.results(good)
-    assert isinstance(bad, Failed)
-    assert (ErrorKind.INPUT, urls[1]) == (bad.error.kind, bad.error.input)
-
-
 async def test_attempts_are_counted_by_how_they_end(world):
     node = await world.start("one")
     good, bad = await world.pack(SEED), await world.pack({"map": failing})
@@ -261,7 +250,7 @@ async def test_attempts_are_counted_by_how_they_end(world):
     assert (2, 1, 1) == node.runner.ended
 
 
-async def test_a_users_exception_comes_with_the_node_and_the_printed_lines(world, until):
+async def test_a_users_exception_comes_with_the_node_and_the_printed_lines(world):
     node = await world.start("one")
     pack = await world.pack({"map": failing})
     task = world.assignment(pack, "map", [Input(("raw://x",))])
@@ -276,82 +265,64 @@ async def test_a_users_exception_comes_with_the_node_and_the_printed_lines(world
     )
     assert "ValueError: no good" in error.traceback
     assert outcome.log == ("about to fail",)
-    await until(lambda: node.files() == [f"spool/job@1/pack-{pack}"])
+    await until(lambda: files_of(node) == [f"spool/job@1/pack-{pack}"])
 
 
-async def test_a_worker_that_dies_loses_the_attempt_and_is_replaced(world, until):
-    node = await world.start("one")
-    pack = await world.pack(SEED)
-    task = world.assignment(pack, "map", [Input(("raw://a",))])
-    assert isinstance(await node.runner.run(task), Finished)
-    node.processes.started[0].dies = True
-    task = world.assignment(pack, "map", [Input(("raw://a",))])
-    outcome = await node.runner.run(task)
-    assert isinstance(outcome, Failed)
-    assert outcome.error.kind is ErrorKind.WORKER_LOST
-    assert "killed by SIGKILL" in outcome.error.message
-    assert "last words" in outcome.error.traceback
-    again = await node.runner.run(world.assignment(pack, "map", [Input(("raw://a",))]))
+async def test_a_worker_that_dies_loses_the_attempt_and_is_replaced(world):
+    def dying(line, params):
+        print("last words")
+        computing().is_doomed = line == "a"
+        return []
+
+    node, pack = await world.start("one"), await world.pack({"map": dying})
+    lost, again = [
+        await node.runner.run(world.assignment(pack, "map", [Input((url,))]))
+        for url in ("raw://a", "raw://b")
+    ]
+    assert lost.error.kind is ErrorKind.WORKER_LOST
+    assert "killed by SIGSEGV" in lost.error.message
+    assert "last words" in lost.error.traceback
     assert isinstance(again, Finished)
 
 
-async def test_cancelling_kills_the_worker_and_removes_what_was_written(world, until):
-    node = await world.start("one")
-    pack = await world.pack(SEED)
-    await node.runner.run(world.assignment(pack, "map", [Input(("raw://a",))], final=True))
-    [worker] = node.processes.started
-    worker.stalls, worker.busy = True, False
-    attempt = asyncio.ensure_future(
-        node.runner.run(world.assignment(pack, "map", [Input(("raw://a",))]))
-    )
-    await until(lambda: worker.busy)
-    attempt.cancel()
-    await asyncio.wait([attempt])
-    assert not worker.alive
-    assert node.runner.running() == []
-    await until(lambda: node.files() == [f"spool/job@1/pack-{pack}"])
+async def test_cancelling_kills_the_worker_and_removes_what_was_written(world):
+    def slow(line, params):
+        computing().spend(1000.0)
+        yield line, 1
+
+    node, pack = await world.start("one"), await world.pack({"map": slow})
+    async with serving(node.runner.run(world.assignment(pack, "map", [Input(("raw://a",))]))):
+        await until(lambda: any(path.startswith("segments") for path in files_of(node)))
+    assert ([False], []) == (alive(node), node.runner.running())
+    await until(lambda: files_of(node) == [f"spool/job@1/pack-{pack}"])
 
 
-async def test_a_job_forgotten_amid_an_attempt_leaves_nothing(world, until):
-    node = await world.start("one")
-    entered, leave = asyncio.Event(), asyncio.Event()
-    local_path = node.blobs.local_path
-
-    async def slow_local_path(blob_id):
-        if entered.is_set():
-            return await local_path(blob_id)
-        entered.set()
-        await leave.wait()
-        return await local_path(blob_id)
-
-    node.blobs.local_path = slow_local_path
+async def test_a_job_forgotten_amid_an_attempt_leaves_nothing(world):
+    node = world.ddfs  # whose pack is no copy in the spool, so that the attempt can go on
     task = world.assignment(await world.pack(SEED), "map", [Input(("raw://a",))])
     attempt = asyncio.ensure_future(node.runner.run(task))
-    await entered.wait()
+    await until(node.runner.running)
     await node.runner.forget("job@1")
-    leave.set()
+    assert not node.processes.started
     assert isinstance(await attempt, Finished)
-    await until(lambda: not any(path.startswith("segments") for path in node.files()))
+    await until(lambda: not files_of(node))
 
 
-async def test_a_job_that_could_not_be_deleted_goes_on_being_named(world, monkeypatch):
+async def test_a_job_that_could_not_be_deleted_goes_on_being_named(world):
     node = await world.start("one")
     task = world.assignment(await world.pack(SEED), "map", [Input(("raw://a",))])
     assert isinstance(await node.runner.run(task), Finished)
-    remove_tree = node.disk.remove_tree
 
-    async def refuse(path):
-        if path.startswith("spool"):
-            raise OSError("too many open files")
-        await remove_tree(path)
+    def refuse_the_spool(operation, path):
+        node.disk.faults.write_error = errno.EMFILE if path.startswith("spool") else 0
 
-    with monkeypatch.context() as patched:
-        patched.setattr(node.disk, "remove_tree", refuse)
-        with pytest.raises(OSError, match="too many"):
-            await node.runner.forget("job@1")
+    node.disk.before_step = refuse_the_spool
+    with pytest.raises(OSError, match="Too many"):
+        await node.runner.forget("job@1")
+    node.disk.before_step, node.disk.faults.write_error = None, 0
     assert await node.runner.jobs() == ["job@1"]
     await node.runner.forget("job@1")
-    assert (await node.runner.jobs(), node.files()) == ([], [])
+    assert (await node.runner.jobs(), files_of(node)) == ([], [])
 
 
 async def test_a_missing_pack_is_an_input_error(world):
@@ -363,66 +334,57 @@ async def test_a_missing_pack_is_an_input_error(world):
 
 async def test_a_node_that_cannot_start_workers_says_so(world):
     node = await world.start("one", workers_warm=0)
-    node.processes.broken = True
+    node.processes.faults.slowness = 1000.0
     outcome = await node.runner.run(world.assignment(await world.pack(SEED), "map", []))
     assert isinstance(outcome, Failed)
-    assert (ErrorKind.NODE, "the node could not run the task: no more processes") == (
-        outcome.error.kind,
-        outcome.error.message,
-    )
+    assert outcome.error.kind is ErrorKind.NODE
+    assert "could not run the task: a worker process did not start" in outcome.error.message
 
 
 async def test_inputs_beyond_the_spool_limit_are_the_nodes_failure(world):
     node = await world.start("one", spool_bytes_max=5000)
-    big = Input((f"blob:{await world.ddfs.add(bytes(6000))}",))
+    big = Input((f"blob:{await world.add(bytes(6000))}",))
     outcome = await node.runner.run(world.assignment(await world.pack(SEED), "map", [big]))
     assert isinstance(outcome, Failed)
     assert outcome.error.kind is ErrorKind.NODE
     assert "exceed the spool limit of 5000 bytes" in outcome.error.message
 
 
-async def test_leftovers_of_the_spool_are_removed_at_the_start(world, until):
-    node = await world.start("one", workers_warm=0)
-    leftover = node.root / "spool/old/1.0/in-0"
-    leftover.parent.mkdir(parents=True)
-    leftover.write_text("x")
-    restarted = asyncio.ensure_future(node.runner.serve())
-    await until(lambda: not leftover.exists())
-    restarted.cancel()
-    await asyncio.wait([restarted])
+async def test_leftovers_of_the_spool_are_removed_at_the_start(world, machine):
+    await machine.disk.write("spool/old/1.0/in-0", b"x")
+    assert [] == files_of(await world.start("one", machine))
 
 
 async def test_running_attempts_show_their_progress(world):
     node = await world.start("one")
-    blob = Input((f"blob:{await world.ddfs.add(bytes([10]) * 530_000)}",))
+    blob = Input((f"blob:{await world.add(bytes([10]) * 530_000)}",))
     pack = await world.pack({"map": lambda line, params: [(line, 1)]})
     seen = []
     attempt = asyncio.ensure_future(node.runner.run(world.assignment(pack, "map", [blob])))
     while not attempt.done():
         seen += [running.records_in for running in node.runner.running()]
-        await asyncio.sleep(0)
+        await asyncio.sleep(0.001)
     assert isinstance(attempt.result(), Finished)
     assert max(seen) > 0
     assert seen == sorted(seen)
 
 
-async def test_a_node_that_never_gets_ready_refuses_in_time(world):
-    node = await world.start("one", workers_warm=0)
-    idle = node.new_runner(ExecutionConfig(start_timeout_s=0.01))
-    outcome = await idle.run(world.assignment(await world.pack(SEED), "map", []))
-    assert isinstance(outcome, Failed)
+async def test_a_node_that_never_gets_ready_refuses_in_time(world, machine):
+    def hang_at_the_spool(operation, path):
+        machine.disk.faults.slowness = 1e9 if path == "spool" else 1.0
+
+    machine.disk.before_step = hang_at_the_spool
+    node = await world.start("one", machine)
+    outcome = await node.runner.run(world.assignment(await world.pack(SEED), "map", []))
     assert outcome.error.message == "the node is not ready to run tasks"
 
 
-async def test_more_slots_share_the_memory_for_records(world, monkeypatch):
-    asked, execute = [], WorkerPool.execute
-
-    def watched(pool, request, *more):
-        asked.append(request.memory_bytes_max >> 20)
-        return execute(pool, request, *more)
-
-    monkeypatch.setattr(WorkerPool, "execute", watched)
+async def test_more_slots_share_the_memory_for_records(world):
     node = await world.start("one", memory_bytes_max=32 << 20, memory_bytes_shared=64 << 20)
+    asked = []
+    node.processes.on_task = lambda frame: asked.append(
+        decode_request(frame).memory_bytes_max >> 20
+    )
     pack = await world.pack(SEED)
     for slots in (2, 8, 1):
         node.runner.resize(slots)

@@ -52,9 +52,8 @@ async def test_a_segment_is_served_with_its_size_from_any_offset(server):
         assert len(DATA).to_bytes(SIZE_BYTES, "big") + DATA[offset:] == answer
 
 
-@pytest.mark.parametrize(
-    "path",
-    [
+async def test_nothing_else_is_served(server):
+    paths = [
         "secret",
         "segments/../secret",
         "segments/a/../7",
@@ -66,52 +65,42 @@ async def test_a_segment_is_served_with_its_size_from_any_offset(server):
         "segments/job@1/3.0/8",
         "spool/job@1/3.0/7",
         "",
-    ],
-)
-async def test_nothing_else_is_served(server, path):
-    assert await ask(server, encode(SegmentRead(path))) == MISSING.to_bytes(SIZE_BYTES, "big")
-
-
-async def test_nonsense_and_negative_offsets_are_answered_as_missing(server):
-    for body in (b"nonsense", encode(SegmentRead(PATH, -1))):
-        assert await ask(server, body) == MISSING.to_bytes(SIZE_BYTES, "big")
+    ]
+    for body in (b"nonsense", *map(encode, (SegmentRead(PATH, -1), *map(SegmentRead, paths)))):
+        assert await ask(server, body) == MISSING.to_bytes(SIZE_BYTES, "big"), body
 
 
 @pytest.fixture
-def fetch(world, server):
-    async def run(path=PATH, node="server"):
-        config = ExecutionConfig(fetch_pause_s=0.001)
-        fetcher = SegmentFetcher(server.rpc, config)
-        spool = Spool(server.disk, "spool/x/1.0", 1 << 20)
-        copy = await fetcher.fetch(node, path, spool, "in-0")
-        data: bytes = await server.disk.read(copy)
-        return data
+async def fetch(world, server):
+    reader = await world.start("reader")
+
+    async def run(path=PATH):
+        fetcher = SegmentFetcher(reader.rpc, ExecutionConfig())
+        spool = Spool(reader.disk, "spool/x/1.0", 1 << 20)
+        return await reader.disk.read(await fetcher.fetch("server", path, spool, "in-0"))
 
     return run
 
 
-async def test_a_segment_is_copied_byte_for_byte(fetch):
-    assert await fetch() == DATA
-
-
 async def test_a_broken_stream_is_continued_where_it_broke(world, fetch):
-    world.network.cuts = [4, 2000]
+    world.cuts = [4, 2000]
     assert await fetch() == DATA
-    assert world.network.fetches == 3
+    assert world.asked[METHOD] == 3
 
 
-async def test_patience_has_an_end(world, fetch):
-    world.network.cuts = [10, 10, 10]
+async def test_patience_has_an_end(world, server, fetch):
+    world.cuts = [10, 10, 10]
     with pytest.raises(ConnectionError):
         await fetch()
+    await world.stop(server)
     with pytest.raises(ConnectionRefusedError):
-        await fetch(node="nobody")
+        await fetch()
 
 
 async def test_a_missing_segment_is_not_asked_for_twice(world, fetch):
     with pytest.raises(SegmentMissing):
         await fetch("segments/job@1/4.0/0")
-    assert world.network.fetches == 1
+    assert world.asked[METHOD] == 1
 
 
 async def indexed(node, data):
@@ -132,7 +121,7 @@ async def test_a_segment_in_an_index_is_served_as_it_was_checked(world, server, 
         await fetch()
     await SegmentFetcher(server.rpc, ExecutionConfig()).check("server", request)
     await server.disk.write(INDEX, bytes(400))
-    world.network.cuts = [12, 2000]
+    world.cuts = [12, 2000]
     assert await fetch() == DATA
 
 
@@ -154,12 +143,9 @@ async def test_a_large_index_that_has_left_the_cache_is_read_in_checked_pages(se
         await local.part(*place, 832, 832)
 
 
-async def test_a_segment_that_the_disk_cannot_read_has_to_be_made_again(server, monkeypatch):
-    async def read(*_):
-        raise OSError(errno.EIO, "Input/output error")
-
+async def test_a_segment_that_the_disk_cannot_read_has_to_be_made_again(server):
     digest = await indexed(server, DATA)
-    monkeypatch.setattr(server.disk, "read", read)
+    server.disk.faults.read_error = errno.EIO
     with pytest.raises(SegmentMissing):
         await SegmentFetcher(server.rpc, ExecutionConfig()).check(
             "server", SegmentRead(PATH, 0, digest)

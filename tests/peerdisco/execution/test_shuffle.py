@@ -5,11 +5,16 @@ from msgspec.structs import replace
 
 from peerdisco.execution.shuffle import merging
 from peerdisco.execution.shuffle.client import decode_summed
-from peerdisco.execution.shuffle.messages import OutputSelection
+from peerdisco.execution.shuffle.messages import READ_METHOD, OutputSelection
 from peerdisco.messages import Finished, Input, InputsLost
 from peerdisco.spec.bundle_messages import Bundle, BundleContents, Bundled, Member
 from peerdisco.worker.inputs import input_streams
 from peerdisco_common.codec import encode
+from tests.peerdisco.execution.conftest import (
+    bytes_of,
+    files_of,
+    nothing,
+)
 
 MAPS, LABELS = 18, 20
 STARTS = tuple(range(0, LABELS, 2))
@@ -81,8 +86,9 @@ class Shuffle:
         return [record for record in self.records if record[0] in (first, first + 1)]
 
     def file(self, number, name):
-        path = self.made[number].outputs[0].url.split("/", 3)[3]
-        return (self.nodes[number % 2].root / path).with_name(name)
+        """The node and the path of a file of a map."""
+        directory = self.made[number].outputs[0].url.split("/", 3)[3].rpartition("/")[0]
+        return self.nodes[number % 2], f"{directory}/{name}"
 
 
 @pytest.fixture
@@ -108,12 +114,13 @@ async def test_each_reduce_gets_its_records_in_the_order_of_the_maps(
     assert job.asked == (0 if is_listed else 2)
     asks_once = {"streamed": buffer > size * MAPS * 2, "moved": size > 10, "movers die": False}
     if asks_once[any_way]:
-        assert world.network.fetches == len(STARTS)
+        assert world.asked[READ_METHOD] == len(STARTS)
 
 
 async def test_a_task_writes_two_files_however_many_outputs_it_has(shuffle):
     job = await shuffle()
-    assert ["data", "index"] == sorted(path.name for path in job.file(0, "data").parent.iterdir())
+    node, directory = job.file(0, "")
+    assert ["data", "index"] == node.disk.files.list(directory)
 
 
 @pytest.mark.parametrize("limits", [{}, {"MEMBERS_MAX": 8}, {"PASS_BYTES": 1900}])
@@ -124,7 +131,7 @@ async def test_tiny_outputs_are_read_from_a_merged_file(world, shuffle, monkeypa
     await job.reduce(0)
     if not limits:
         for number in range(MAPS):
-            job.file(number, "data").unlink()
+            DAMAGE["removed"](*job.file(number, "data"))
     for first in STARTS:
         assert job.expected(first) == await world.results(await job.reduce(first))
 
@@ -134,10 +141,8 @@ async def test_tiny_outputs_are_read_from_a_merged_file(world, shuffle, monkeypa
 async def test_a_damaged_merged_file_costs_no_map(world, shuffle, node, place):
     job = await shuffle()
     await job.reduce(0)
-    [path] = job.nodes[node].root.glob("spool/*/merged/*/*")
-    data = bytearray(path.read_bytes())
-    data[place] ^= 1
-    path.write_bytes(data)
+    [path] = [path for path in files_of(job.nodes[node]) if "/merged/" in path]
+    bytes_of(job.nodes[node], path)[place] ^= 1
     first = STARTS[place]
     outcome = await job.reduce(first)
     assert not isinstance(outcome, InputsLost)
@@ -145,10 +150,14 @@ async def test_a_damaged_merged_file_costs_no_map(world, shuffle, node, place):
     assert job.expected(first) == await world.results(outcome)
 
 
+def flip(node, path):
+    bytes_of(node, path)[:] = bytes(byte ^ 1 for byte in bytes_of(node, path))
+
+
 DAMAGE = {
-    "emptied": lambda path: path.write_bytes(b""),
-    "removed": lambda path: path.unlink(),
-    "changed": lambda path: path.write_bytes(bytes(byte ^ 1 for byte in path.read_bytes())),
+    "emptied": lambda node, path: bytes_of(node, path).clear(),
+    "removed": lambda node, path: node.disk.files.remove(path),
+    "changed": flip,
 }
 
 
@@ -159,7 +168,7 @@ DAMAGE = {
 async def test_all_damaged_maps_of_a_node_are_named_at_once(shuffle, damage, name, maps, is_listed):
     job = await shuffle()
     for number in maps:
-        DAMAGE[damage](job.file(number, name))
+        DAMAGE[damage](*job.file(number, name))
     assert InputsLost(maps) == await job.reduce(6, is_listed=is_listed)
 
 
@@ -171,13 +180,13 @@ async def test_a_reduce_that_gets_too_few_records_fails(shuffle):
 
 async def test_a_download_continues_where_it_broke(world, shuffle):
     job = await shuffle(3000, fetch_buffer_bytes=20_000, fetch_tries=4)  # all cuts may hit one
-    world.network.cuts = [5000, 3, 4000]
+    world.cuts = [5000, 3, 4000]
     assert job.expected(2) == await world.results(await job.reduce(2))
 
 
 async def test_a_node_that_does_not_respond_is_named_by_its_bundle(world, shuffle):
     job = await shuffle()
-    world.network.refused.add("b")
+    await world.stop(job.nodes[1])
     assert InputsLost((), (), ("b",)) == await job.reduce(0)
 
 
@@ -192,11 +201,8 @@ async def test_a_node_sums_its_outputs_by_label(shuffle):
 
 
 async def test_a_check_of_a_bundle_that_cannot_be_found_does_not_make_it_empty(world, shuffle):
-    async def silent(*_):
-        return None
-
     job = await shuffle()
-    job.nodes[1].find_bundle = silent
+    job.nodes[1].find_bundle = nothing
     await job.nodes[0].runner.shuffle.diagnose(
         "b", OutputSelection((), "job@1", 1, "b", (0, 1)), None
     )

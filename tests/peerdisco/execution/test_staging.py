@@ -12,21 +12,24 @@ from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.execution.staging import Stager, Unreadable
 from peerdisco.messages import Input
 from peerdisco.worker.messages import InputKind, LocalInput
+from tests.peerdisco.execution.conftest import (
+    WatchedPeers,
+    bytes_of,
+)
 
 SEGMENT = "segments/job@1/3.0/7"
 
 
 class Staging:
-    def __init__(self, world, node):
+    def __init__(self, world, node, rpc):
         self.world = world
         self.node = node
-        config = ExecutionConfig(fetch_pause_s=0.001, fetch_timeout_s=0.2)
-        self._stager = Stager(node.id, node.disk, node.rpc, node.blobs, node.find_bundle, config)
+        config = ExecutionConfig()
+        self._stager = Stager(node.id, node.disk, rpc, node.blobs, node.find_bundle, config)
 
     async def stage(self, *inputs, limit=1 << 20):
         task = self.world.assignment("b3-pack", "map", list(inputs))
-        # Not under "spool", which a node that starts clears.
-        spool = Spool(self.node.disk, "staging/x/1.0", limit)
+        spool = Spool(self.node.disk, "spool/x/1.0", limit)
         return await self._stager.inputs(
             task.inputs, module.Staging(Downloads(spool, asyncio.ensure_future, ExecutionConfig()))
         )
@@ -36,48 +39,30 @@ class Staging:
         return staged
 
     def read(self, local):
-        return bytes((self.node.root / local.path).read_bytes())
+        return bytes_of(self.node, local.path)
 
 
 @pytest.fixture
-async def staging(world):
-    return Staging(world, await world.start("one", workers_warm=0))
+async def staging(world, machine):
+    rpc = WatchedPeers(world, "one", machine)  # on the node's own, its runner serves segments
+    async with rpc.listening("127.0.0.1", 0, web.RouteTableDef()):
+        yield Staging(world, await world.start("one", machine), rpc)
 
 
 @pytest.fixture
 async def web_server():
-    async def text(request):
-        return web.Response(text="from the web\n" * 1000)
+    async def serve(request):
+        if request.path == "/silent":
+            await (response := web.StreamResponse()).prepare(request)
+            await response.write(b"begin")
+            await asyncio.Event().wait()
+        status = {"/text": 200, "/busy": 503}.get(request.path, 404)
+        return web.Response(text="from the web\n" * 1000, status=status)
 
-    async def busy(request):
-        return web.Response(status=503)
-
-    async def silent(request):
-        response = web.StreamResponse()
-        await response.prepare(request)
-        await response.write(b"begin")
-        await request.app["over"].wait()
-        return response
-
-    async def release(app):
-        app["over"].set()
-
-    import warnings
-
-    app = web.Application()
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", web.NotAppKeyWarning)
-        app["over"] = asyncio.Event()
-    app.on_shutdown.append(release)
-    app.router.add_get("/text", text)
-    app.router.add_get("/busy", busy)
-    app.router.add_get("/silent", silent)
-    runner = web.AppRunner(app, shutdown_timeout=1.0)
+    runner = web.ServerRunner(web.Server(serve))
     await runner.setup()
-    site = web.TCPSite(runner, "127.0.0.1", 0)
-    await site.start()
-    port = runner.addresses[0][1]
-    yield f"http://127.0.0.1:{port}"
+    await web.TCPSite(runner, "127.0.0.1", 80).start()
+    yield "http://127.0.0.1"
     await runner.cleanup()
 
 
@@ -86,11 +71,11 @@ async def test_a_blob_on_this_disk_is_read_in_place(staging):
     blob = (await blobs.put_bytes(b"text")).id
     local = await staging.one(f"blob:{blob}")
     assert (await blobs.local_path(blob), InputKind.LINES) == (local.path, local.kind)
-    assert (b"text", 0) == (staging.read(local), staging.world.ddfs.fetches)
+    assert (b"text", 0) == (staging.read(local), staging.world.asked["dht/blob/get"])
 
 
 async def test_a_blob_elsewhere_is_copied(staging):
-    local = await staging.one(f"blob:{await staging.world.ddfs.add(b'text' * 100)}")
+    local = await staging.one(f"blob:{await staging.world.add(b'text' * 100)}")
     assert staging.read(local) == b"text" * 100
 
 
@@ -138,7 +123,7 @@ async def test_only_what_a_server_refuses_for_good_is_gone(staging, web_server):
 async def test_replicas_are_tried_until_one_answers_ours_first(staging):
     await staging.node.disk.write(SEGMENT, b"ours")
     local = await staging.one(f"segment://gone/{SEGMENT}", f"segment://one/{SEGMENT}")
-    assert (SEGMENT, 0) == (local.path, staging.world.network.fetches)
+    assert (SEGMENT, 0) == (local.path, staging.world.asked["segments/read"])
     local = await staging.one("file:///maybe", "blob:b3-absent", "raw://text")
     assert local.text == "text"
 
@@ -156,11 +141,11 @@ async def test_inputs_keep_their_order_however_many_there_are(staging):
 
 
 async def test_the_spool_of_an_attempt_is_bounded(staging):
-    blobs = [await staging.world.ddfs.add(bytes([number]) * 600) for number in range(3)]
+    blobs = [await staging.world.add(bytes([number]) * 600) for number in range(3)]
     with pytest.raises(SpoolFull):
         await staging.stage(*(Input((f"blob:{blob}",)) for blob in blobs), limit=1500)
 
 
 async def test_a_task_may_read_whatever_the_disk_has_room_for(staging):
-    """A reduce of more than 64 GiB failed on one node after another."""
-    Spool(staging.node.disk, "staging/x/1.0", ExecutionConfig().spool_bytes_max).reserve(1 << 40)
+    """With a lower limit, a large reduce would fail on one node after another."""
+    Spool(staging.node.disk, "spool/x/1.0", ExecutionConfig().spool_bytes_max).reserve(1 << 40)
