@@ -386,6 +386,9 @@ class Node:
     def address_of(self, node):
         return None
 
+    def holds(self, blob):
+        return self.storage._blob_store.holds(blob)
+
 
 class Cluster:
     """Storages, and the layout group that a real cluster would have beside them."""
@@ -466,7 +469,7 @@ class Cluster:
 
     def replicas(self, blob):
         """Nodes that are up and hold the blob."""
-        return [n.id for n in self.network.up.values() if n.storage._blob_store.holds(blob)]
+        return [n.id for n in self.network.up.values() if n.holds(blob)]
 
 
 Story = Callable[[Cluster], Awaitable[None]]

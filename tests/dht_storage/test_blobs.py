@@ -189,7 +189,7 @@ async def test_a_corrupt_copy_is_set_aside_and_replaced(cluster):
     victim.disk.files[file_path(info.id)][MIB + 7] ^= 1
     assert await victim.storage.blobs.read(info.id, limit_bytes=3 * MIB) == data
     assert bytes(victim.disk.files[f"dht/set_aside/{info.id}"]) != data
-    await cluster.eventually(lambda: victim.storage._blob_store.holds(info.id))
+    await cluster.eventually(lambda: victim.holds(info.id))
     assert bytes(victim.disk.files[file_path(info.id)]) == data
 
 
@@ -200,7 +200,7 @@ async def test_a_small_corrupt_copy_is_not_returned_either(cluster):
     info = await node.storage.blobs.put_bytes(b"small", durability=Durability.ALL)
     corrupt(node, info.id)
     assert await node.storage.blobs.read(info.id, limit_bytes=9) == b"small"
-    await cluster.eventually(lambda: node.storage._blob_store.holds(info.id))
+    await cluster.eventually(lambda: node.holds(info.id))
 
 
 @in_cluster(6)
@@ -246,7 +246,7 @@ async def test_a_put_uses_other_nodes_while_replicas_are_down_and_repair_restore
     roles = [
         n.storage._blob_store.row(blob).role
         for n in cluster.nodes.values()
-        if n.id not in replica_set and n.storage._blob_store.holds(blob)
+        if n.id not in replica_set and n.holds(blob)
     ]
     await asyncio.sleep(10)
     assert roles
@@ -434,7 +434,7 @@ async def test_no_corrupt_copy_is_returned_as_a_path(cluster, size):
     corrupt(node, info.id)
     assert await node.storage.blobs.local_path(info.id) is None
     assert await node.storage.blobs.read(info.id, limit_bytes=size) == data
-    await cluster.eventually(lambda: node.storage._blob_store.holds(info.id))
+    await cluster.eventually(lambda: node.holds(info.id))
     path = await node.storage.blobs.local_path(info.id)
     assert path is not None
     assert await node.disk.read(path) == data

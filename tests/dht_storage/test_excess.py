@@ -105,7 +105,7 @@ def test_a_copy_that_takes_longer_to_read_than_a_call_is_read_once(world):
 
             verification._read = late
         cluster.change(SetState(leaver.id, NodeState.DRAINING))
-        await cluster.eventually(lambda: not leaver.storage._blob_store.holds(blob), 600.0)
+        await cluster.eventually(lambda: not leaver.holds(blob), 600.0)
         assert len(readings) <= len(others)
 
     world(story, 4)
@@ -118,7 +118,7 @@ async def test_a_node_is_drained_although_a_disk_cannot_read_what_it_has(cluster
     for node in others:
         node.disk.unreadable[file_path(blob)] = errno.EIO
     cluster.change(SetState(leaver.id, NodeState.DRAINING))
-    await cluster.eventually(lambda: not leaver.storage._blob_store.holds(blob), 120.0)
+    await cluster.eventually(lambda: not leaver.holds(blob), 120.0)
     assert [node for node in others if await node.storage.blobs.local_path(blob)]
 
 
@@ -136,7 +136,7 @@ async def test_a_node_that_is_to_stay_after_all_drops_nothing(cluster):
     slow.set()
     await asyncio.sleep(0.1)  # later others would have sent them back
     assert before
-    assert all(leaver.storage._blob_store.holds(blob) for blob in before)
+    assert all(leaver.holds(blob) for blob in before)
 
 
 def _after(event, node):

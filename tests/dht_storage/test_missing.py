@@ -97,9 +97,7 @@ async def test_a_cache_that_was_out_of_reach_is_found_when_it_is_back(cluster):
     for node in replicas:
         corrupt(node, blob)
     await replicas[0].storage.health.scrub()
-    await cluster.eventually(
-        lambda: not any(node.storage._blob_store.holds(blob) for node in replicas), 60.0
-    )
+    await cluster.eventually(lambda: not any(node.holds(blob) for node in replicas), 60.0)
     await asyncio.sleep(10)
     cluster.network.island.clear()
     await cluster.eventually(lambda: is_in_place(blob, replicas), 60.0)

@@ -245,9 +245,7 @@ async def test_additional_copies_are_moved_by_a_drain_and_deleted_with_their_tag
         and row.role is Role.REPLICA
     )
     cluster.change(SetState(extra.id, NodeState.DRAINING))
-    await cluster.eventually(
-        lambda: counting(cluster, info.id) == 5 and not extra.storage._blob_store.holds(info.id)
-    )
+    await cluster.eventually(lambda: counting(cluster, info.id) == 5 and not extra.holds(info.id))
     cluster.change(SetState(extra.id, NodeState.UP))
     await cluster.hand_over()
     await storage.tags.delete("t", now=True)

@@ -62,7 +62,7 @@ async def test_a_corrupt_copy_is_found_set_aside_and_replaced(cluster, size):
     assert state.last
     assert (state.last.blobs, state.last.corrupt) == (len(SIZES) - 1, 1)
     assert f"{SET_ASIDE}/{blob}" in victim.disk.files
-    await cluster.eventually(lambda: victim.storage._blob_store.holds(blob))
+    await cluster.eventually(lambda: victim.holds(blob))
     state = await scrubbed(cluster, victim)
     assert state.last
     assert (state.last.blobs, state.last.corrupt, state.aside) == (len(SIZES), 0, 0)

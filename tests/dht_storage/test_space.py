@@ -290,7 +290,7 @@ async def test_a_cache_that_is_the_last_copy_stays_however_full_the_disk_is(clus
 
 
 def _held(node, blobs):
-    return [blob for blob in blobs if node.storage._blob_store.holds(blob)]
+    return [blob for blob in blobs if node.holds(blob)]
 
 
 @in_cluster(3, config=replace(CONFIG, low_bytes=0, read_only_bytes=0))
@@ -308,7 +308,7 @@ async def test_a_disk_that_fills_up_in_the_middle_of_a_put_keeps_nothing_of_it(c
         await cluster[0].storage.blobs.put_bytes(data)
     for node in list(cluster.nodes.values())[1:]:
         assert set(node.disk.files) <= {"ballast"}
-        assert not node.storage._blob_store.holds(blob)
+        assert not node.holds(blob)
         make_room(node)
     assert (await cluster[0].storage.blobs.put_bytes(data)).copies == 2
 

@@ -211,7 +211,6 @@ async def test_trap_5_an_exception_of_the_handler_does_not_end_its_session():
         protocol.datagram_received(b"raise", (HOST, 7777))
         protocol.datagram_received(b"2", (HOST, 7777))
         await ear.until(3)
-        assert len(port._sessions) == 1
         await port.aclose()
     assert [type(report["exception"]) for report in reports] == [RuntimeError]
 

@@ -6,6 +6,7 @@ import asyncio
 import io
 import random
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import pytest
 
@@ -25,8 +26,8 @@ class Sender:
         self._web = web
 
     async def send(self, part, name, query):
-        assert self._web._base_url is not None
-        host, port = self._web._base_url.host, self._web._base_url.port
+        async with self._web.get("/healthz") as response:
+            host, port = response.url.host, response.url.port
         self.reader, self.writer = await asyncio.open_connection(host, port)
         head = (
             f"POST /api/v1/blobs{query} HTTP/1.1\r\nHost: localhost\r\nX-Peerdisco: 1\r\n"
@@ -117,7 +118,8 @@ async def test_bytes_of_an_older_connection_are_ignored(web, begin, puts):
     size = await reached(web)
     assert size is not None
     assert size >= 1_000_000
-    assert await sender.reader.read() == b""
+    with suppress(ConnectionError):  # a socket that closes with unread bytes resets
+        assert await sender.reader.read() == b""
     _, blob = await rest(web, size, DATA[size:])
     assert await content(web, blob) == DATA
 

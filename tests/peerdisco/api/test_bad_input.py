@@ -172,10 +172,14 @@ async def test_bad_input_is_explained_and_leaves_nothing_behind(
     assert "request_failed" not in caplog.text
 
 
+async def connection(web):
+    async with web.get("/healthz") as response:
+        return await asyncio.open_connection(response.url.host, response.url.port)
+
+
 async def raw(web, request):
     """The node's response to raw bytes that no client library would send."""
-    assert web._base_url is not None
-    reader, writer = await asyncio.open_connection(web._base_url.host, web._base_url.port)
+    reader, writer = await connection(web)
     writer.write(request)
     answer = await reader.readline()
     writer.close()
@@ -253,8 +257,7 @@ async def test_a_client_that_stops_sending_times_out(web, monkeypatch, path):
 async def test_a_client_that_sends_very_slowly_times_out(web, monkeypatch, path):
     before = await stored(web)
     monkeypatch.setattr(wire, "BODY_TIMEOUT_S", 0.2)
-    assert web._base_url is not None
-    reader, writer = await asyncio.open_connection(web._base_url.host, web._base_url.port)
+    reader, writer = await connection(web)
     writer.write(head("POST", path, "Content-Length: 1000"))
     answer = asyncio.ensure_future(reader.read(4096))
     for _ in range(200):
@@ -272,8 +275,7 @@ async def test_a_client_that_sends_very_slowly_times_out(web, monkeypatch, path)
 async def test_a_client_that_stops_reading_times_out(web, monkeypatch):
     monkeypatch.setattr(blobs, "READER_TIMEOUT_S", 0.05)
     blob = await put(web, bytes(32 << 20))
-    assert web._base_url is not None
-    _, writer = await asyncio.open_connection(web._base_url.host, web._base_url.port)
+    _, writer = await connection(web)
     writer.write(head("GET", f"{BLOBS}/{blob}"))
     async with asyncio.timeout(10.0):
         while not writer.is_closing():
@@ -293,9 +295,8 @@ async def test_a_connection_without_a_request_times_out(whole_node, monkeypatch,
 
 async def test_a_client_that_disconnects_leaves_nothing_behind(web):
     before = await stored(web)
-    assert web._base_url is not None
     for path in (TAG, BLOBS, CHUNKS):
-        _, writer = await asyncio.open_connection(web._base_url.host, web._base_url.port)
+        _, writer = await connection(web)
         writer.write(head("POST", path, "Content-Length: 100") + b'{"urls": [')
         await writer.drain()
         writer.transport.abort()

@@ -44,12 +44,12 @@ class Known:
         pass
 
 
-def views(members, nodes, voters=()):
+def views(members, nodes, voters=(), epoch=1):
     return ClusterApi(
         Identity(A, 1, b"", ClusterSecret(bytes(32))),
         NodeConfig("node-a", ("10.0.0.1", 8990)),
         Known(members),
-        lambda: Layout(epoch=1, nodes=tuple(nodes), voters=tuple(voters)),
+        lambda: Layout(epoch=epoch, nodes=tuple(nodes), voters=tuple(voters)),
         tuple,
         lambda: 0.0,
     )
@@ -94,9 +94,11 @@ def test_every_node_reports_a_layout_group_without_majority():
 
 
 async def test_a_node_without_a_layout_says_why_it_is_not_ready():
-    api = views([member(A)], [])
-    request = make_mocked_request("GET", "/readyz")
-    assert (await api._readyz(request)).status == 200
-    api._layout = Layout
+    def ask(epoch):
+        routes = views([member(A)], [], epoch=epoch).routes()
+        [route] = [one for one in routes if one.path == "/readyz"]
+        return route.handler(make_mocked_request("GET", "/readyz"))
+
+    assert (await ask(epoch=1)).status == 200
     with pytest.raises(Unavailable, match="has not received the storage layout"):
-        await api._readyz(request)
+        await ask(epoch=0)

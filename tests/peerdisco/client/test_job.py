@@ -511,7 +511,7 @@ def test_ctrl_c_ends_the_waiting_and_not_the_job(cluster, monkeypatch):
 def test_a_job_is_pickled_without_its_connections(cluster):
     job = WordCount(peer=cluster)
     assert job.cluster is cluster
-    assert cloudpickle.loads(cloudpickle.dumps(job))._peer is None
+    assert cloudpickle.dumps(WordCount()) == cloudpickle.dumps(job)
 
 
 @pytest.mark.parametrize("content", [b"\xef\xbb\xbfa\n", b"\xff\xfea\x00\n"])

@@ -6,8 +6,9 @@ the test's event loop, so it can await any of their parts.
 
 import asyncio
 import io
+import math
 from collections import Counter
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from types import SimpleNamespace
 
 import pytest
@@ -45,7 +46,7 @@ def new_machine(name="one"):
 
 
 class WatchedPeers(Peers):
-    """Counts what a node asks of others, and breaks off its responses as `Runners.cuts` says."""
+    """Counts what a node asks of others, and breaks its streams as `Runners.cuts` says."""
 
     def __init__(self, world, name, machine):
         self.world = world
@@ -62,21 +63,23 @@ class WatchedPeers(Peers):
         self.world.asked[method] += 1
         return super().call(peer, method, body, timeout=timeout)
 
-    def fetch(self, peer, method, body, *, timeout):
+    @asynccontextmanager
+    async def fetch(self, peer, method, body, *, timeout):
         self.world.asked[method] += 1
-        return super().fetch(peer, method, body, timeout=timeout)
+        cut = self.world.cuts.pop(0) if self.world.cuts else math.inf
+        async with super().fetch(peer, method, body, timeout=timeout) as pieces:
+            yield chopped(pieces, cut)
 
-    def serve_fetch(self, method, handler):
-        async def cut(peer, body):
-            left = self.world.cuts.pop(0) if self.world.cuts else 1 << 60
-            async with aclosing(handler(peer, body)) as pieces:
-                async for piece in pieces:
-                    yield piece[:left]
-                    if (left := left - len(piece)) < 0:
-                        await asyncio.sleep(0.01)  # a reset would overtake the bytes before it
-                        raise ConnectionResetError("cut")
 
-        super().serve_fetch(method, cut)
+async def chopped(pieces, left):
+    """In other pieces than they were sent, since no reader may rely on their borders."""
+    async for piece in pieces:
+        step = max(7, len(piece) // 20)
+        for start in range(0, len(piece), step):
+            if left <= 0:
+                raise ConnectionResetError("cut")
+            yield (part := piece[start : start + step])
+            left -= len(part)
 
 
 class Runners:

@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import io
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -55,9 +56,11 @@ async def run(pool, request):
     assert isinstance(completed.outcome, Finished), completed
 
 
-async def test_processes_end_with_the_pool(machine):
+async def test_processes_are_prepared_before_they_are_needed_and_end_with_the_pool(machine):
+    machine.processes.prepare = prepare = AsyncMock()
     pool = WorkerPool(machine.processes, ExecutionConfig(slots=2))
     async with serving(pool.supervise()):
+        await until(lambda: prepare.await_count)
         for _ in range(3):
             await run(pool, request_of(machine))
         assert [True] == alive(machine), "a few short tasks need only one"

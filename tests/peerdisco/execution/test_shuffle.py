@@ -182,6 +182,7 @@ async def test_a_download_continues_where_it_broke(world, shuffle):
     job = await shuffle(3000, fetch_buffer_bytes=20_000, fetch_tries=4)  # all cuts may hit one
     world.cuts = [5000, 3, 4000]
     assert job.expected(2) == await world.results(await job.reduce(2))
+    assert [] == world.cuts
 
 
 async def test_a_node_that_does_not_respond_is_named_by_its_bundle(world, shuffle):

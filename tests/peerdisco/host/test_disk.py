@@ -64,7 +64,7 @@ async def test_a_sync_that_failed_on_the_way_is_told_although_the_next_succeeds(
     disk.close()
 
 
-async def test_a_cancelled_write_never_reaches_the_next_file(disk, monkeypatch):
+async def test_a_cancelled_write_never_reaches_the_next_file(disk, tmp_path, monkeypatch):
     began, may_go_on = threading.Event(), threading.Event()
     real = os.writev
 
@@ -84,7 +84,7 @@ async def test_a_cancelled_write_never_reaches_the_next_file(disk, monkeypatch):
     may_go_on.set()
     disk.close()
     await second.close()
-    assert (await HostDisk(disk._root).read("second")) == b""
+    assert (await HostDisk(tmp_path).read("second")) == b""
 
 
 async def test_a_file_whose_creation_was_cancelled_is_closed(disk, monkeypatch):

@@ -36,6 +36,10 @@ CONFIG = SchedulerConfig()
 ALIVE = ["a", "b", "c"]
 
 
+def homes_of(item):
+    return item.urls[0].removeprefix("blob:").split(",")
+
+
 def job(homes):
     """A running map stage with one task for each list of home nodes."""
     inputs = tuple(Input((f"blob:{','.join(nodes)}",), size=10) for nodes in homes)
@@ -44,7 +48,7 @@ def job(homes):
     apply(state, JobSubmitted(spec, "pack", 0.0))
     apply(state, InputsResolved(inputs, tuple("" for _ in inputs), 0.0))
     apply(state, StageOpened(0, 0.0))
-    scheduler = Scheduler(CONFIG, lambda item: item.urls[0].removeprefix("blob:").split(","))
+    scheduler = Scheduler(CONFIG, homes_of)
     return state, scheduler
 
 
@@ -220,7 +224,7 @@ def test_an_attempt_of_a_stage_of_unknown_pace_gets_a_backup_when_it_is_very_old
     quick = assign(state, scheduler, 0, "a", 0.0)
     hanging = assign(state, scheduler, 1, "a", 0.0)
     finish(state, scheduler, quick, 3.0)
-    successor = Scheduler(CONFIG, scheduler._locate)
+    successor = Scheduler(CONFIG, homes_of)
     successor.started(hanging, 10.0)
     due = 10.0 + CONFIG.backup_blind_s
     assert successor.choose(state, "b", alive=ALIVE, now=10.0) == Choice(again_at=due)
