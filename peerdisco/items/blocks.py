@@ -9,21 +9,20 @@ unpickles only the groups of its batch. A block of a resumed map may have a `Pla
 
 from __future__ import annotations
 
-import gc
 import pickle
 import sys
-from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import chain, count, cycle, islice, product, repeat
+from itertools import chain, islice
 from typing import Any, NamedTuple
 
 import zstandard
 
 from peerdisco import jobpack
+from peerdisco.items.iterables import runs_code
+from peerdisco.items.kinds import SCALARS, SHARED_BYTES_MIN, PlainPickler
 from peerdisco.items.parcels import BLOB_BYTES_MIN, Parcel, Part, Reference, Table, with_needs
-from peerdisco.items.sharing import Sharer
-from peerdisco.items.splitting import SCALARS, SHARED_BYTES_MIN, PlainPickler, Taken
+from peerdisco.items.sharing import Pinned, Sharer
 from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, Need, StageSpec
 from peerdisco.program.libraries import Imports, merged
 from peerdisco.program.pickling import Unpicklable, culprit_in
@@ -62,23 +61,6 @@ RUN = -1
 _NUMPY_SCALAR = b"core.multiarray\x94\x8c\x06scalar"
 """Bytes that occur in the pickle of a group that has numbers of numpy."""
 
-_COLLECTIONS: tuple[Any, ...] = (
-    [],
-    (),
-    {},
-    {}.values(),
-    {}.items(),
-    set(),
-    deque(),
-    "",
-    b"",
-    range(0),
-)
-_INERT = {repeat, count, product, *(type(iter(one)) for one in _COLLECTIONS)}
-"""Iterators that run no code of the program."""
-_INDEXING = type(iter(type("Sequence", (), {"__getitem__": id})()))
-_WRAPPERS = (zip, enumerate, islice, cycle)
-
 Function = Callable[..., Any]
 Entry = tuple[Any, ...] | bytearray | bytes
 Store = Callable[[Sequence[Part]], str]
@@ -114,7 +96,7 @@ class Call(NamedTuple):
 
     data: bytes
     parcels: Sequence[Parcel]
-    preparation: Taken | None
+    preparation: Pinned | None
     generation: int
     function: str = ""
 
@@ -136,7 +118,7 @@ class CallMaker:
 
     def pickled(
         self,
-        function: Function | Taken,
+        function: Function | Pinned,
         arguments: tuple[Any, ...],
         keywords: Mapping[str, Any],
         name: str = "",
@@ -145,16 +127,17 @@ class CallMaker:
         try:
             data, parcels = self.sharer.pickled(function, arguments, keywords)
         except Exception as error:
-            culprit = culprit_in(function.value if isinstance(function, Taken) else function)
+            culprit = culprit_in(
+                function.packed.value if isinstance(function, Pinned) else function
+            )
             error.add_note(f"The call cannot be sent to the nodes{culprit}.")
             raise
         preparation = self._last.preparation
         if self._last.generation != self.sharer.by_value.redefinitions:
             # Keep the old preparation unless its code changed: a new one would undo later changes.
             new = self._prepare()
-            preparation = (
-                preparation if preparation and new and new.codes == preparation.codes else new
-            )
+            if not (preparation and new and new.packed.codes == preparation.packed.codes):
+                preparation = new
         self._last = Call(data, parcels, preparation, self.sharer.by_value.redefinitions, name)
         return self._last
 
@@ -259,10 +242,10 @@ class BlockMaker:
 
     def of_items(self, function: Function, items: Iterable[tuple[Any, ...]]) -> list[Block]:
         """Pickle a map's items into blocks. Raises Unpicklable, OverLimit, what `items` raises."""
-        self._preparation = self._for_all(_preparation(self.sharer, self.values))
+        self._preparation = self._add_common(_preparation(self.sharer, self.values))
         pinned = _pinned(self.sharer, "function", function, function)
-        self._function = self._for_all(pinned)
-        if not pinned.members:  # else items may have objects in common with it
+        self._function = self._add_common(pinned)
+        if not pinned.packed.members:  # else items may have objects in common with it
             self._plain = _PlainItems()
         if runs_code(items):
             items = self._in_epochs(items)
@@ -290,7 +273,7 @@ class BlockMaker:
 
         The calls at the positions in `alone` get a block each, and so a task of their own.
         """
-        self._preparation = self._preparation or self._for_all(calls[0].preparation)
+        self._preparation = self._preparation or self._add_common(calls[0].preparation)
         for position, call in enumerate(calls):
             if position in alone or position - 1 in alone:
                 self._end_group()
@@ -325,14 +308,17 @@ class BlockMaker:
         retries = self.values.get("retries")
         return ItemSetup(self._function, self._preparation, self._common, retries, self._named)
 
-    def _for_all(self, taken: Taken | None) -> Reference | None:
-        if taken is None:
+    def _add_common(self, pinned: Pinned | None) -> Reference | None:
+        """Put a function's parcels into the table that all blocks have in common."""
+        if pinned is None:
             return None
-        self._common.update((one.key, self._place(one)) for one in with_needs([taken.parcel]))
-        self._pinned_imports = merged(self._pinned_imports, taken.imports)
-        return taken.reference
+        self._common.update(
+            (one.key, self._place(one)) for one in with_needs([pinned.packed.parcel])
+        )
+        self._pinned_imports = merged(self._pinned_imports, pinned.imports)
+        return pinned.packed.reference
 
-    def _take_group(self, function: Taken, items: Iterator[tuple[Any, ...]]) -> bool:
+    def _take_group(self, function: Pinned, items: Iterator[tuple[Any, ...]]) -> bool:
         """Read items until a group is full; False if there were no more."""
         append, size, is_over = self._group.append, 0, False
         before, numbers = self.count, _number_types()
@@ -353,7 +339,7 @@ class BlockMaker:
         self._end_group()
         return self.count > before
 
-    def _add_item(self, function: Taken, item: tuple[Any, ...]) -> None:
+    def _add_item(self, function: Pinned, item: tuple[Any, ...]) -> None:
         if self._plain is not None and (plain := self._plain.pickled(item)):
             self._group.append(plain)
             self._group_bytes += len(plain)
@@ -480,7 +466,7 @@ def _preparation(
     values: Mapping[str, Any],
     initializer: Function | None = None,
     arguments: tuple[Any, ...] = (),
-) -> Taken | None:
+) -> Pinned | None:
     modules = values.get("required_modules", ())
     if initializer is None and not modules:
         return None
@@ -489,7 +475,7 @@ def _preparation(
 
 def _pinned(
     sharer: Sharer, what: str, function: object, value: object, modules: Sequence[str] | None = None
-) -> Taken:
+) -> Pinned:
     try:
         return sharer.pinned(value, modules)
     except Exception as error:
@@ -506,15 +492,3 @@ def _number_types() -> frozenset[type]:
         return SCALARS
     kinds: list[Any] = list(numpy.sctypeDict.values())
     return SCALARS | {one for one in kinds if one is numpy.bool_ or numpy.number in one.__mro__}
-
-
-def runs_code(items: object) -> bool:
-    """Whether iterating over `items` may run the program's own code."""
-    if type(items) in _WRAPPERS:  # only the garbage collector can see into all of them
-        sources = gc.get_referents(items)
-        inner = chain.from_iterable(one if type(one) is tuple else (one,) for one in sources)
-        return any(runs_code(one) for one in inner if isinstance(one, Iterator))
-    if type(items) is _INDEXING:
-        numpy = sys.modules.get("numpy")
-        return not (numpy and [type(one) for one in gc.get_referents(items)] == [numpy.ndarray])
-    return type(items) not in (*_INERT, list, tuple)

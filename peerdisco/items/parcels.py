@@ -6,7 +6,7 @@
     4 bytes   length of the trailer
 
 It is named by the hash of these bytes. A small one is in the block of its items, a large one is a
-blob. Next: `sharing.py`, which decides what becomes one.
+blob. Next: `packing.py`, which decides what becomes one.
 """
 
 from __future__ import annotations

@@ -63,7 +63,12 @@ class ByValue:
     def contents(self, *, of_data: bool = False) -> Contents:
         """Return empty `Contents` for a pickler; `of_data` if that leaves out all definitions."""
         imports = self._named if of_data else {}
-        return Contents(imports=imports, claims_classes=self._resumes, namespaces=self.namespaces)
+        return Contents(
+            imports=imports,
+            claims_classes=self._resumes,
+            updates_classes=True,
+            namespaces=self.namespaces,
+        )
 
     @contextmanager
     def active(self) -> Iterator[None]:

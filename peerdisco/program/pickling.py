@@ -14,6 +14,7 @@ from collections import ChainMap
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from enum import Enum
 from functools import lru_cache, partial, singledispatch
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, ClassVar
@@ -58,7 +59,11 @@ CLASSES_MAX = 1024
 LABEL = "__peerdisco_label__"
 """The pickled global that tells apart modules of the same name; see `Namespaces`."""
 
+EQUAL_OVERRIDES = "equal_overrides"
+"""In the unused part of a class's pickled state, the key of the names that cloudpickle omits."""
+
 _MODULE = "builtins.module"
+_VALUES = frozenset({type(None), bool, int, float, str, bytes})
 CachedFunction = type(lru_cache(len))
 _DISPATCHER = singledispatch(len).__code__  # type: ignore[attr-defined]  # it is a function
 LOCKS: dict[type, Callable[[], object]] = {
@@ -101,6 +106,7 @@ class Contents:
         imports: The modules of the pickled objects, and whether unpickling surely imports each.
         named: The classes that are sent, by the names in their ids (`class_ids.py`).
         claims_classes: Whether the job may read records of an earlier run as its own.
+        updates_classes: Whether a process may load the pickle over an earlier state of its classes.
     """
 
     definitions: dict[int, Any] = field(default_factory=dict)
@@ -108,6 +114,7 @@ class Contents:
     imports: dict[str, bool] = field(default_factory=dict)
     named: dict[str, type] = field(default_factory=dict)
     claims_classes: bool = False
+    updates_classes: bool = False
     namespaces: Namespaces = field(default_factory=Namespaces)
 
     def own_functions(self) -> list[FunctionType]:
@@ -223,6 +230,8 @@ def new_pickler(
                 value, reduced[1][-2], found.named, claims=found.claims_classes
             ):
                 reduced = super().reducer_override(value)
+            if found.updates_classes and _is_skeleton(value, reduced):
+                _add_equal_overrides(value, *reduced[2])
             if kind is FunctionType and reduced is not NotImplemented:
                 found.namespaces.mark(value.__globals__, reduced[1][1])
                 submodules.drop_internal(reduced[2][1])
@@ -251,6 +260,29 @@ def is_dispatcher(value: object) -> bool:
 def _is_skeleton(value: object, reduced: Any) -> bool:
     """Whether a class is pickled by value."""
     return issubclass(type(value), type) and reduced is not NotImplemented and len(reduced) > 2
+
+
+def _add_equal_overrides(kind: type, attributes: dict[str, Any], unused: dict[str, Any]) -> None:
+    """Add the attributes that cloudpickle omits because a base has the same object.
+
+    Without them, a class that is already loaded would keep its earlier values.
+    """
+    if issubclass(kind, Enum):  # most of what it has in common with its base must not be set
+        return
+    added = {}
+    for name, value in vars(kind).items():
+        owners = [one for one in kind.__mro__[1:] if name in vars(one) and vars(one)[name] is value]
+        if owners and name not in attributes:
+            added[name] = value
+            if type(value) not in _VALUES and _is_from_library(owners[-1]):  # it must be no copy
+                added[name] = CallOnLoad(operator.getitem, (CallOnLoad(vars, (owners[-1],)), name))
+    attributes |= added
+    unused[EQUAL_OVERRIDES] = tuple(added)
+
+
+def _is_from_library(kind: type) -> bool:
+    home = home_of(kind)
+    return bool(home) and {home, home.partition(".")[0]}.isdisjoint(own_names())
 
 
 def home_of(value: Any) -> str:

@@ -140,7 +140,7 @@ class Survey:
 
     def constant(self, function: FunctionType) -> bytes | None:
         """Return the version of a stateless module-level function of the program, else None."""
-        if not home_of(function) or self._is_named(function) or not _is_constant(function):
+        if not home_of(function) or self._is_named(function) or not is_constant(function):
             return None
         try:
             described = function, function.__doc__, function.__annotations__
@@ -268,7 +268,8 @@ def has_data(value: object) -> bool:
     )
 
 
-def _is_constant(value: Any, depth: int = CONSTANT_DEPTH) -> bool:
+def is_constant(value: Any, depth: int = CONSTANT_DEPTH) -> bool:
+    """Whether a value holds nothing that a call could mutate, other than definitions."""
     if type(value) is FunctionType:
         try:
             cells = [one.cell_contents for one in value.__closure__ or ()]
@@ -277,7 +278,7 @@ def _is_constant(value: Any, depth: int = CONSTANT_DEPTH) -> bool:
         named = (value.__kwdefaults__ or {}) | vars(value)
         value = (*cells, *(value.__defaults__ or ()), *named.values())
     if type(value) in (tuple, frozenset):
-        return depth > 0 and all(_is_constant(one, depth - 1) for one in value)
+        return depth > 0 and all(is_constant(one, depth - 1) for one in value)
     return type(value) in _ATOMS or isinstance(value, type | ModuleType | Enum)
 
 

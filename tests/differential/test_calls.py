@@ -40,8 +40,28 @@ class Box:
         self.content = content
 
 
-class Flags:
+class Defaults:
+    level = depth = 0
+
+    def kind(self):
+        return "plain"
+
+
+class Flags(Defaults):
     level = 0
+
+
+class Tuned(Defaults):
+    pass
+
+
+def remove(kind, name):
+    if name in vars(kind):
+        delattr(kind, name)
+
+
+def shown_class(kind):
+    return kind.level, kind.depth, kind().kind(), getattr(kind, "extra", None)
 
 
 def reader(data):
@@ -63,12 +83,13 @@ def shown(value, seen):
     if isinstance(value, tuple):
         return [shown(one, seen) for one in value]
     if isinstance(value, type):
-        return value.level
+        return shown_class(value)
     if id(value) in seen:
         return "again", seen[id(value)][0]
     seen[id(value)] = len(seen), value
     if callable(value):
-        return shown(value(), seen)
+        value.calls = getattr(value, "calls", 0) + 1
+        return value.calls, shown(value(), seen)
     if isinstance(value, Box):
         return value.scale, shown(value.content, seen)
     if isinstance(value, dict):
@@ -84,6 +105,7 @@ def shown(value, seen):
 
 def look(*arguments):
     variables = OFFSET, dict(TABLE), WEIGHTS[0], settings.RATE, settings.LIMITS[:], Box.scale
+    variables += shown_class(Tuned)
     return variables, MEMO.setdefault(0, variables), helper(), shown(arguments, {{}})
 
 
@@ -111,6 +133,15 @@ CHANGES = (
     *("rows[1] = [{}]", "mixed['n'] = {}", "box.content[0][0] = {}", "Flags.level = {}"),
     *("Box.scale = {}", "TABLE['a'] = {}", "WEIGHTS[0] = {}", "settings.RATE = {}"),
     *("settings.LIMITS[0] = {}", "LATE[0] = {}", "def helper(): return {}"),
+    *(
+        change.replace("CLASS", name)
+        for name in ("Flags", "Tuned")
+        for change in (
+            *("CLASS.depth = {}", "remove(CLASS, 'depth')", "CLASS.extra = {}"),
+            *("remove(CLASS, 'extra')", "CLASS.kind = lambda self: {}", "remove(CLASS, 'kind')"),
+            "CLASS.kind = Defaults.kind",
+        )
+    ),
 )
 SIZES = (0, 3000, 5000, 15_000, 18_000, 240_000, 280_000, 900_000, 1_100_000)
 """On both sides of each threshold of `peerdisco/items/`."""
@@ -128,8 +159,10 @@ def loops(draw):
 
 MODEL = """
 import pickle, sys
+from cloudpickle import cloudpickle
 results = []
 for function, item in pickle.load(sys.stdin.buffer):
+    cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.clear()  # or classes would outlive a call
     arguments = pickle.loads(item)  # first, since the classes of its objects are the function's
     results.append(pickle.loads(function)(*arguments))
 pickle.dump(results, sys.stdout.buffer)
@@ -227,6 +260,15 @@ def computed(space, loops, way, peer):
         [([f"array[0] = {n}", f"OFFSET = {n}"], "reader(array), numbers") for n in (0, 1, 0)],
         [([f"Flags.level = {n}", f"rows[1][0] = {n}"], "Flags, rows") for n in (1, 2)],
         [([f"Box.scale = {n}", f"LATE[0] = {n}"], "box, with_default(buffer)") for n in (2, 0)],
+        [
+            ([change.replace("CLASS", name) for name in ("Flags", "Tuned")], "Flags, helper")
+            for change in (
+                "CLASS.depth, CLASS.extra, CLASS.kind = 1, 1, lambda self: 1",
+                "CLASS.depth, CLASS.kind = 0, Defaults.kind; del CLASS.extra",
+                "CLASS.depth, CLASS.kind = 2, lambda self: 2",
+                "del CLASS.depth, CLASS.kind",
+            )
+        ],
     ],
 )
 def test_calls_get_what_the_rule_says(whole_node, tmp_path, entrance, size, loops):

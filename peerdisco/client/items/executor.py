@@ -19,7 +19,7 @@ from typing import Any, Literal, ParamSpec, TypeVar
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.items.dispatcher import Dispatcher
 from peerdisco.client.items.item_job import ItemJob
-from peerdisco.client.items.snapshots import Pinned, Snapshots
+from peerdisco.client.items.snapshots import NamedFunction, Snapshots
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.submitting.stages import RESOURCES, checked_resources
 from peerdisco.messages import Capacity, Resources
@@ -181,7 +181,7 @@ class _Results:
     """Collects the results of one `map` without futures, which cost more than a short call."""
 
     def __init__(
-        self, function: Pinned, items: Iterator[tuple[Any, ...]], timeout: float | None
+        self, function: NamedFunction, items: Iterator[tuple[Any, ...]], timeout: float | None
     ) -> None:
         self.is_cancelled = False
         self.ended: SimpleQueue[tuple[int, Any, BaseException | None]] = SimpleQueue()

@@ -195,7 +195,7 @@ class ItemJob:
         self._packages = Packages(self.job.cluster, values)
         if calls is None:
             by_value = ByValue(PICKLING, resumes=resumes, provided=self._packages.provided)
-            sharer = Sharer(by_value, copies=is_open, tell=lambda text: sys.stderr.write(text))
+            sharer = Sharer(by_value, copies=is_open, warn=lambda text: sys.stderr.write(text))
         else:
             sharer = calls.sharer
         self._warnings = sharer.by_value.warnings

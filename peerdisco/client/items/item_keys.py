@@ -18,8 +18,8 @@ from blake3 import blake3
 
 from peerdisco.client.items.stand_ins import Built, StandInClass, StandIns
 from peerdisco.items.blocks import BlockContent, ItemSetup
+from peerdisco.items.kinds import SCALARS, SHARED_BYTES_MIN
 from peerdisco.items.parcels import KEY_BYTES, VALUE, Loaded, Reference, Role, Table, trailer_of
-from peerdisco.items.splitting import SCALARS, SHARED_BYTES_MIN
 from peerdisco.program.value_hash import Parts, ValueHash, encoded
 
 Read = Callable[[str], bytes]
@@ -99,21 +99,24 @@ class ItemKeys:
     def _of_call(self, item: _Parcel, holders: list[Any]) -> Callable[[Any], Any]:
         """Return the loader of persistent ids for one call; it skips the map's function.
 
-        If the call refers to a part of a parcel, the whole parcel counts and goes into `holders`.
+        If the call refers to a part of its function, or of a blob, that whole parcel counts and
+        goes into `holders`. A blob is then hashed once, and not for each of its parts.
         """
         reached: set[Reference] = set()
-        is_function = True
+        function: Reference | None = None
 
         def outside(given: Any) -> Any:
-            nonlocal is_function
-            is_first, is_function = is_function, False
-            if is_first and given == self._function:
-                return None
-            if len(given) == 2 and (holder := given[0][0]) not in reached:
-                holders.append(self._outside(item, self._cache, holder))
-                reached.add(holder)
-            elif not is_first:
+            nonlocal function
+            if function is None:  # it comes first
+                function = given
+                if given == self._function:
+                    return None
+            elif len(given) == 3:
                 reached.add(given)
+            elif (holder := given[0][0]) not in reached:
+                reached.add(holder)
+                if holder == function or isinstance(self._table[holder[0]], str):
+                    holders.append(self._outside(item, self._cache, holder))
             return self._outside(item, self._cache, given)
 
         return outside

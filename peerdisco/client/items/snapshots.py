@@ -11,15 +11,16 @@ from peerdisco.client.items.dispatcher import Dispatcher, Promise
 from peerdisco.client.items.function_names import function_name
 from peerdisco.client.items.window import kind_of
 from peerdisco.client.transport.forking import renew_in_children
-from peerdisco.items.blocks import CallMaker, Function, runs_code
-from peerdisco.items.splitting import Taken
+from peerdisco.items.blocks import CallMaker, Function
+from peerdisco.items.iterables import runs_code
+from peerdisco.items.sharing import Pinned
 from peerdisco.jobpack import Unpicklable
 
 
-class Pinned(NamedTuple):
+class NamedFunction(NamedTuple):
     """The function of a `map` as pickled at its start, or itself if it cannot be pickled."""
 
-    function: Function | Taken
+    function: Function | Pinned
     kind: Hashable
     name: str
 
@@ -36,7 +37,7 @@ class Snapshots:
         """Make a new lock, since no other thread is pickling in a forked child."""
         self._lock = threading.RLock()
 
-    def pinned(self, function: Function) -> Pinned:
+    def pinned(self, function: Function) -> NamedFunction:
         """Pickle a function now, for later calls of `submit_all`."""
         with self._lock:
             self._calls.sharer.next_epoch()
@@ -56,7 +57,10 @@ class Snapshots:
         self._submit(promise, _named(function, function), arguments, keywords, is_alone=True)
 
     def submit_all(
-        self, function: Pinned, items: Iterator[tuple[Any, ...]], promise: Callable[[], Promise]
+        self,
+        function: NamedFunction,
+        items: Iterator[tuple[Any, ...]],
+        promise: Callable[[], Promise],
     ) -> None:
         """Pickle and queue a call for each tuple of arguments. Raises like `submit` and `items`."""
         is_alone = runs_code(items)
@@ -70,7 +74,7 @@ class Snapshots:
     def _submit(
         self,
         promise: Promise,
-        pinned: Pinned,
+        pinned: NamedFunction,
         arguments: tuple[Any, ...],
         keywords: Mapping[str, Any],
         *,
@@ -98,8 +102,8 @@ class Snapshots:
             self._calls.sharer.next_epoch()
 
 
-def _named(sent: Function | Taken, function: Function) -> Pinned:
-    return Pinned(sent, kind_of(function), function_name(function))
+def _named(sent: Function | Pinned, function: Function) -> NamedFunction:
+    return NamedFunction(sent, kind_of(function), function_name(function))
 
 
 def _for_future(error: Exception) -> Exception:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from peerdisco.program import cloudpickle_internals as internals
-from peerdisco.program.pickling import LABEL
+from peerdisco.program.pickling import EQUAL_OVERRIDES, LABEL
 from peerdisco_common.bounded import BoundedDict
 
 NAMES_MAX = 4096
@@ -120,8 +120,9 @@ class StandIns:
                 _drop(module, "__file__", "__path__", LABEL)
             case internals.FILL_FUNCTION, (_, (_, dict(slots))):
                 _drop(slots, internals.SUBMODULES)
-            case internals.FILL_CLASS, (_, (dict(attributes), _)):
-                _drop(attributes, "__firstlineno__", "__slotnames__")
+            case internals.FILL_CLASS, (_, (dict(attributes), dict(unused))):
+                overrides = unused.pop(EQUAL_OVERRIDES, ())  # earlier releases do not send them
+                _drop(attributes, "__firstlineno__", "__slotnames__", *overrides)
         built = Built(called, arguments)
         if len(arguments) == 2:
             self._pairs.append((weakref.ref(built), called, arguments))

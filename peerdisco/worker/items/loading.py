@@ -14,6 +14,7 @@ import pickle
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
+from types import FunctionType
 from typing import Any
 
 from zstandard import ZstdError
@@ -37,6 +38,7 @@ from peerdisco.program.per_process import built
 from peerdisco.program.pickling import LABEL
 from peerdisco.spec.library_notes import UNLOADABLE
 from peerdisco.worker.inputs.ranged_file import InputError
+from peerdisco.worker.items.attributes import SavedAttributes, underlying
 from peerdisco.worker.items.taking import KeptResult, OldResults
 from peerdisco.worker.items.variables import (
     MISSING,
@@ -44,6 +46,7 @@ from peerdisco.worker.items.variables import (
     Variables,
     VariableValue,
     absences,
+    versions_in,
 )
 from peerdisco.worker.loading import CLASSES, Function, Functions, MissingHere
 from peerdisco.worker.messages import RunTask
@@ -80,12 +83,16 @@ class _Loaded(Loaded):
         since: The number of the last call before its loading in which one of its variables changed.
         aliases: The object of each `Alias` in it, by the label, name and version of its variable.
         constants: The stateless functions that this parcel was the first to load, by version.
+        functions: All stateless functions in it.
+        is_program: Whether it has functions or classes of the program.
     """
 
     assignments: Assignments = field(default_factory=dict)
     stamp: object = None
     since: int = 0
     constants: dict[bytes, Function] = field(default_factory=dict)
+    functions: list[Function] = field(default_factory=list)
+    is_program: bool = False
     aliases: dict[tuple[str, str, bytes], Any] = field(default_factory=dict)
 
 
@@ -96,6 +103,7 @@ class ItemLoader:
         sources: The source lines of recently used functions, for tracebacks, by the parcel's key.
         loading_s: Seconds that the current task has spent on loading definitions.
         warning: A warning about slow copying that has yet to be reported.
+        saved: The functions among the last call's arguments, as they were before that call.
         has_left_files: Whether a task has warned of files in the working directory.
     """
 
@@ -122,6 +130,7 @@ class ItemLoader:
         self._table: Table = {}
         self._open: Callable[[str], Any] = lambda _: None
         self.sources: BoundedDict[bytes, bytes] = BoundedDict(DEFINITIONS_MAX)
+        self.saved: list[SavedAttributes] = []
         self.loading_s = 0.0
         self.has_left_files = False
 
@@ -185,17 +194,27 @@ class ItemLoader:
         if self._function is not None:
             self._assign(self._function)
 
+    def restore_arguments(self) -> None:
+        """Undo what the last call has set on functions; once its result is pickled."""
+        while self.saved:
+            self.saved.pop().restore()
+
     def call_in(self, data: bytes) -> tuple[Function, tuple[Any, ...], dict[str, Any] | None]:
         """Unpickle an item into function, arguments and keywords. May raise any exception."""
+        self.restore_arguments()  # this may be a retry
         self._classes = []
         self._variables.now += 1
-        outside = partial(Loaded().object_for, load=self._resolved)
+        item = Loaded()
+        outside = partial(item.object_for, load=self._resolved)
         unpickler = _ItemUnpickler(outside, io.BytesIO(data))
         call: tuple[Function, tuple[Any, ...], dict[str, Any] | None] = unpickler.load()
         for loaded in self._classes:
             bases = set(map(id, loaded.named[VALUE].__mro__))
             own = {place: one for place, one in loaded.assignments.items() if place[0] in bases}
             self._variables.assign(own)
+        for function in _kept_functions(item):
+            if function is not underlying(call[0]):  # it keeps what calls do to it
+                self.saved.append(SavedAttributes(function))
         return call
 
     def _for_all(self, what: str, reference: Reference) -> _Loaded:
@@ -249,9 +268,10 @@ class ItemLoader:
             return outer.object_for(given, partial(self._within, outer))
         value, *variables = given  # an `Alias`
         if type(variables[0]) is bytes:
-            return self._constants.use(variables[0]) or outer.constants.setdefault(
-                variables[0], value
-            )
+            version = variables[0]
+            function = self._constants.use(version) or outer.constants.setdefault(version, value)
+            outer.functions.append(function)
+            return function
         held = self._leader.assignments if self._leader else ()
         for label, name, version in variables:
             since = 0 if (id(holder := self._holder(label)), name) in held else outer.since
@@ -297,6 +317,8 @@ class ItemLoader:
     def _load(self, reference: Reference) -> _Loaded:
         content = self._read(reference[0])
         view, trailer, loaded = memoryview(content), trailer_of(content), _Loaded()
+        versions = versions_in(trailer)
+        loaded.is_program = bool(versions)
         is_mapped = isinstance(content, mmap.mmap)
         file: Any = content if is_mapped else io.BytesIO(view[: trailer.pickle_bytes])
         if trailer.sources:
@@ -308,8 +330,8 @@ class ItemLoader:
             definitions.add_packages(trailer.packages)
             loaded.since = self._variables.last_change(
                 (self._holder(label), name, version)
-                for label, versions in (trailer.versions or {}).items()
-                for name, version in versions.items()
+                for label, names in versions.items()
+                for name, version in names.items()
             )
             admits = partial(self._admits, trailer, loaded)
             modules = trailer.modules
@@ -322,8 +344,8 @@ class ItemLoader:
             self._constants.put(version, function)
         if reference[1] == Role.COMPOSITE:
             loaded.memo = unpickler.memo
-        if definitions and trailer.versions:
-            absent = absences(trailer.versions, self._holder)
+        if definitions and versions:
+            absent = absences(versions, self._holder)
             loaded.assignments = absent | loaded.assignments
             self._variables.assign(absent, self._leader.assignments if self._leader else ())
         return loaded
@@ -342,6 +364,20 @@ class ItemLoader:
         )
         is_held = self._leader is not None and place in self._leader.assignments
         return not is_held and self._variables.admits(one)
+
+
+def _kept_functions(outer: Loaded) -> Iterator[Any]:
+    """Yield the program's functions in a call that outlive it, except for those in its globals."""
+    inner: Any
+    for (_, role, _), inner in outer.inner.items():
+        value = inner.named[VALUE]
+        if role == Role.DEFINITION or isinstance(value, type):
+            if inner.is_program and type(value) is FunctionType:
+                yield value
+        else:
+            in_globals = {id(one.value) for one in inner.assignments.values()}
+            yield from (one for one in inner.functions if id(one) not in in_globals)
+            yield from _kept_functions(inner)
 
 
 def _content_of(files: Files, request: RunTask, url: str) -> mmap.mmap | bytearray:

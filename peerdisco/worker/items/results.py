@@ -26,7 +26,7 @@ from peerdisco.dataflow.record_stream import (
 from peerdisco.dataflow.values.exceptions import builtin_base, rebuilt
 from peerdisco.dataflow.values.item_results import Raised
 from peerdisco.dataflow.values.program_values import find_loaded
-from peerdisco.items.splitting import SCALARS
+from peerdisco.items.kinds import SCALARS
 from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program.pickling import CallOnLoad
 from peerdisco.worker.failure import LimitedBuffer, as_data, last_line

@@ -17,7 +17,7 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment
 from peerdisco.functions import task as current
 from peerdisco.items.blocks import Entry
-from peerdisco.items.splitting import SCALARS
+from peerdisco.items.kinds import SCALARS
 from peerdisco.program import memmaps
 from peerdisco.program.per_process import built
 from peerdisco.spec.error_groups import (
@@ -157,6 +157,7 @@ class ItemsTask(Task):
         """Call the function for items until the time `until`, or until a result frame is full."""
         function: Function = self._function
         append, now, counts = results.values.append, self._clock.now, results.counts
+        saved = self._loader.saved
         for entry in entries:
             try:
                 value = function(*entry) if type(entry) is tuple else self._call(entry)
@@ -168,6 +169,8 @@ class ItemsTask(Task):
                 until = -math.inf
             if counts:
                 results.counted.append(tuple(counts.values()))
+            if saved:
+                self._loader.restore_arguments()
             value = None  # the next item may need its memory
             if now() >= until:
                 return

@@ -9,12 +9,13 @@ changes.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from peerdisco.program.survey import ABSENT, WHOLE
+from peerdisco.items.parcels import Trailer
+from peerdisco.program.survey import ABSENT, WHOLE, Versions
 from peerdisco_common.bounded import BoundedDict
 
 HOLDERS_MAX = 10_000
@@ -89,11 +90,7 @@ class Variables:
             if place in held:
                 continue
             if one.name == WHOLE:
-                assigned = self._of(one.holder).assigned
-                gone = [name for name, (version, _) in assigned.items() if version]
-                for name in gone:
-                    if name not in one.value and (place[0], name) not in held:
-                        self._set(VariableValue(one.holder, name, MISSING, ABSENT))
+                self._set_names(one, held)
             else:
                 self._set(one, since)
 
@@ -134,6 +131,17 @@ class Variables:
                 elif not (_is_definition(value) or name.startswith("__")):
                     known.initial[name] = None, value
 
+    def _set_names(self, whole: VariableValue, held: Container[Place]) -> None:
+        """Delete the variables that a holder no longer has. Other names count as a change."""
+        known = self._of(whole.holder)
+        if WHOLE in known.assigned and known.assigned[WHOLE][0] != whole.version:
+            known.changed[WHOLE] = self.now
+            self._changed()
+        known.assigned[WHOLE] = whole.version, MISSING
+        for name in [name for name, (version, _) in known.assigned.items() if version]:
+            if name not in whole.value and (id(whole.holder), name) not in held:
+                self._set(VariableValue(whole.holder, name, MISSING, ABSENT))
+
     def _set(self, one: VariableValue, since: int = 0) -> None:
         _put(one.holder, one.name, self._wanted(one, since))
 
@@ -169,16 +177,26 @@ class Variables:
         return known
 
 
-def absences(
-    versions: Mapping[str, Mapping[str, bytes]], holder_of: Callable[[str], Any]
-) -> Assignments:
+def versions_in(trailer: Trailer) -> Versions:
+    """A parcel's versions, with the list of a holder's names as the version of its `WHOLE`."""
+    versions = {label: dict(names) for label, names in (trailer.versions or {}).items()}
+    for names in versions.values():
+        if WHOLE in names:
+            present = sorted(name for name, version in names.items() if version != ABSENT)
+            names[WHOLE] = ascii(present).encode()
+    return versions
+
+
+def absences(versions: Versions, holder_of: Callable[[str], Any]) -> Assignments:
     """Return assignments that delete the variables which a parcel lists as absent."""
     found: Assignments = {}
     for label, names in versions.items():
         if (holder := holder_of(label)) is not None:
-            for name in (name for name, version in names.items() if version == ABSENT):
-                value = names if name == WHOLE else MISSING
-                found[id(holder), name] = VariableValue(holder, name, value, ABSENT)
+            for name, version in names.items():
+                if name == WHOLE:
+                    found[id(holder), name] = VariableValue(holder, name, names, version)
+                elif version == ABSENT:
+                    found[id(holder), name] = VariableValue(holder, name, MISSING, ABSENT)
     return found
 
 

@@ -17,7 +17,7 @@ from zstandard import ZstdError
 from peerdisco.dataflow.record_stream import item_results
 from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.values.item_results import ItemError
-from peerdisco.items import blocks, sharing
+from peerdisco.items import blocks, values
 from peerdisco.items.blocks import BlockContent, BlockMaker
 from peerdisco.messages import Assignment, ItemBatch
 from peerdisco.worker.items.loading import VALUES_MAX
@@ -70,7 +70,7 @@ def value(rng, shared, depth=0):
 def test_any_range_of_items_comes_back_as_it_was(seed, monkeypatch):
     monkeypatch.setattr(blocks, "BLOCK_BYTES_MAX", 100_000)
     monkeypatch.setattr(blocks, "GROUP_ITEMS_MAX", 7)
-    monkeypatch.setattr(sharing, "SEEN_BYTES_MAX", 500_000)
+    monkeypatch.setattr(values, "SEEN_BYTES_MAX", 500_000)
     rng = random.Random(seed)
     rows = [[number] for number in range(300)]
     large = [rng.randbytes(300_000), list(range(11_000)), {"rows": rows, "text": "y" * 20_000}]
@@ -102,7 +102,7 @@ class Image(bytearray):
 
 
 def test_a_long_iterable_of_large_items_is_not_kept_and_fills_several_blocks(monkeypatch):
-    monkeypatch.setattr(sharing, "SEEN_BYTES_MAX", 4 << 20)
+    monkeypatch.setattr(values, "SEEN_BYTES_MAX", 4 << 20)
     monkeypatch.setattr(blocks, "BLOCK_BLOB_BYTES_MAX", 8 << 20)
     made, alive = [], []
 

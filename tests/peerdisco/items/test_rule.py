@@ -1,5 +1,6 @@
 """What `tests/differential/test_calls.py` cannot see of the rule: processes, and what is sent."""
 
+import collections
 import contextlib
 import importlib.util
 import itertools
@@ -10,7 +11,7 @@ from functools import lru_cache, partial
 import pytest
 
 import peerdisco
-from peerdisco.items import sharing
+from peerdisco.items import sharing, values
 from peerdisco.items.blocks import BlockMaker, CallMaker
 from peerdisco.messages import ItemBatch
 from peerdisco.program import cloudpickle_internals
@@ -102,11 +103,11 @@ def test_an_executor_sends_a_large_value_once_and_what_it_has_taken_cannot_chang
 
 
 def test_slow_comparing_and_copying_are_told_once(monkeypatch):
-    for module, name in ((sharing, "COMPARING"), (item_loading, "COPYING")):
+    for module, name in ((values, "COMPARING"), (item_loading, "COPYING")):
         monkeypatch.setattr(module, f"{name}_S_MIN", 0)
         monkeypatch.setattr(module, f"{name}_S_MAX", 1e-9)
     told, rows = [], list(range(20_000))
-    BlockMaker(Store(), {}, sharing.Sharer(tell=told.append)).of_items(
+    BlockMaker(Store(), {}, sharing.Sharer(warn=told.append)).of_items(
         len, ((rows,) for _ in "abc")
     )
     (block,), batch = mapped(len, [(rows,)] * 3, partial(next, itertools.count()))
@@ -271,6 +272,91 @@ def test_what_the_program_has_deleted_is_gone(call, monkeypatch):
     assert not call(lambda: hasattr(Options, "fast"))
     with pytest.raises(NameError, match="RATE"):
         call(lambda: RATE)
+
+
+def test_an_override_may_have_the_value_that_it_inherits(call):
+    class Options(collections.UserDict):
+        depth = 1
+
+    class Tuned(Options):
+        pass
+
+    def look():
+        return Tuned.depth, Tuned.copy is collections.UserDict.copy
+
+    for Tuned.depth in (3, 1, 2, 1):
+        Tuned.copy = Options.copy = collections.UserDict.copy if Tuned.depth == 1 else None
+        assert (Tuned.depth, Tuned.depth == 1) == call(look)
+
+
+def test_what_a_call_sets_on_a_function_among_its_arguments_is_undone(call):
+    def mark(function, *_):
+        function.__doc__ = (function.__doc__ or "") + "!"
+        vars(function).setdefault("marks", []).append(1)
+        return function.__doc__, function.marks
+
+    def with_list():
+        pass
+
+    with_list.marks, rows = [], []
+    for arguments in [(prices,), (lambda: 0,), (with_list,), (prices, rows, lambda: rows)]:
+        assert [("!", [1])] * 2 == [call(mark, *arguments) for _ in range(2)]
+
+
+def counted(_):
+    counted.calls = getattr(counted, "calls", 0) + 1
+    return counted.calls
+
+
+def test_the_function_keeps_what_calls_set_on_it(call):
+    assert [1, 2, 3, 4] == [call(one, 0) for one in (counted, partial(counted)) * 2]
+
+
+def test_a_class_after_one_of_its_objects_is_an_argument():
+    class Options:
+        level = 0
+
+    def items():
+        options = Options()
+        for Options.level in (1, 2):
+            yield options, options, Options
+
+    assert [1, 2] == results(lambda item: item[2].level, items())
+
+
+@pytest.mark.parametrize("count", [300, 3000])
+def test_the_nodes_of_a_cyclic_graph_are_not_pickled_for_each_item(count):
+    nodes = [Counted([None, os.urandom(100)])]
+    for number in range(count):
+        parent = nodes[number // 8]
+        nodes.append(Counted([parent, os.urandom(100)]))
+        parent.rows.append(nodes[-1])
+    Counted.pickled = 0
+    assert stored(zip(nodes[-100:])) < 3 * 130 * count
+    assert Counted.pickled < 20 * count
+    places = results(lambda node: [one is node for one in node.rows[0].rows[2:]], nodes[-8:])
+    assert [1] * 8 == [one.count(True) for one in places]
+
+
+def test_a_link_that_is_not_pickled_does_not_bring_the_graph_along():
+    class Child:
+        parent = None
+
+        def __getstate__(self):
+            return {"data": self.data}
+
+    class Parent:
+        def __setstate__(self, state):
+            vars(self).update(state)
+            for one in self.children:
+                one.parent = self
+
+    parent = Parent()
+    parent.children = [Child() for _ in range(300)]
+    for child in parent.children:
+        child.parent, child.data = parent, [os.urandom(100)]
+    items = [(parent,), (parent,), (*parent.children, parent), (child,)]
+    assert results(lambda item: getattr(item[0], "parent", 0) is None, items)[-1]
 
 
 def test_a_default_is_the_global_that_it_was_made_of(call):
