@@ -22,8 +22,8 @@ from peerdisco import functions, util
 from peerdisco.cli.start import peerdisco as root_command
 from peerdisco.client.jobs.records import Records
 from peerdisco.daemon.settings import describe_settings
-from peerdisco.functions.task import TaskFacts
 from peerdisco.spec.job_options import OPTIONS, Option
+from peerdisco.spec.running_task import TaskFacts
 
 FOLDER = Path(__file__).parent
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"

@@ -1,4 +1,4 @@
-"""`RowWatcher`: how peerdisco's readers tell a task where they are, and which rows are bad.
+"""How peerdisco's readers tell a task where they are, and which rows are bad.
 
 Outside a task there is no watcher, and a bad row is an error. Next: `worker/bad_records.py`.
 """
@@ -7,41 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
-from typing import Protocol
 
 from peerdisco.dataflow.errors import BadRow
-
-
-class RowWatcher(Protocol):
-    """A running task, as its readers see it."""
-
-    @property
-    def skips(self) -> bool:
-        """Whether the job has `max_bad_records`."""
-
-    def set_aside(
-        self,
-        error: Exception,
-        record: object,
-        *,
-        count: int = 1,
-        file: str = "",
-        line: int = 0,
-        row: int = 0,
-    ) -> None:
-        """See `peerdisco/functions/bad_records.py`."""
-
-    def follow(self, name: str, line: Callable[[], int] | None) -> None:
-        """Learn how to get the line of the last entry of an input; None if that is over."""
-
-
-WATCHER: ContextVar[RowWatcher | None] = ContextVar("watcher", default=None)
+from peerdisco.spec.running_task import RUNNING, RowWatcher
 
 
 def skipping_watcher() -> RowWatcher | None:
     """The running task, if it sets bad rows aside."""
-    watcher = WATCHER.get()
+    watcher = RUNNING.watcher
     return watcher if watcher is not None and watcher.skips else None
 
 
@@ -51,7 +24,7 @@ def at_lines(name: str, line: Callable[..., int]) -> Iterator[None]:
 
     If the entries are tables, `line` may be given the number of a row in the last one.
     """
-    watcher = WATCHER.get()
+    watcher = RUNNING.watcher
     if watcher is not None:
         watcher.follow(name, line)
     try:

@@ -23,8 +23,8 @@ from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco.functions.ready import nop_map
-from peerdisco.functions.task import Task
 from peerdisco.spec.job_options import BYTES, is_total
+from peerdisco.spec.running_task import RUNNING
 
 BLOCK_BYTES = 1 << 16
 BLOCK_LINES = 1024
@@ -56,7 +56,7 @@ class Command:
     def output(self, blocks: Iterator[bytes], *, raw: bool = False) -> Iterator[Record]:
         """Run the command on these bytes, and yield its records; with `raw`, of any encoding."""
         variables = {"LC_ALL": "C"} if raw else {}  # else grep drops the lines that do not decode
-        return records(Task.pipe(self.line, blocks, self.ok_exit, variables))
+        return records(RUNNING.pipe(self.line, blocks, self.ok_exit, variables))
 
 
 class MapCommand:

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
 
-from peerdisco.functions.task import KEY, KEYS_MAX, SIDE_BYTES_MAX, Task, TaskFacts
+from peerdisco.functions.task import KEY, KEYS_MAX, SIDE_BYTES_MAX, Task
 from peerdisco.spec.contributions import MARK, Contributed, Wanted
+from peerdisco.spec.running_task import RUNNING, TaskFacts
 
 SIZE_MAX = 1 << 62
 
@@ -47,7 +48,7 @@ def contributions(name: str) -> Iterator[bytes]:
     """The data from each task of the earlier stages, in their order. Raises ConnectionError."""
     told = _told(name)
     for place in range(told.count):
-        yield Task.ask(Wanted(name, told.version, place).key)[MARK + name]
+        yield RUNNING.ask(Wanted(name, told.version, place).key)[MARK + name]
 
 
 def contributions_version() -> Hashable:

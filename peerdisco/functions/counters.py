@@ -1,25 +1,13 @@
-"""`increment_counter`, and the counts of the task that runs now. Next: `spec/counters.py`."""
+"""`increment_counter`, which counts for the running task. Next: `spec/counters.py`."""
 
 from __future__ import annotations
 
 from operator import index
 
 from peerdisco.spec.counters import NAME_CHARACTERS_MAX, NAMES_MAX, Counters, has_room
+from peerdisco.spec.running_task import RUNNING
 
 COUNT_MAX = (1 << 63) - 1
-
-
-class _Counting:
-    """Where the running task counts; `Task` knows that too, but takes longer to ask."""
-
-    __slots__ = ("counts", "has_task", "is_forked")
-
-    def __init__(self) -> None:
-        self.counts: dict[str, int] = {}
-        self.has_task = self.is_forked = False
-
-
-_NOW = _Counting()
 
 
 def increment_counter(name: str, n: int = 1) -> None:
@@ -30,27 +18,16 @@ def increment_counter(name: str, n: int = 1) -> None:
     if type(n) is not int:
         n = _integer(name, n)
     try:
-        _NOW.counts[name] += n  # CPython switches no threads within this statement
+        RUNNING.counts[name] += n  # CPython switches no threads within this statement
     except (KeyError, TypeError):
         pass
     else:
         return
     _check_new(name)
-    if _NOW.has_task:
+    if RUNNING.facts is not None:
         name = str.__str__(name)  # a subclass, such as numpy's, cannot be encoded
-        _NOW.counts.setdefault(name, 0)
-        _NOW.counts[name] += n
-
-
-def count_into(counts: dict[str, int] | None) -> None:
-    """Let `increment_counter` change these counts from now on; None outside a task."""
-    _NOW.counts, _NOW.has_task = ({}, False) if counts is None else (counts, True)
-    _NOW.is_forked = False
-
-
-def refuse_counts() -> None:
-    """Let `increment_counter` raise in a task's forked child, whose counts would be lost."""
-    _NOW.counts, _NOW.is_forked = {}, _NOW.has_task
+        RUNNING.counts.setdefault(name, 0)
+        RUNNING.counts[name] += n
 
 
 def reported(counts: dict[str, int]) -> Counters:
@@ -72,7 +49,7 @@ def _integer(name: str, n: int) -> int:
 
 
 def _check_new(name: object) -> None:
-    if _NOW.is_forked:
+    if RUNNING.is_forked:
         raise RuntimeError(
             f"cannot count {name!r:.100} in a child process: return the number to its task"
         )
@@ -82,7 +59,7 @@ def _check_new(name: object) -> None:
         raise ValueError(
             f"invalid counter name {name!r:.120}: use 1-{NAME_CHARACTERS_MAX} printable characters"
         )
-    if not has_room(list(_NOW.counts)) and name not in _NOW.counts:
+    if not has_room(list(RUNNING.counts)) and name not in RUNNING.counts:
         raise ValueError(
             f"too many counters: {name!r} is one more than the {NAMES_MAX} that a task can have. "
             "To count by a value of the data, yield it as a key"

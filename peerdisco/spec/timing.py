@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable
-from typing import ClassVar
 
+from peerdisco.spec.running_task import RUNNING
 from peerdisco_common.codec import Message
 
 MICROSECONDS = 1_000_000
@@ -65,19 +65,16 @@ class Phase(enum.IntEnum):
     """Counts as storing for results, and as sorting for the inputs of another stage."""
 
     def __enter__(self) -> None:
-        if (stopwatch := Stopwatch.current) is not None:
+        if (stopwatch := RUNNING.stopwatch) is not None:
             stopwatch.enter(self)
 
     def __exit__(self, *_: object) -> None:
-        if (stopwatch := Stopwatch.current) is not None:
+        if (stopwatch := RUNNING.stopwatch) is not None:
             stopwatch.leave(self)
 
 
 class Stopwatch:
     """Divides time among phases. It goes to the one that was entered last, by any thread."""
-
-    current: ClassVar[Stopwatch | None] = None
-    """The stopwatch of the task that runs in this process now."""
 
     def __init__(self, clock: Callable[[], float], first: Phase) -> None:
         self._clock = clock

@@ -15,18 +15,15 @@ from typing import Any
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
-from peerdisco.dataflow.row_watcher import WATCHER
 from peerdisco.dataflow.segments import Segment
-from peerdisco.dataflow.texts.csv_rows import TASK_WARNINGS
 from peerdisco.functions import counters
-from peerdisco.functions import task as current
-from peerdisco.functions.task import TaskFacts
 from peerdisco.messages import SideResults
 from peerdisco.program.per_process import Objects
 from peerdisco.spec import bad_records
 from peerdisco.spec.contributions import MARK
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.findings import Findings
+from peerdisco.spec.running_task import RUNNING, TaskFacts
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.worker.call_warnings import reported_in
 from peerdisco.worker.failure import note_missing_integer
@@ -93,6 +90,7 @@ class TaskContext:
             is_repeated=task.is_repeated,
             contributed=task.contributed,
             put_version=task.put_version,
+            has_items=task.batch is not None,
         )
 
     @property
@@ -122,7 +120,6 @@ class TaskContext:
         reported = 0
         try:
             while True:
-                current.Task.enter(self._facts)  # in the simulator, other tasks ran meanwhile
                 Objects.current = self._objects
                 try:
                     self._step(steps, task)
@@ -188,17 +185,11 @@ class TaskContext:
         return SideResults(path, writer.size, keys, bad_records=note, contributed=sizes)
 
     def _step(self, steps: Generator[None, None, list[Segment]], task: Task) -> None:
-        # Warnings in the calls of a job over items follow Python's usual rules.
-        is_over_items = self._request.assignment.batch is not None
-        before = TASK_WARNINGS.set(None if is_over_items else self._facts.warn)
-        outer = WATCHER.set(task.bad_records)
-        reporting = reported_in(task.entries.warnings) if is_over_items else nullcontext()
+        reporting = reported_in(task.entries.warnings) if self._facts.has_items else nullcontext()
         try:
-            with reporting, self._profile or nullcontext():
+            with RUNNING.step(self._facts), reporting, self._profile or nullcontext():
                 next(steps)
         finally:
-            TASK_WARNINGS.reset(before)
-            WATCHER.reset(outer)
             if task.bad_records.count:
                 self._facts.counts[bad_records.COUNTER] = task.bad_records.count
             self.counters = self.counted()

@@ -38,6 +38,7 @@ from peerdisco.spec.column_orders import order_warnings
 from peerdisco.spec.contributions import MARK, Gathered, Wanted, gathered, told
 from peerdisco.spec.counters import summed
 from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, Findings, joined, size_of
+from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.sampling import keys_per_task, sampled
 from peerdisco.spec.written_output import is_writing
 from peerdisco.worker.bad_records import listing
@@ -288,7 +289,7 @@ class LocalRunner:
         added = {name: getattr(ready, name) for name in ready.__all__ if name not in known}
         known.update(added)
         try:
-            with chdir(work), ready.Task.lent(self._ask, pipe):
+            with chdir(work), RUNNING.lent(self._ask, pipe):
                 yield
         finally:
             for name in added:

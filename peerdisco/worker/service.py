@@ -16,6 +16,7 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment, in_one_file
 from peerdisco.messages import ErrorKind, Failed, Finished, Output, TaskError
 from peerdisco.spec.output_index import INDEX, digest_of, encode_index, outputs_of
+from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.timing import Phase, Stopwatch, Timing
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.failure import explain, note_missing_module
@@ -185,7 +186,7 @@ class Service:
         """Return a function that says where the task's time has gone so far, if that is known."""
         if (usage := self._usage) is None:
             return lambda: None
-        stopwatch = Stopwatch.current = Stopwatch(self._clock, Phase.FUNCTIONS)
+        stopwatch = RUNNING.stopwatch = Stopwatch(self._clock, Phase.FUNCTIONS)
         before_s, _ = usage()
 
         def timing() -> Timing:

@@ -11,17 +11,17 @@ import io
 import re
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextvars import ContextVar
 from itertools import chain, islice
 from typing import Any, BinaryIO, TypeVar
 
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import ReadOptions, unpacked
 from peerdisco.dataflow.reader_kinds import Header, ReaderKind, has_quoting, reads
-from peerdisco.dataflow.row_watcher import RowWatcher, at_lines, skipping_watcher
+from peerdisco.dataflow.row_watcher import at_lines, skipping_watcher
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.decoding import lines, origin_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, LinesFile
+from peerdisco.spec.running_task import RUNNING, RowWatcher
 from peerdisco.spec.written_output import is_part
 
 Parser = TypeVar("Parser", bound="TableParser")
@@ -46,9 +46,6 @@ _MEANINGS = {
     "expected after": "unexpected text after a closing quote; double the quotes within a field",
 }
 """What the parser's errors mean."""
-
-TASK_WARNINGS: ContextVar[Callable[[str], None] | None] = ContextVar("warnings", default=None)
-"""Receives the reader's warnings while a task runs, so that they become the job's."""
 
 
 @reads(ReaderKind.ROWS)
@@ -161,7 +158,7 @@ def _one_field(later: Sequence[str], lines_above: int) -> str:
 
 
 def _warn(message: str) -> None:
-    if (of_task := TASK_WARNINGS.get()) is not None:
+    if (of_task := RUNNING.warn) is not None:
         of_task(message)
     else:  # unlike `warnings.warn`, this warns each time
         warnings.warn_explicit(message, UserWarning, "csv_reader", 0)

@@ -15,8 +15,8 @@ from itertools import chain
 from typing import Any
 
 from peerdisco.dataflow.texts.csv_exact import marked
-from peerdisco.dataflow.texts.csv_rows import TASK_WARNINGS
 from peerdisco.dataflow.writing.cells import NUMBERS, as_text
+from peerdisco.spec.running_task import RUNNING
 
 _BLANK = "[\t-\r\x1c- \x85\xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000]"
 _SIGN = "[-+\N{MINUS SIGN}]?"
@@ -192,4 +192,4 @@ def _count(texts: Any, pattern: str) -> int:
 
 def _warn(name: str, change: str) -> None:
     message = f"this CSV cannot hold the column {name!r} exactly, and `read` may give {change}"
-    (TASK_WARNINGS.get() or warnings.warn)(message)
+    (RUNNING.warn or warnings.warn)(message)

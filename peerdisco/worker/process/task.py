@@ -31,9 +31,9 @@ import msgspec
 from peerdisco import functions as ready
 from peerdisco import native
 from peerdisco.dataflow import read_records
-from peerdisco.functions.counters import refuse_counts
 from peerdisco.functions.task import ANY
 from peerdisco.security.private_dirs import make_private
+from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.timing import Phase
 from peerdisco.worker import call_warnings
 from peerdisco.worker.foreign.task import ForeignTask
@@ -198,10 +198,10 @@ class _TaskProcess:
         """Guards the socket, since libraries read inputs in threads of their own."""
 
     def run(self) -> None:
-        ready.Task.ask = self._ask
-        ready.Task.pipe = pipe
+        RUNNING.ask = self._ask
+        RUNNING.pipe = pipe
         os.register_at_fork(before=_note_fork, after_in_child=self._renew_lock)
-        os.register_at_fork(after_in_child=refuse_counts)
+        os.register_at_fork(after_in_child=RUNNING.note_fork)
         clock = _ActiveClock()
         is_fresh = True
         while (frame := _read_frame(self._source)) is not None:

@@ -47,7 +47,8 @@ def spread(interface: Any, params: Mapping[str, Any], label: int, entries: Itera
     """Pass on numbers under random labels. The first stage adds the version, and puts its sum."""
     del label
     # Read privately, so that the worker does not see the dependence.
-    attempt = vars(Task)["_facts"].attempt
+    assert Task.unasked is not None
+    attempt = Task.unasked.attempt
     for entry in entries:
         pairs = [entry]
         if isinstance(entry, str):

@@ -107,7 +107,7 @@ def test_an_unknown_column_is_an_error_outside_a_job(tmp_path, monkeypatch):
     parquet.write_table(pa.table({"n": [1], "at": [{"x": 1, "y": 2}]}), tmp_path / "a")
     found = read(tmp_path / "a", reader=partial(parquet_reader, columns=["at.y", "n"]))
     assert [{"at": {"y": 2}, "n": 1}] == found.to_pylist()
-    monkeypatch.setattr("peerdisco.functions.task.Task._facts", None)  # of other tests' tasks
+    monkeypatch.setattr("peerdisco.spec.running_task.RUNNING.facts", None)  # of other tests' tasks
     with (tmp_path / "a").open("rb") as file, pytest.raises(BadRow, match="a has no column 'm'"):
         list(parquet_reader(file, url="a", columns=["n", "m"]))
 

@@ -13,8 +13,7 @@ from peerdisco.disco.jobpack import JobPack
 from peerdisco.disco.task import REPLACED, Task
 from peerdisco.disco.worker import task_io
 from peerdisco.disco.worker.pipeline.worker import Stage, TaskInfo, input_hook
-from peerdisco.functions import Task as RunningTask
-from peerdisco.functions.task import TaskFacts
+from peerdisco.spec.running_task import RUNNING, TaskFacts
 
 NAMES = """
 disco: JOBPACK_VERSION1 JOBPACK_VERSION2
@@ -86,7 +85,7 @@ def test_every_name_of_disco_is_there():
 @pytest.fixture
 def running(monkeypatch):
     facts = TaskFacts("job@1:2:3", "n1", "map", 4, 5, 6, ("a.txt",))
-    monkeypatch.setattr(RunningTask, "_facts", facts)
+    monkeypatch.setattr(RUNNING, "facts", facts)
 
 
 def test_a_task_has_every_name_of_disco_or_says_what_replaces_it(running, tmp_path, monkeypatch):

@@ -10,8 +10,8 @@ import pytest
 from peerdisco import BadJob, Command
 from peerdisco.client.jobs.planning import planned
 from peerdisco.functions.commands import BLOCK_BYTES
-from peerdisco.functions.task import Task
 from peerdisco.messages import ErrorKind
+from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.process.subprocesses import pipe
 
@@ -22,7 +22,7 @@ TEXT = "the cat and\nthe dog\n"
 @pytest.fixture(autouse=True)
 def _programs(monkeypatch, tmp_path):
     """Tasks of these tests run in this process, which starts no programs otherwise."""
-    monkeypatch.setattr(Task, "pipe", pipe)
+    monkeypatch.setattr(RUNNING, "pipe", pipe)
     monkeypatch.chdir(tmp_path)
 
 

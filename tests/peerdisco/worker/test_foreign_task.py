@@ -14,9 +14,9 @@ from zipfile import ZIP_DEFLATED, ZipFile
 import msgspec
 import pytest
 
-from peerdisco.functions.task import Task
 from peerdisco.messages import ErrorKind, Finished, Input
 from peerdisco.spec import disk_space
+from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.foreign import program as foreign_worker
 from peerdisco.worker.foreign import task as foreign_task
 from peerdisco.worker.foreign.task import ForeignTask
@@ -93,7 +93,7 @@ class Workers:
 @pytest.fixture
 def workers(bench, monkeypatch):
     bench.service = Service(LocalFiles(bench.root), foreign=ForeignTask)
-    monkeypatch.setattr(Task, "pipe", pipe)
+    monkeypatch.setattr(RUNNING, "pipe", pipe)
     return Workers(bench, monkeypatch)
 
 

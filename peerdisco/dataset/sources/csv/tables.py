@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
-from peerdisco.dataflow.row_watcher import RowWatcher, at_lines
+from peerdisco.dataflow.row_watcher import at_lines
 from peerdisco.dataflow.texts.csv_rows import opened_table
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataset.sources.csv.columns import Column
@@ -24,6 +24,7 @@ from peerdisco.dataset.sources.csv.types import Guess, Survey
 from peerdisco.dataset.tables.schemas import FILLER
 from peerdisco.functions.findings import findings, report_finding
 from peerdisco.functions.task import Task, this_input_name
+from peerdisco.spec.running_task import RowWatcher
 
 
 @reads(ReaderKind.ROWS)

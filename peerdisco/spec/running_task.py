@@ -1,0 +1,170 @@
+"""`RUNNING`: the task that runs in this process now, for code that is not handed it.
+
+Workers set it (`worker/context.py`). A job's functions see it as `Task` (`functions/task.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+
+from peerdisco.spec.contributions import Contributed
+from peerdisco.spec.findings import Findings
+
+
+class RowWatcher(Protocol):
+    """A running task, as its readers see it."""
+
+    @property
+    def skips(self) -> bool:
+        """Whether the job has `max_bad_records`."""
+
+    def set_aside(
+        self,
+        error: Exception,
+        record: object,
+        *,
+        count: int = 1,
+        file: str = "",
+        line: int = 0,
+        row: int = 0,
+    ) -> None:
+        """See `peerdisco/functions/bad_records.py`."""
+
+    def follow(self, name: str, line: Callable[[], int] | None) -> None:
+        """Learn how to get the line of the last entry of an input; None if that is over."""
+
+
+class PhaseCounter(Protocol):
+    """The `Stopwatch` of `timing.py`."""
+
+    def enter(self, phase: Any) -> None: ...
+    def leave(self, phase: Any) -> None: ...
+
+
+@dataclass(frozen=True, slots=True)
+class TaskFacts:
+    """A task as its functions see it.
+
+    Attributes:
+        jobname: The name of the job.
+        host: The name of the node.
+        stage: The name of the stage.
+        taskid: Number of the task within its stage.
+        attempt: Number of the attempt within the job.
+        group_label: The label that a grouped task works on, else 0.
+        inputs: The display name of each input, which for a chunk says which lines it has.
+        urls: The URL of each input, for clients.
+        side_results: What `put` has kept so far.
+        input_name: Returns the name of the input being read; empty if there is none.
+        asked: Which of these attributes the functions have used, so that outputs are reused only
+            where the answers are the same.
+        programs: The command lines of the programs that were told about the task.
+        has_items: Whether it belongs to a job over items.
+        counts: The counters so far. peerdisco adds its own here (`INTERNAL` in `spec/counters.py`).
+    """
+
+    jobname: str
+    host: str
+    stage: str
+    taskid: int
+    attempt: int
+    group_label: int
+    inputs: tuple[str, ...]
+    urls: tuple[str, ...] = ()
+    side_results: dict[str, bytes] = field(default_factory=dict)
+    input_name: Callable[[], str] = str
+    asked: dict[str, None] = field(default_factory=dict)
+    programs: dict[str, None] = field(default_factory=dict)
+    warn: Callable[[str], None] = print  # for peerdisco's own readers
+    has_items: bool = False
+    counts: dict[str, int] = field(default_factory=dict)
+    watcher: RowWatcher | None = None  # for `bad_records.py`
+    findings: Findings = ()  # for `findings.py`, like the next
+    reported: dict[tuple[str, bytes], None] | None = None  # None if the task may not report
+    exact_formats: set[str] = field(default_factory=set)  # see `dataflow/texts/csv_exact.py`
+    put_version: int | None = None  # for `values_with`
+    is_repeated: bool = False  # for `findings.py`
+    contributed: tuple[Contributed, ...] = ()  # for `contributions.py`, like the next
+    sizes: dict[str, int] = field(default_factory=dict)  # of the task's own contributions
+    contributed_records: dict[str, int] = field(default_factory=dict)
+
+
+Ask = Callable[[str], Mapping[str, bytes]]
+"""Returns the side results that a request names, and perhaps others."""
+Pipe = Callable[[str, Iterator[bytes], Sequence[int], Mapping[str, str]], Iterator[bytes]]
+
+
+def _no_programs(line: str, *_: object) -> Iterator[bytes]:
+    raise OSError(f"{line!r} cannot run here: only task processes start programs")
+
+
+@dataclass(slots=True)
+class CurrentTask:
+    """The state of the running task. All threads of the process share it.
+
+    Attributes:
+        facts: None outside a task.
+        counts: The counters of `facts`, one lookup closer, since they may change for each record.
+        is_forked: Whether this process is a child of the task's, whose counts would be lost.
+        stopwatch: Gets the phases of the task, if its process measures them.
+        ask: Gets side results of other tasks.
+        pipe: Runs a shell command; see `peerdisco/worker/process/subprocesses.py`.
+    """
+
+    facts: TaskFacts | None = None
+    counts: dict[str, int] = field(default_factory=dict)
+    is_forked: bool = False
+    stopwatch: PhaseCounter | None = None
+    ask: Ask = field(default=lambda _: {})
+    pipe: Pipe = field(default=_no_programs)
+    _stepping: ContextVar[TaskFacts | None] = field(
+        default_factory=lambda: ContextVar("stepping", default=None)
+    )
+
+    @property
+    def watcher(self) -> RowWatcher | None:
+        """What a reader reports its lines and bad rows to; None outside a `step`."""
+        facts = self._stepping.get()
+        return facts.watcher if facts else None
+
+    @property
+    def warn(self) -> Callable[[str], None] | None:
+        """Makes a warning the job's; None outside a `step`, and for calls, which warn as usual."""
+        facts = self._stepping.get()
+        return facts.warn if facts and not facts.has_items else None
+
+    def enter(self, facts: TaskFacts | None) -> None:
+        """Make this the running task."""
+        self.facts, self.counts, self.is_forked = facts, facts.counts if facts else {}, False
+
+    @contextmanager
+    def step(self, facts: TaskFacts) -> Iterator[None]:
+        """Run a step of a task. What other threads read meanwhile is not the task's input."""
+        self.enter(facts)  # in the simulator, other tasks ran since its last step
+        outer = self._stepping.set(facts)
+        try:
+            yield
+        finally:
+            self._stepping.reset(outer)
+
+    @contextmanager
+    def lent(self, ask: Ask, pipe: Pipe) -> Iterator[None]:
+        """Set `ask` and `pipe` for an inline job's task, and restore the outer task afterwards."""
+        outer, before = self.facts, (self.ask, self.pipe)
+        self.ask, self.pipe = ask, pipe
+        try:
+            yield
+        finally:
+            self.ask, self.pipe = before
+            self.enter(outer)
+
+    def note_fork(self) -> None:
+        """Call this in a forked child, so that counting raises there."""
+        self.counts, self.is_forked = {}, self.facts is not None
+
+
+RUNNING = CurrentTask()
