@@ -100,7 +100,7 @@ def is_object_array(value: object) -> bool:
 
 def has_mutable_cells(value: Any) -> bool:
     """Whether a value is an array of objects that the program may also hold elsewhere."""
-    return is_object_array(value) and any(map(has_identity, set(map(type, value.flat))))
+    return is_object_array(value) and any(has_identity(one) for one in set(map(type, value.flat)))
 
 
 def _unknown_bytes(_: object) -> int:

@@ -63,7 +63,6 @@ class TaskFacts:
         asked: Which of these attributes the functions have used, so that outputs are reused only
             where the answers are the same.
         programs: The command lines of the programs that were told about the task.
-        has_items: Whether it belongs to a job over items.
         counts: The counters so far. peerdisco adds its own here (`INTERNAL` in `spec/counters.py`).
     """
 
@@ -80,7 +79,7 @@ class TaskFacts:
     asked: dict[str, None] = field(default_factory=dict)
     programs: dict[str, None] = field(default_factory=dict)
     warn: Callable[[str], None] = print  # for peerdisco's own readers
-    has_items: bool = False
+    has_items: bool = False  # whether it belongs to a job over items
     counts: dict[str, int] = field(default_factory=dict)
     watcher: RowWatcher | None = None  # for `bad_records.py`
     findings: Findings = ()  # for `findings.py`, like the next
