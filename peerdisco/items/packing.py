@@ -167,18 +167,19 @@ class Packer:
             return None
         if cls in LOCKS and aliases is None:
             raise TypeError("cannot pickle a lock: it would not exclude the other processes")
-        if (
-            (graph := self._graph)
-            and not self._open
-            and graph.is_reached_from(value)
-            and draft.may_take(graph.packed)
-        ):
-            draft.take(graph.packed)
+        if self._graph is not None and self._takes_graph(self._graph, value):
             return draft.find(value)
         if (packed := self._parcel_for(value, kind)) is not None:
             return draft.take(packed)
         contained[key], draft.announced = value, cls
         return None
+
+    def _takes_graph(self, graph: Graph, value: object) -> bool:
+        """Let a call's draft take a graph if the value leads to it, and return whether it did."""
+        if self._open or not (graph.is_reached_from(value) and self._draft.may_take(graph.packed)):
+            return False
+        self._draft.take(graph.packed)
+        return True
 
     def _alias(self, value: object, aliases: Aliases) -> Alias | None:
         key = id(value)
