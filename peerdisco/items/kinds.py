@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from peerdisco.items.parcels import Role
 from peerdisco.items.shared import Snapshot
+from peerdisco.program.bytecode import codes
 from peerdisco.program.modules import installed_among
 from peerdisco.program.pickling import home_of
 from peerdisco.program.survey import DEFINITIONS, has_identity, is_constant
@@ -81,6 +82,7 @@ def has_state(value: object) -> bool:
     """Whether a function has a closure, or defaults or attributes that a call could mutate.
 
     The closure of a decorated function of a module does not count: it is a part of the program.
+    Nor do the attributes of one that names itself: it uses them as it would use globals.
     """
     if type(value) is not FunctionType:
         return False
@@ -89,7 +91,7 @@ def has_state(value: object) -> bool:
     defaults = (*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values())
     if not {*SCALARS, str, bytes}.issuperset(map(type, defaults)):
         return True
-    return not all(map(is_constant, vars(value).values()))
+    return not (all(map(is_constant, vars(value).values())) or _names_itself(value))
 
 
 def is_object_array(value: object) -> bool:
@@ -101,6 +103,13 @@ def is_object_array(value: object) -> bool:
 def has_mutable_cells(value: Any) -> bool:
     """Whether a value is an array of objects that the program may also hold elsewhere."""
     return is_object_array(value) and any(has_identity(one) for one in set(map(type, value.flat)))
+
+
+def _names_itself(function: FunctionType) -> bool:
+    name = function.__name__
+    return function.__globals__.get(name) is function and any(
+        name in one.co_names for one in codes(function.__code__)
+    )
 
 
 def _unknown_bytes(_: object) -> int:

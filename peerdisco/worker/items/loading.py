@@ -84,6 +84,7 @@ class _Loaded(Loaded):
         aliases: The object of each `Alias` in it, by the label, name and version of its variable.
         constants: The stateless functions that this parcel was the first to load, by version.
         functions: All stateless functions in it.
+        in_variables: The functions among the values of its `assignments`.
         is_program: Whether it has functions or classes of the program.
     """
 
@@ -92,6 +93,7 @@ class _Loaded(Loaded):
     since: int = 0
     constants: dict[bytes, Function] = field(default_factory=dict)
     functions: list[Function] = field(default_factory=list)
+    in_variables: set[Function] = field(default_factory=set)
     is_program: bool = False
     aliases: dict[tuple[str, str, bytes], Any] = field(default_factory=dict)
 
@@ -125,6 +127,8 @@ class ItemLoader:
         self._copying_s = 0.0
         self.warning = ""
         self._function: _Loaded | None = None
+        self._bound: set[Function] = set()
+        """The functions within a map's function that is an object, such as a `partial`."""
         self._preparation: _Loaded | None = None
         self._blocks: BoundedDict[bytes | str, BlockContent] = BoundedDict(1)
         self._table: Table = {}
@@ -180,7 +184,9 @@ class ItemLoader:
                 self._variables.keep_initial(self._definitions.modules if self._definitions else [])
             self._preparation = preparation
         if setup.function is not None and self._function is None:
-            self._function = self._for_all("function", setup.function)
+            loaded = self._function = self._for_all("function", setup.function)
+            if setup.function[1] != Role.DEFINITION:
+                self._bound = {*loaded.functions, *_kept_functions(loaded)}
         self.restore()
         return built(self._function.named[VALUE]) if self._function else None
 
@@ -212,8 +218,9 @@ class ItemLoader:
             bases = set(map(id, loaded.named[VALUE].__mro__))
             own = {place: one for place, one in loaded.assignments.items() if place[0] in bases}
             self._variables.assign(own)
-        for function in _kept_functions(item):
-            if function is not underlying(call[0]):  # it keeps what calls do to it
+        for function in _kept_functions(item, self._function):
+            # The function keeps what calls do to it, and to what a map has bound to it.
+            if function is not underlying(call[0]) and function not in self._bound:
                 self.saved.append(SavedAttributes(function))
         return call
 
@@ -348,6 +355,8 @@ class ItemLoader:
             absent = absences(versions, self._holder)
             loaded.assignments = absent | loaded.assignments
             self._variables.assign(absent, self._leader.assignments if self._leader else ())
+        values = (one.value for one in loaded.assignments.values())
+        loaded.in_variables = {one for one in values if type(one) is FunctionType}
         return loaded
 
     def _admits(
@@ -366,18 +375,23 @@ class ItemLoader:
         return not is_held and self._variables.admits(one)
 
 
-def _kept_functions(outer: Loaded) -> Iterator[Any]:
-    """Yield the program's functions in a call that outlive it, except for those in its globals."""
+def _kept_functions(outer: Loaded, skipped: Loaded | None = None) -> Iterator[Any]:
+    """Yield the program's functions in a call or a parcel that outlive a call.
+
+    One that is a global of its own parcel is left out: its attributes may belong with other
+    globals, such as a flag that says that they are set.
+    """
     inner: Any
     for (_, role, _), inner in outer.inner.items():
+        if inner is skipped:
+            continue
         value = inner.named[VALUE]
         if role == Role.DEFINITION or isinstance(value, type):
-            if inner.is_program and type(value) is FunctionType:
+            if inner.is_program and type(value) is FunctionType and value not in inner.in_variables:
                 yield value
         else:
-            in_globals = {id(one.value) for one in inner.assignments.values()}
-            yield from (one for one in inner.functions if id(one) not in in_globals)
-            yield from _kept_functions(inner)
+            yield from (one for one in inner.functions if one not in inner.in_variables)
+            yield from _kept_functions(inner, skipped)
 
 
 def _content_of(files: Files, request: RunTask, url: str) -> mmap.mmap | bytearray:

@@ -312,6 +312,27 @@ def test_the_function_keeps_what_calls_set_on_it(call):
     assert [1, 2, 3, 4] == [call(one, 0) for one in (counted, partial(counted)) * 2]
 
 
+def test_a_function_that_is_bound_to_that_of_a_map_keeps_what_calls_set_on_it():
+    def count(function, _):
+        function.calls = getattr(function, "calls", 0) + 1
+        return function.calls
+
+    assert [1, 2, 3] == results(partial(count, lambda: 0), [[], [], []])
+
+
+def remembering(number):
+    remembering.seen.append(number)
+    return len(remembering.seen)
+
+
+remembering.seen = []
+
+
+@pytest.mark.parametrize("function", [counted, remembering])
+def test_an_argument_keeps_what_it_sets_on_itself_through_its_global(call, function):
+    assert [1, 2, 3] == [call(lambda one: one(0), function) for _ in range(3)]
+
+
 def test_a_class_after_one_of_its_objects_is_an_argument():
     class Options:
         level = 0
