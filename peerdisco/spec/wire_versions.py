@@ -7,7 +7,9 @@ job's log, but only nodes of that very release run its tasks, so that its result
 none of them is left, the job starts again with its coordinator's version (`JobRestarted`).
 
 `Feature` is the table of what each version has brought; version 1 is the first release. The options
-of jobs have their versions in their own table, in `job_options.py`.
+of jobs have their versions in their own table, in `job_options.py`. A new feature gets the highest
+version while that is unreleased, which is when the changelog's newest release has no commit yet.
+Otherwise it begins the next one. A field that is only shown needs no version.
 
 A node that has not announced its versions yet is excluded from jobs above version 1. The first
 release announces none, and knows no version 2. So above version 1 a group is formed by another

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import fields, is_dataclass
 
 import pytest
 from hypothesis import given
@@ -26,7 +27,7 @@ from peerdisco.coordination.state.log_events import (
     StageOpened,
 )
 from peerdisco.coordination.state.messages import InputsRequest
-from peerdisco.coordination.state.snapshots import JobSnapshot
+from peerdisco.coordination.state.snapshots import ELSEWHERE, JobSnapshot
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import LOSSES_MAX, STARVED_MAX, Attempt
 from peerdisco.coordination.state.transitions.apply import apply
@@ -299,6 +300,20 @@ def test_a_job_that_was_ready_stays_so_when_its_temporary_results_are_given_up()
     play.tell(JobEnded(JobPhase.KILLED, (), None, 9.0))
     assert (JobPhase.READY, results) == (play.state.phase, play.state.results)
     assert play.state.history.events[-1].message == "The temporary results are deleted"
+
+
+def test_all_of_a_state_is_in_its_snapshot_or_derived():
+    """A field that is forgotten there would be reset on a voter that restarts, and on no other."""
+    derived = {
+        *("idle", "attempts_on", "segments_on", "with_side_results", "blocks", "cached", "commit"),
+        *("history.is_muted", "sampling.is_wanted", "temporary.is_wanted", "temporary.left_behind"),
+    }
+    places = set()
+    for name, value in vars(JobState()).items():
+        is_part = is_dataclass(value) and name not in derived
+        places |= {f"{name}.{one.name}" for one in fields(value)} if is_part else {name}
+    stored = {ELSEWHERE.get(name, name) for name in JobSnapshot.__struct_fields__}
+    assert set() == places - stored - derived
 
 
 @given(seed=st.integers(0, 2**32), cut=st.floats(0, 1))
