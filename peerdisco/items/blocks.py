@@ -248,7 +248,7 @@ class BlockMaker:
         if not pinned.packed.members:  # else items may have objects in common with it
             self._plain = _PlainItems()
         if runs_code(items):
-            items = self._in_epochs(items)
+            items = self._in_instants(items)
         left = iter(items)
         while self._take_group(pinned, left):
             if self.count > ITEMS_MAX or self._blobs > BLOBS_MAX:
@@ -260,13 +260,13 @@ class BlockMaker:
                 )
         return self._finish()
 
-    def _in_epochs(self, items: Iterable[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
+    def _in_instants(self, items: Iterable[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
         sharer = self.sharer
-        sharer.next_epoch()
+        sharer.next_instant()
         for item in items:
             yield item
             if sharer.is_used:
-                sharer.next_epoch()
+                sharer.next_instant()
 
     def of_calls(self, calls: Sequence[Call], alone: Container[int] = ()) -> list[Block]:
         """Put further calls, all of one generation, into blocks.

@@ -48,14 +48,14 @@ class Sent:
 
     Attributes:
         serial: Tells it from equal definitions.
-        epoch: The epoch in which it was last known to match its parcel.
+        instant: The instant in which it was last known to match its parcel.
     """
 
     parcel: Parcel
     findings: Findings
     companions: list[weakref.ref[Any]]
     serial: int
-    epoch: int
+    instant: int
     is_library: bool
     alive: weakref.ref[Any]
 
@@ -64,7 +64,7 @@ class DefinitionCache:
     """The parcels of definitions.
 
     Attributes:
-        epoch: The number of the current epoch.
+        instant: The number of the current instant.
     """
 
     def __init__(self, namespaces: Namespaces, comparing: ComparingTime) -> None:
@@ -72,19 +72,19 @@ class DefinitionCache:
         self._comparing = comparing
         self._sent: dict[int, Sent] = {}
         self._serials = count(1)
-        self.epoch = 0
+        self.instant = 0
 
-    def next_epoch(self) -> None:
-        self.epoch += 1
+    def next_instant(self) -> None:
+        self.instant += 1
         self._survey.forget()
 
     def find(self, value: Any, since: int, *, with_state: bool) -> Sent | None:
-        """Return a definition as it was in some epoch from `since` on; None if it must be pickled.
+        """A definition as it was in some instant from `since` on; None if it must be pickled.
 
         `with_state` asks for up-to-date `Findings.objects`.
         """
         sent = self._sent.get(id(value))
-        if sent is None or sent.is_library or sent.epoch >= since:
+        if sent is None or sent.is_library or sent.instant >= since:
             return sent
         began = time.thread_time()
         companions = [one for reference in sent.companions if (one := reference()) is not None]
@@ -92,7 +92,7 @@ class DefinitionCache:
         if (found.root, found.versions) != (sent.findings.root, sent.findings.versions):
             return None
         self._comparing.add(began, f"the variables of {getattr(value, '__name__', '')}")
-        sent.epoch = self.epoch
+        sent.instant = self.instant
         if with_state:
             sent.findings = found
         return sent
@@ -104,7 +104,7 @@ class DefinitionCache:
             surveyed.findings,
             list(map(weakref.ref, surveyed.companions)),
             every[key].serial if key in every else next(self._serials),
-            self.epoch,
+            self.instant,
             self._survey.is_fixed(value),
             weakref.ref(value, lambda _: every.pop(key, None)),
         )

@@ -20,7 +20,7 @@ WALKED_MIN = 100
 
 
 class Graph:
-    """A parcel of this epoch whose value may have cycles."""
+    """A parcel of this instant whose value may have cycles."""
 
     def __init__(self, packed: Packed) -> None:
         self.packed = packed

@@ -66,20 +66,20 @@ class Packer:
         """The ids of the values whose parcels are being made, outermost first."""
         self._graph: Graph | None = None
         """The last holder that a call has met only after many of its members."""
-        self._program_epoch = 0
+        self._program_instant = 0
 
     @property
-    def epoch(self) -> int:
-        return self._definitions.epoch
+    def instant(self) -> int:
+        return self._definitions.instant
 
-    def next_epoch(self) -> None:
-        self._definitions.next_epoch()
-        self._values.next_epoch()
+    def next_instant(self) -> None:
+        self._definitions.next_instant()
+        self._values.next_instant()
         self._graph = None
 
-    def next_call(self, program_epoch: int) -> None:
-        """Begin a call that gets the program's functions and classes as of that epoch."""
-        self._program_epoch = program_epoch
+    def next_call(self, program_instant: int) -> None:
+        """Begin a call that gets the program's functions and classes as of that instant."""
+        self._program_instant = program_instant
         self._values.next_call()
         self._trials.next_call()
 
@@ -109,7 +109,7 @@ class Packer:
     def pack_definition(self, value: Any, *, is_argument: bool) -> Packed:
         """Return the parcel of a function, a class or a module, pickling it only if it changed."""
         is_copied = is_argument and has_state(value)
-        since = self.epoch if is_argument else self._program_epoch
+        since = self.instant if is_argument else self._program_instant
         if (sent := self._definitions.find(value, since, with_state=is_copied)) is None:
             packed, surveyed, _ = self._pack_self_contained(value, Role.DEFINITION)
             sent = self._definitions.add(value, packed.parcel, surveyed)
@@ -123,7 +123,7 @@ class Packer:
         return packed
 
     def pack_object(self, value: object) -> Packed:
-        """Return the parcel of an object as it is in this epoch, however small."""
+        """Return the parcel of an object as it is in this instant, however small."""
         known = self._values.find(value)
         return known if known and known.members else self._pack_value(value, Role.COMPOSITE)
 

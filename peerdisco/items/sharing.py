@@ -1,6 +1,6 @@
 """`Sharer`: pickles a call as it is now, with references to the parcels that calls share.
 
-An object counts as unchanged only within an *epoch*, in which no code of the program runs.
+An object counts as unchanged only within an *instant*, in which no code of the program runs.
 
 One run of the pickler is enough unless the call's values have objects in common that it cannot
 refer to on the way. `Sharer.pickled` lists these cases. Next: `packing.py`.
@@ -22,10 +22,10 @@ from peerdisco.program.survey import DEFINITIONS
 
 @dataclass(frozen=True, slots=True)
 class Pinned:
-    """A function or an initializer that was pickled in one epoch, for any number of calls."""
+    """A function or an initializer that was pickled in one instant, for any number of calls."""
 
     packed: Packed
-    epoch: int
+    instant: int
     imports: Imports
 
 
@@ -37,7 +37,7 @@ class Sharer:
         warn: Gets advice for the program's user.
 
     Attributes:
-        is_used: Whether it has pickled anything in this epoch.
+        is_used: Whether it has pickled anything in this instant.
     """
 
     def __init__(
@@ -51,9 +51,9 @@ class Sharer:
         self._packer = Packer(self.by_value, copies=copies, warn=warn)
         self.is_used = False
 
-    def next_epoch(self) -> None:
+    def next_instant(self) -> None:
         """The program may run from now on, so its objects will be compared again."""
-        self._packer.next_epoch()
+        self._packer.next_instant()
         self.is_used = False
 
     def pinned(self, value: object, required_modules: Sequence[str] | None = None) -> Pinned:
@@ -62,7 +62,7 @@ class Sharer:
         With `required_modules` it is one pickle with all its functions, and with these modules.
         """
         packer = self._packer
-        packer.next_call(packer.epoch)
+        packer.next_call(packer.instant)
         self.is_used, self.by_value.recent_imports = True, {}
         if required_modules is not None:
             packed = packer.pack_whole(value, Role.DEFINITION, required_modules)
@@ -70,7 +70,7 @@ class Sharer:
             packed = packer.pack_definition(value, is_argument=False)
         else:
             packed = packer.pack_object(value)
-        return Pinned(packed, packer.epoch, self.by_value.recent_imports)
+        return Pinned(packed, packer.instant, self.by_value.recent_imports)
 
     def pickled(
         self, function: object, arguments: tuple[Any, ...], keywords: Mapping[str, Any] | None
@@ -81,7 +81,7 @@ class Sharer:
         """
         packer, self.is_used = self._packer, True
         pinned = function if type(function) is Pinned else None
-        packer.next_call(pinned.epoch if pinned else packer.epoch)
+        packer.next_call(pinned.instant if pinned else packer.instant)
         call = pinned.packed if pinned else function, arguments, keywords
         holders = [pinned.packed] if pinned and pinned.packed.members else []
         draft = packer.write_call(call, Draft(callee=call[0], holders=holders))
@@ -110,7 +110,7 @@ class Sharer:
         Arguments are as they are now, so the function must be, too.
         """
         current = function.packed
-        if function.epoch != self._packer.epoch:
+        if function.instant != self._packer.instant:
             current = self._packer.pack_object(current.value)
         elif not draft.has_duplicates:
             return draft

@@ -10,7 +10,7 @@ from peerdisco.items.kinds import SHARED_BYTES_MIN
 from peerdisco_common.bounded import BoundedDict
 
 KNOWN_MAX = 4096
-"""The most values that are recognised within an epoch without being pickled again."""
+"""The most values that are recognised within an instant without being pickled again."""
 
 FAILED_TRIALS_MAX = 64
 """The most values of one call that are pickled on trial and turn out to be small."""
@@ -31,7 +31,7 @@ SLOW_COMPARING = (
 
 
 class ValueCache:
-    """The parcels of this epoch's values.
+    """The parcels of this instant's values.
 
     A value may be temporary, so it is kept beyond the next call only once it has recurred.
     """
@@ -41,7 +41,7 @@ class ValueCache:
         self._of_last_call: dict[int, Packed] = {}
         self._recurring: BoundedDict[int, Packed] = BoundedDict(KNOWN_MAX)
         self._sources: BoundedDict[bytes, int] = BoundedDict(KNOWN_MAX)
-        """The id of the value that each parcel was last made of, in any epoch."""
+        """The id of the value that each parcel was last made of, in any instant."""
 
     @property
     def new_bytes(self) -> int:
@@ -51,7 +51,7 @@ class ValueCache:
     def next_call(self) -> None:
         self._of_last_call, self._of_this_call = self._of_this_call, {}
 
-    def next_epoch(self) -> None:
+    def next_instant(self) -> None:
         self._of_last_call, self._of_this_call = {}, {}
         self._recurring.clear()
 

@@ -40,7 +40,7 @@ class Snapshots:
     def pinned(self, function: Function) -> NamedFunction:
         """Pickle a function now, for later calls of `submit_all`."""
         with self._lock:
-            self._calls.sharer.next_epoch()
+            self._calls.sharer.next_instant()
             try:
                 return _named(self._calls.sharer.pinned(function), function)
             except Exception:  # each call will report the error
@@ -64,12 +64,12 @@ class Snapshots:
     ) -> None:
         """Pickle and queue a call for each tuple of arguments. Raises like `submit` and `items`."""
         is_alone = runs_code(items)
-        self._next_epoch()
+        self._next_instant()
         try:
             for arguments in items:
                 self._submit(promise(), function, arguments, {}, is_alone=is_alone)
         finally:
-            self._next_epoch()
+            self._next_instant()
 
     def _submit(
         self,
@@ -85,21 +85,21 @@ class Snapshots:
         try:
             with self._lock:
                 if is_alone:
-                    self._calls.sharer.next_epoch()
+                    self._calls.sharer.next_instant()
                 try:
                     call = self._calls.pickled(pinned.function, arguments, keywords, pinned.name)
                 finally:
                     if is_alone:
-                        self._calls.sharer.next_epoch()
+                        self._calls.sharer.next_instant()
         except Exception as error:
             if promise.set_running_or_notify_cancel():
                 promise.set_exception(_for_future(error))
         else:
             self._dispatcher.put(promise, pinned.kind, call)
 
-    def _next_epoch(self) -> None:
+    def _next_instant(self) -> None:
         with self._lock:
-            self._calls.sharer.next_epoch()
+            self._calls.sharer.next_instant()
 
 
 def _named(sent: Function | Pinned, function: Function) -> NamedFunction:

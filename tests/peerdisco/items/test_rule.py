@@ -95,7 +95,7 @@ def test_an_executor_sends_a_large_value_once_and_what_it_has_taken_cannot_chang
     store, calls = Store(), CallMaker(sharing.Sharer(copies=True), {})
     buffer, made = bytearray(2 << 20), []
     for buffer[0] in (1, 1, 2, 1):
-        calls.sharer.next_epoch()
+        calls.sharer.next_instant()
         made.append(calls.pickled(max, (buffer,), {}))
     buffer.clear()
     BlockMaker(store, {}).of_calls(made)
