@@ -98,7 +98,7 @@ def calls(cluster, jobs):
 
         def run(*given):
             made = []
-            job.calls.sharer.next_epoch()
+            job.calls.sharer.next_instant()
             for function, *rest in given:
                 try:
                     made.append(job.calls.pickled(function, tuple(rest), {}))
