@@ -10,6 +10,9 @@ import asyncio
 import gc
 import os
 import shutil
+import sys
+import threading
+import time
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -32,6 +35,11 @@ if MEMORY.is_dir() and shutil.disk_usage(MEMORY).free > 4 << 30:
 _shared = ExitStack()
 _nodes = []
 """Two nodes that the tests of one folder share."""
+
+THREADS_END_S = 20.0
+LASTING_THREADS = ("MainThread", "fsspecIO", "peerdisco-relay", "pytest_timeout")
+"""The names of threads that serve a whole process begin so."""
+_leaked = set()
 
 REQUIRED = os.environ.get("PEERDISCO_EXTRAS") == "required"
 
@@ -91,10 +99,30 @@ def wheels(tmp_path_factory):
 
 @pytest.hookimpl(trylast=True)
 def pytest_runtest_teardown(item, nextitem):
-    """Stop the shared nodes before the tests of another folder, which may simulate clusters."""
+    """Leave nothing running for other tests: a simulated cluster patches the whole process."""
     if nextitem is None or nextitem.path.parent != item.path.parent:
         _nodes.clear()
         _shared.close()
+    is_last = nextitem is None or nextitem.path != item.path
+    if is_last and not _nodes and not item.config.getoption("release", None):
+        _check_threads()
+
+
+def _check_threads():
+    """Fail the last test of a module, or of a folder with shared nodes, if threads outlive it."""
+    if backend := sys.modules.get("peerdisco.joblib"):
+        backend._spare.clear()  # the executor for the next loop ends when it is collected
+    deadline = time.monotonic() + THREADS_END_S
+    while left := [
+        thread
+        for thread in threading.enumerate()
+        if not (thread.name.startswith(LASTING_THREADS) or thread in _leaked)
+    ]:
+        if time.monotonic() > deadline:
+            _leaked.update(left)
+            pytest.fail(f"this test or one before it has left threads: {left}", pytrace=False)
+        gc.collect()
+        time.sleep(0.05)
 
 
 class Puts:

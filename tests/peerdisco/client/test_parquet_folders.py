@@ -50,7 +50,7 @@ def test_libraries_open_the_tag_in_one_line(files, parts):
         database.register_filesystem(files)
         assert expected == [n for (n,) in database.sql("from 'ddfs://out/pq/*.parquet'").fetchall()]
     for url in ("ddfs://out/pq/*.parquet", "ddfs://out/pq"):
-        assert expected == list(dask.read_parquet(url, **options).compute().n)
+        assert expected == list(dask.read_parquet(url, **options).compute(scheduler="sync").n)
     frame = polars.scan_parquet(files.ddfs.http_urls("out:pq"))
     assert ["n"] == frame.collect_schema().names()
     assert expected == frame.collect()["n"].to_list()

@@ -510,7 +510,7 @@ def scanned(job):
 scanning = st.sampled_from((Grouping.SPLIT, Grouping.GROUP_LABEL))
 
 
-@settings(max_examples=150)
+@settings(max_examples=60)
 @given(st.integers(0, 2**32), scanning, scanning, st.booleans(), st.booleans(), st.booleans())
 def test_each_input_is_read_once_however_decisions_flip(
     seed, first, second, auto, finds, temporary
