@@ -486,7 +486,7 @@ async def test_collections_go_on_after_a_clock_was_ahead(cluster):
 def test_a_collection_that_failed_is_tried_again_soon_and_then_ever_more_seldom(
     world,
 ):
-    day_s = 86400.0
+    interval_s = 6 * 3600.0
 
     async def story(cluster):
         async def broken(peer, body):
@@ -494,22 +494,22 @@ def test_a_collection_that_failed_is_tried_again_soon_and_then_ever_more_seldom(
 
         with_calendar(cluster)
         sweep, cluster[2].rpc.handlers[SWEEP.name] = cluster[2].rpc.handlers[SWEEP.name], broken
-        await asyncio.sleep(day_s + 2 * DUE_CHECK_MAX_S + 1)
+        await asyncio.sleep(interval_s + 2 * DUE_CHECK_MAX_S + 1)
         tried = await cluster[0].storage.collector.state()
         assert tried.last is not None
         assert tried.last.failed
-        await asyncio.sleep(day_s / 2)
+        await asyncio.sleep(interval_s / 2)
         assert 5 < (await cluster[0].storage.collector.state()).generation < 15
         cluster[2].rpc.handlers[SWEEP.name] = sweep
-        await asyncio.sleep(day_s / 2)
+        await asyncio.sleep(interval_s / 2)
         done = await cluster[0].storage.collector.state()
         assert done.last is not None
         assert not done.last.failed
-        await asyncio.sleep(day_s / 4)
+        await asyncio.sleep(interval_s / 4)
         assert await cluster[0].storage.collector.state() == done
 
-    quiet = replace(COLLECTED, collection_interval_s=day_s, repair_interval_s=day_s)
-    world(story, 3, config=quiet, limit_s=3 * day_s)
+    quiet = replace(COLLECTED, collection_interval_s=interval_s, repair_interval_s=interval_s)
+    world(story, 3, config=quiet, limit_s=3 * interval_s)
 
 
 @in_cluster(3, config=COLLECTED)

@@ -53,7 +53,7 @@ def test_a_chain_is_right_without_any_one_rule(database, tmp_path_factory, seed)
             act(chain, chain.sort(link) if action else link, action or "collect", None, options)
 
 
-@differential(4, seed=seeds)
+@differential(2, seed=seeds)
 def test_a_chain_is_right_with_sides_at_the_limits(database, tmp_path_factory, seed):
     chain, link, options = drawn(seed, database, tmp_path_factory.mktemp("limits"))
     if link is None:

@@ -105,11 +105,13 @@ def damage(patch, owner, method, wrong):
 
 KEPT = {work.kind for run in corpus_runs() for work in run.schedule.workloads}
 """The workloads that `simulate corpus` runs, with faults."""
+ELSEWHERE = {"appends", "upgrade"}
+"""Those that `test_scenarios` and `test_churn` run under all checkers."""
 
 
-@pytest.mark.parametrize("kind", sorted(WORKLOADS.keys() - KEPT | {"tags"}))
+@pytest.mark.parametrize("kind", sorted(WORKLOADS.keys() - KEPT - ELSEWHERE | {"tags"}))
 def test_no_checker_complains_about_a_healthy_cluster(kind):
-    duration_s = {"churn": 12.0, "tags": 4.0, "upgrade": 4.0}.get(kind, 2.0)
+    duration_s = {"churn": 12.0, "tags": 4.0}.get(kind, 2.0)
     schedule = Schedule(seed=3, nodes=3, duration_s=duration_s, workloads=(WorkloadSpec(kind),))
     outcome = execute(schedule)
     assert [failure.line() for failure in outcome.failures] == []

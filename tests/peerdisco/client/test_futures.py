@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import subprocess
 import sys
 import time
@@ -14,6 +15,7 @@ import pytest
 
 from peerdisco import BadJob, Job, JobError, NoCluster, NotFound, Stage, TimedOut, as_completed
 from peerdisco.client.jobs.future import original_exception
+from peerdisco.client.transport import session
 from peerdisco.worker.failure import as_data
 from peerdisco_common.rest.jobs import ErrorView
 
@@ -316,8 +318,11 @@ def test_a_task_of_a_failed_job_runs_again_here(cluster, tmp_path):
 
 
 def test_a_cluster_that_is_not_there_is_not_waited_for(monkeypatch):
-    monkeypatch.setenv("PEERDISCO", "127.0.0.1:1")
-    job = Job("somewhere@1:2:3")
-    assert [job] == list(as_completed([job], timeout=60))
-    with pytest.raises(NoCluster):
-        asyncio.run(asyncio.wait_for(job, 60))
+    monkeypatch.setattr(session, "FIRST_CONTACT_TIMEOUT_S", 0.1)
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        monkeypatch.setenv("PEERDISCO", f"127.0.0.1:{refusing.getsockname()[1]}")
+        job = Job("somewhere@1:2:3")
+        assert [job] == list(as_completed([job], timeout=60))
+        with pytest.raises(NoCluster):
+            asyncio.run(asyncio.wait_for(job, 60))

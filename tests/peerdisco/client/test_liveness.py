@@ -12,7 +12,7 @@ import pytest
 
 from peerdisco.client import Cluster, Job
 from peerdisco.client.target import parse_target
-from peerdisco.client.transport import session
+from peerdisco.client.transport import connection, session
 from peerdisco.client.transport.session import Session
 from peerdisco_common.rest.messages import BlobView, ClusterView, MemberList
 
@@ -155,10 +155,18 @@ def test_a_slow_node_gets_a_request_once(both, puts):
     assert len(puts.asked) == 1
 
 
-def test_an_unresponsive_single_node_is_named_in_the_error(cable, capsys):
+def test_an_unresponsive_single_node_is_named_in_the_error(cable, capsys, monkeypatch):
+    monkeypatch.setattr(connection, "DEAD_AFTER_S", 0.2)
     alone = Session(parse_target(cable.address), retry_timeout_s=0.0)
     cable.plugged.clear()
-    threading.Timer(6, cable.plugged.set).start()
+    demote = alone._demote
+
+    def plug_in_when_found_dead(address):
+        has_others = demote(address)
+        cable.plugged.set()
+        return has_others
+
+    monkeypatch.setattr(alone, "_demote", plug_in_when_found_dead)
     assert alone.call("GET", "/api/v1/members", MemberList).members
     assert f"still waiting for {cable.address}" in capsys.readouterr().err
     alone.close()

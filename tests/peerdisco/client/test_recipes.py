@@ -18,6 +18,7 @@ from peerdisco import BadJob, Job, jobpack
 from peerdisco.client.jobs import recipes
 from peerdisco.client.jobs.packing import worker_pack
 from peerdisco.client.jobs.planning import collect_arguments, planned
+from peerdisco.program import modules
 from peerdisco.spec import job_options
 from peerdisco.spec.job_options import DISCO_PACK, OPTIONS, Destination, Option
 
@@ -48,13 +49,23 @@ def reuse_in(space, **more):
     return reuse_of(collect_arguments(job, {"cache": True, **functions, **options}), **more)
 
 
+@pytest.fixture(scope="module")
+def libraries():
+    """The names of the thousands of modules that pytest and other tests have imported."""
+    return set(sys.modules) - {module.__name__ for module in modules.find_own_modules()}
+
+
 @pytest.fixture
-def run(tmp_path, monkeypatch):
+def run(tmp_path, monkeypatch, libraries):
     """Runs a program as if in a new process, each time in another folder; returns its `Reuse`.
 
     A line `--- path` begins another of its files.
     """
-    numbers = count()
+    numbers, is_own = count(), modules._is_own
+
+    def is_own_if_new(name, module, folders):
+        """Judging the same libraries again would take most of the time of each key."""
+        return name not in libraries and is_own(name, module, folders)
 
     def run_program(text, *, times=1, **more):
         folder = tmp_path / str(next(numbers))
@@ -67,6 +78,7 @@ def run(tmp_path, monkeypatch):
             patch.setattr(sys, "dont_write_bytecode", True)
             patch.setattr(sys, "path", [str(folder), str(folder / "site-packages"), *sys.path])
             patch.setitem(sys.modules, "__main__", program)
+            patch.setattr(modules, "_is_own", is_own_if_new)
             importlib.invalidate_caches()
             before = set(sys.modules)
             try:

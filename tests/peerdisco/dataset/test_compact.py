@@ -98,24 +98,33 @@ def test_only_what_is_stored_compactly_is_read_so(tmp_path):
     assert pa.decimal128(9, 3) == remote.schema.field("d9").type
 
 
+QUERIES = {
+    "all": lambda rows: rows,
+    "filter": lambda rows: rows.filter("last % 7 > 1"),
+    "function": lambda rows: rows.filter(lambda row: row["last"] % 7),
+    "casts": lambda rows: rows.filter("word = '1'").select(n="word::int + view::int", d="d4 * d9"),
+    "groups": lambda rows: (
+        rows.group_by("view", "d5").agg(d="sum(d18)", w="max(large)").sort("view", "d5")
+    ),
+}
+
+
 @pytest.mark.parametrize(
-    "query",
+    ("path", "name"),
     [
-        lambda rows: rows,
-        lambda rows: rows.filter("last % 7 > 1"),
-        lambda rows: rows.filter(lambda row: row["last"] % 7),
-        lambda rows: rows.filter("word = '1'").select(n="word::int + view::int", d="d4 * d9"),
-        lambda rows: (
-            rows.group_by("view", "d5").agg(d="sum(d18)", w="max(large)").sort("view", "d5")
-        ),
+        *((writer, name) for writer in WRITERS for name in ("all", "casts")),
+        # These files have columns of every compact type.
+        *(("integers", name) for name in ("filter", "function", "groups")),
+        ("duckdb", "groups"),
     ],
+    indirect=["path"],
 )
-def test_a_query_gives_what_it_gives_for_plain_columns(path, query):
+def test_a_query_gives_what_it_gives_for_plain_columns(path, name):
     parquet.write_table(
         batches(path), plain := path.with_name("plain.parquet"), use_dictionary=False
     )
     expected, found = (
-        query(read(one)).collect(runner="inline").to_arrow() for one in (plain, path)
+        QUERIES[name](read(one)).collect(runner="inline").to_arrow() for one in (plain, path)
     )
     assert expected.schema == found.schema
     assert expected.to_pylist() == found.to_pylist()

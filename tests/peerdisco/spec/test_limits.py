@@ -58,13 +58,20 @@ def test_so_do_the_most_partitions(cluster):
     ("arguments", "reason"),
     [
         ({"pipeline": [("split", stage("s" * 256))]}, "256 characters: use at most 255"),
-        ({"pipeline": [("split", stage(""))] * (STAGES_MAX + 1)}, "at most 10000 stages"),
+        ({"pipeline": [("split", stage(""))] * 11}, "at most 10 stages"),
         ({"map": echo, "partitions": 1 << 63}, "partitions must be from 0 to"),
     ],
 )
-def test_a_program_is_refused_before_it_submits(cluster, arguments, reason):
+def test_a_program_is_refused_before_it_submits(cluster, monkeypatch, arguments, reason):
+    monkeypatch.setattr(limits, "STAGES_MAX", 10)  # planning thousands of stages takes seconds
     with pytest.raises(BadJob, match=reason):
         run(cluster, **arguments)
+
+
+def test_the_most_stages():
+    limits.check_stages([""] * STAGES_MAX)
+    with pytest.raises(OverLimit, match="at most 10000 stages"):
+        limits.check_stages([""] * (STAGES_MAX + 1))
 
 
 @pytest.mark.parametrize(

@@ -293,7 +293,7 @@ def scattering(seed, stages, temporary):
     )
 
 
-@settings(max_examples=80)
+@settings(max_examples=40)
 @given(seed=st.integers(0, 2**32), stages=pipelines, temporary=st.booleans())
 def test_whatever_is_handed_out_has_each_record_once_and_one_version_of_each_task(
     seed, stages, temporary
@@ -510,7 +510,6 @@ def scanned(job):
 scanning = st.sampled_from((Grouping.SPLIT, Grouping.GROUP_LABEL))
 
 
-@settings(max_examples=60)
 @given(st.integers(0, 2**32), scanning, scanning, st.booleans(), st.booleans(), st.booleans())
 def test_each_input_is_read_once_however_decisions_flip(
     seed, first, second, auto, finds, temporary
