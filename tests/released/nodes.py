@@ -12,7 +12,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from peerdisco.demo.nodes import DaemonProcess, join_token_of
+from peerdisco.demo.nodes import join_token_of
+from tests.peerdisco.end_to_end.conftest import ForkedDaemon
 
 
 class Release(NamedTuple):
@@ -66,15 +67,16 @@ def environment(source: Path) -> dict[str, str]:
     return {"PYTHONPATH": paths, "PYTHONSAFEPATH": "1"}  # else the working directory came first
 
 
-class Node(DaemonProcess):
+class Node(ForkedDaemon):
     """A daemon that can be started with other code than this."""
 
     def run(self, source: Path, join: str | None = None) -> None:
         """Stop what runs, and start with that source."""
         self.stop()
         with pytest.MonkeyPatch.context() as patch:
-            for name, value in environment(source).items():
-                patch.setenv(name, value)
+            if source != ROOT:  # these variables need a new interpreter; this code can be forked
+                for name, value in environment(source).items():
+                    patch.setenv(name, value)
             self.start(join)
 
 

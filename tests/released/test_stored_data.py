@@ -16,8 +16,9 @@ from peerdisco.client import Cluster
 from peerdisco.client.errors import NotFound, Refused, TokenNeeded
 from peerdisco.client.resolve import connect
 from peerdisco.client.results import records_or_lines
-from peerdisco.demo.nodes import DaemonProcess, join_token_of
+from peerdisco.demo.nodes import join_token_of
 from peerdisco.jobpack import PYTHON
+from tests.peerdisco.end_to_end.conftest import ForkedDaemon
 from tests.released import contents
 from tests.released.nodes import unpack
 
@@ -35,7 +36,7 @@ def cluster(
     root = tmp_path_factory.mktemp("stored")
     with tarfile.open(request.param) as archive:
         unpack(archive, root)
-    nodes = [DaemonProcess(root, name, ("--slots", "2")) for name in ("n1", "n2", "n3")]
+    nodes = [ForkedDaemon(root, name, ("--slots", "2")) for name in ("n1", "n2", "n3")]
     try:
         nodes[0].start()
         nodes[0].wait_ready()

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from peerdisco.coordination.scheduling import scheduler
+
 PROGRAMS = Path(__file__).parent / "programs"
 DATA = {
     "words.txt": "It was the best of times\nit was the worst of times\n",
@@ -17,6 +19,13 @@ DATA = {
     "two.txt": "2",
 }
 TIMEOUT_S = 110
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    """Disco's jobs retry often, and the pauses between the retries grow to many seconds."""
+    growing = scheduler._growing
+    monkeypatch.setattr(scheduler, "_growing", lambda *given: min(growing(*given), 0.2))
 
 
 @pytest.fixture

@@ -57,7 +57,7 @@ def test_an_exception_in_reduce_is_reported_with_traceback_and_node(cluster):
         raise KeyError("missing")
         yield "", 0
 
-    told = str(failure(cluster, input=["raw://x"], map=words, reduce=reduce))
+    told = str(failure(cluster, input=["raw://x"], map=words, reduce=reduce, retries=0))
     assert "KeyError: 'missing'" in told
     assert "in reduce" in told
     assert "reduce task 0" in told
@@ -75,7 +75,7 @@ def crashes(line, params):
     ("kills", "epitaph"), [(exits, "exited with status 3"), (crashes, "was killed by SIGSEGV")]
 )
 def test_a_map_that_kills_its_worker_is_reported_with_its_input(cluster, kills, epitaph):
-    error = failure(cluster, input=["raw://x"], map=kills)
+    error = failure(cluster, input=["raw://x"], map=kills, retries=1)
     assert f"the worker process {epitaph}" in str(error)
     assert error.error is not None
     assert "raw://x" == error.error.input
@@ -89,16 +89,23 @@ def not_pairs(line, params):
     return [1]
 
 
+def test_a_record_that_is_no_pair_is_reported_with_its_place(cluster):
+    told = str(failure(cluster, input=["raw://x"], map=not_pairs, retries=0))
+    assert "a record must be a pair (key, value); got 1" in told
+    assert "at record 1 of raw://x" in told
+
+
 @pytest.mark.parametrize(
     ("arguments", "told"),
     [
-        ({"map": leaves}, "SystemExit: 4"),
-        ({"map": not_pairs}, "a record must be a pair (key, value); got 1"),
-        ({"map": not_pairs}, "at record 1 of raw://x"),
-        ({"map": words, "input": ["file:///no/such/file"]}, "No such file or directory"),
+        ({"map": leaves, "retries": 0}, "SystemExit: 4"),
+        (
+            {"map": words, "input": ["file:///no/such/file"], "retries": 1},
+            "No such file or directory",
+        ),
         ({"map": words, "input": ["tag://no:such:tag"]}, "tag 'no:such:tag' does not exist"),
         ({"map": words, "input": ["http://node..1/x"]}, "http://node..1/x is not a valid URL"),
-        ({"map": words, "input": ["blob:b3-" + "0" * 64]}, "blob:b3-" + "0" * 64),
+        ({"map": words, "input": ["blob:b3-" + "0" * 64], "retries": 1}, "blob:b3-" + "0" * 64),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

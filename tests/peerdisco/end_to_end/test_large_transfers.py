@@ -10,8 +10,8 @@ import psutil
 import pytest
 
 from peerdisco import DDFS, Job
-from peerdisco.demo.nodes import daemons
 from peerdisco.host.movers.pool import MODULE
+from tests.peerdisco.end_to_end.conftest import forked_daemons
 
 
 def halves(line, params):
@@ -26,7 +26,7 @@ def test_movers_carry_a_job_and_end_with_their_daemon(tmp_path):
         (io.BytesIO("".join(some).encode()), f"{len(some)}")
         for some in (lines[:1800], lines[1800:])
     ]
-    with daemons(tmp_path, 2, ("--slots", "1")) as nodes:
+    with forked_daemons(tmp_path, 2, ("--slots", "1")) as nodes:
         DDFS(nodes[0].http).push("lines", files)
         for reduce in (lambda pairs, _: pairs, lambda pairs, _: sorted(pairs)):
             job = Job("moved", peer=nodes[0].http)

@@ -1,5 +1,6 @@
 """The output of tasks is available while they run and afterwards."""
 
+import os
 import time
 
 from peerdisco import Job
@@ -8,6 +9,14 @@ from peerdisco import Job
 def map(line, params):  # noqa: A001 - Disco's name
     print(f"begin {line}")
     time.sleep(params)
+    print(f"end {line}")
+    yield line, 1
+
+
+def gated(line, gate):
+    print(f"begin {line}")
+    while not os.path.exists(gate):
+        time.sleep(0.02)
     print(f"end {line}")
     yield line, 1
 
@@ -33,7 +42,7 @@ def test_each_printed_line_is_one_event_in_order(cluster):
     assert all(lines.index(f"begin {one}") < lines.index(f"end {one}") for one in "ab")
 
 
-def test_printed_lines_survive_the_loss_of_their_node(nodes, connect_to, until):
+def test_printed_lines_survive_the_loss_of_their_node(nodes, connect_to, until, tmp_path):
     from peerdisco.demo.nodes import join_token_of
 
     first = nodes("first", "--slots", "1")
@@ -41,10 +50,12 @@ def test_printed_lines_survive_the_loss_of_their_node(nodes, connect_to, until):
     for node in (first, *others):
         node.wait_ready(3)
     by_name = {node.name: node for node in (first, *others)}
-    job = Job("prints", connect_to(first)).run(input=["raw://a"], map=map, params=5)
+    gate = tmp_path / "gate"
+    job = Job("prints", connect_to(first)).run(input=["raw://a"], map=gated, params=str(gate))
     until(lambda: printed(job) == ["begin a"], "the line of a task that runs")
     (attempt,) = job.status().attempts
     by_name[attempt.node].kill()
+    gate.touch()
     survivor = next(node for node in by_name.values() if node.name != attempt.node)
     again = Job(job.name, connect_to(survivor))
     again.wait(timeout=60)

@@ -84,7 +84,7 @@ def test_a_job_with_other_inputs_equals_a_fresh_one(cluster, shape):
     before, now = raws(3, 4, 5, 4), raws(9, 4, 4, 3, 4)
     fresh = result(start(now))
     with pytest.raises(JobError):
-        (failed := start([*before, BAD], max_cores=1)).wait()
+        (failed := start([*before, BAD], max_cores=1, retries=0)).wait()
     start(before, cache=True).wait()
     for options in ({"resume": failed}, {"cache": True}, {"cache": True}):
         assert fresh == result(job := start(now, **options))

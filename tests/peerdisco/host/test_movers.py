@@ -168,7 +168,10 @@ async def test_another_node_at_the_address_is_not_read(start):
 
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
 @pytest.mark.parametrize("victim", [0, 1], ids=["reading", "serving"])
-async def test_a_mover_that_dies_or_hangs_ends_its_transfer_and_is_replaced(start, fault, victim):
+async def test_a_mover_that_dies_or_hangs_ends_its_transfer_and_is_replaced(
+    start, fault, victim, monkeypatch
+):
+    monkeypatch.setattr(pool, "RESTART_S", 0.1)
     nodes = here, there = await start(timeout_s=3.0), await start(timeout_s=3.0)
     sizes = here.movers.copy(there.id, ENDLESS, None)
     await anext(sizes)
