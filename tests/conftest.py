@@ -97,21 +97,23 @@ def wheels(tmp_path_factory):
         yield made
 
 
-@pytest.hookimpl(trylast=True)
+@pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item, nextitem):
     """Leave nothing running for other tests: a simulated cluster patches the whole process."""
+    if (backend := sys.modules.get("peerdisco.joblib")) and backend._spare:
+        backend._spare.pop()[0].shutdown()  # the executor for the next loop, while it has nodes
+    result = yield
     if nextitem is None or nextitem.path.parent != item.path.parent:
         _nodes.clear()
         _shared.close()
     is_last = nextitem is None or nextitem.path != item.path
     if is_last and not _nodes and not item.config.getoption("release", None):
         _check_threads()
+    return result
 
 
 def _check_threads():
     """Fail the last test of a module, or of a folder with shared nodes, if threads outlive it."""
-    if backend := sys.modules.get("peerdisco.joblib"):
-        backend._spare.clear()  # the executor for the next loop ends when it is collected
     deadline = time.monotonic() + THREADS_END_S
     while left := [
         thread
