@@ -37,8 +37,8 @@ _nodes = []
 """Two nodes that the tests of one folder share."""
 
 THREADS_END_S = 20.0
-LASTING_THREADS = ("MainThread", "fsspecIO", "peerdisco-relay", "pytest_timeout")
-"""The names of threads that serve a whole process begin so."""
+LASTING_THREADS = ("MainThread", "fsspecIO", "asyncio_", "peerdisco-relay", "pytest_timeout")
+"""The names of threads that serve a whole process begin so; fsspec's loop keeps a pool."""
 _leaked = set()
 
 REQUIRED = os.environ.get("PEERDISCO_EXTRAS") == "required"
