@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import fields, is_dataclass
+from operator import attrgetter
 
 import pytest
 from hypothesis import given
@@ -314,6 +315,16 @@ def test_all_of_a_state_is_in_its_snapshot_or_derived():
         places |= {f"{name}.{one.name}" for one in fields(value)} if is_part else {name}
     stored = {ELSEWHERE.get(name, name) for name in JobSnapshot.__struct_fields__}
     assert set() == places - stored - derived
+
+
+def test_the_parts_of_a_state_outlast_a_snapshot():
+    state = JobState()
+    state.sampling.fix("blob:ranges")
+    state.temporary.become_ready(1.0)
+    state.failed_inputs.add(TaskError(ErrorKind.INPUT, "gone"))
+    state.reservations.grow(0, "map", 1 << 30)
+    parts = attrgetter("sampling", "temporary", "failed_inputs", "reservations")
+    assert parts(state) == parts(JobState.restored(state.snapshot()))
 
 
 @given(seed=st.integers(0, 2**32), cut=st.floats(0, 1))
