@@ -76,6 +76,10 @@ def helper():
     return 0
 
 
+def unnamed():
+    return 0
+
+
 def shown(value, seen):
     '''All of a value, with the objects that it has twice. It then spoils the value.'''
     if isinstance(value, int | str | bytes):
@@ -87,6 +91,8 @@ def shown(value, seen):
     if id(value) in seen:
         return "again", seen[id(value)][0]
     seen[id(value)] = len(seen), value
+    if getattr(value, "__name__", "") == "helper":  # a global, too: changes to those stay
+        return value()
     if callable(value):
         value.calls = getattr(value, "calls", 0) + 1
         return value.calls, shown(value(), seen)
@@ -126,6 +132,7 @@ VALUES = (
         "list(numbers)",
         "array.copy()",
         "helper",
+        "unnamed",
     ),
 )
 CHANGES = (
@@ -261,7 +268,10 @@ def computed(space, loops, way, peer):
         [([f"Flags.level = {n}", f"rows[1][0] = {n}"], "Flags, rows") for n in (1, 2)],
         [([f"Box.scale = {n}", f"LATE[0] = {n}"], "box, with_default(buffer)") for n in (2, 0)],
         [
-            ([change.replace("CLASS", name) for name in ("Flags", "Tuned")], "Flags, helper")
+            (
+                [change.replace("CLASS", name) for name in ("Flags", "Tuned")],
+                "Flags, (helper, unnamed)",
+            )
             for change in (
                 "CLASS.depth, CLASS.extra, CLASS.kind = 1, 1, lambda self: 1",
                 "CLASS.depth, CLASS.kind = 0, Defaults.kind; del CLASS.extra",

@@ -128,7 +128,7 @@ class ItemLoader:
         self.warning = ""
         self._function: _Loaded | None = None
         self._bound: set[Function] = set()
-        """The functions within a map's function that is an object, such as a `partial`."""
+        """The functions that a map's function has as globals, or within it, as a `partial` does."""
         self._preparation: _Loaded | None = None
         self._blocks: BoundedDict[bytes | str, BlockContent] = BoundedDict(1)
         self._table: Table = {}
@@ -185,8 +185,9 @@ class ItemLoader:
             self._preparation = preparation
         if setup.function is not None and self._function is None:
             loaded = self._function = self._for_all("function", setup.function)
+            self._bound = {*loaded.in_variables, *_global_functions(loaded)}
             if setup.function[1] != Role.DEFINITION:
-                self._bound = {*loaded.functions, *_kept_functions(loaded)}
+                self._bound |= {*loaded.functions, *_kept_functions(loaded)}
         self.restore()
         return built(self._function.named[VALUE]) if self._function else None
 
@@ -218,10 +219,11 @@ class ItemLoader:
             bases = set(map(id, loaded.named[VALUE].__mro__))
             own = {place: one for place, one in loaded.assignments.items() if place[0] in bases}
             self._variables.assign(own)
-        for function in _kept_functions(item, self._function):
-            # The function keeps what calls do to it, and to what a map has bound to it.
-            if function is not underlying(call[0]) and function not in self._bound:
-                self.saved.append(SavedAttributes(function))
+        # The function keeps what calls do to it, to its globals, and to what a map has bound to it.
+        if given := set(_kept_functions(item, self._function)) - self._bound:
+            given.difference_update(_global_functions(item))
+            called = underlying(call[0])
+            self.saved = [SavedAttributes(one) for one in given if one is not called]
         return call
 
     def _for_all(self, what: str, reference: Reference) -> _Loaded:
@@ -392,6 +394,14 @@ def _kept_functions(outer: Loaded, skipped: Loaded | None = None) -> Iterator[An
         else:
             yield from (one for one in inner.functions if one not in inner.in_variables)
             yield from _kept_functions(inner, skipped)
+
+
+def _global_functions(outer: Loaded) -> Iterator[Function]:
+    """Yield the functions that the parcels within a call or a parcel have as variables."""
+    inner: Any
+    for inner in outer.inner.values():
+        yield from inner.in_variables
+        yield from _global_functions(inner)
 
 
 def _content_of(files: Files, request: RunTask, url: str) -> mmap.mmap | bytearray:

@@ -320,6 +320,19 @@ def test_a_function_that_is_bound_to_that_of_a_map_keeps_what_calls_set_on_it():
     assert [1, 2, 3] == results(partial(count, lambda: 0), [[], [], []])
 
 
+def tallied():
+    pass
+
+
+def tally(_):
+    tallied.calls = getattr(tallied, "calls", 0) + 1
+    return tallied.calls
+
+
+def test_a_global_keeps_what_calls_set_on_it_although_it_is_their_argument(call):
+    assert [1, 2, 3] == [call(tally, tallied) for _ in range(3)]
+
+
 def remembering(number):
     remembering.seen.append(number)
     return len(remembering.seen)
