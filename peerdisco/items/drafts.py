@@ -10,10 +10,11 @@ Next: `packing.py`, which fills drafts.
 from __future__ import annotations
 
 import pickle
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from peerdisco.items.kinds import has_state
 from peerdisco.items.parcels import ROOT, Member, Parcel, Part, Reference, Role
 from peerdisco.program.survey import has_identity
 
@@ -63,7 +64,7 @@ class Draft:
     Attributes:
         aliases: None unless the pickle is *self-contained*: it has its functions and classes.
         splits: Whether large values are left to parcels.
-        callee: The function, if this is the pickle of a call.
+        callee: The function, if this is the pickle of a call. As a holder it takes precedence.
         holders: The holders whose members are referred to.
         is_revised: Whether it takes no further holders.
         reached: The holders that the pickled value has an object in common with.
@@ -95,6 +96,10 @@ class Draft:
     _references: dict[tuple[int, int, bytes], Reference] = field(default_factory=dict)
     _values: dict[int, Reference] = field(default_factory=dict)
     _equals: dict[bytes, int] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        if type(self.callee) is Packed and self.callee.members:
+            self.holders.append(self.callee)
 
     @property
     def size(self) -> int:
@@ -159,17 +164,18 @@ class Draft:
                 return (self.refer_to(holder), *path), index
         return None
 
-    def revised(self, replaced: Mapping[Packed, Packed] | None = None) -> Draft:
-        """Return an empty draft with holders that do not overlap, preferring the larger ones.
-
-        The `replaced` holders give way to their replacements, which take precedence.
-        """
-        replaced = replaced or {}
-        holders = list(replaced.values())
+    def revised(self) -> Draft:
+        """Return an empty draft with holders that do not overlap, preferring the larger ones."""
+        draft = Draft(self.aliases, self.splits, self.callee, is_revised=True)
         for one in sorted(self.reached, key=lambda one: -one.parcel.size):
-            if one not in replaced and not any(map(one.overlaps, holders)):
-                holders.append(one)
-        return Draft(self.aliases, self.splits, self.callee, holders, is_revised=True)
+            if not any(map(one.overlaps, draft.holders)):
+                draft.holders.append(one)
+        return draft
+
+    def has_part_of(self, holder: Packed) -> bool:
+        """Whether the pickled value, or the state of a function in it, has a holder's member."""
+        members = holder.members.keys()
+        return holder in self.reached or not all(map(members.isdisjoint, self.states))
 
     def shares_state(self) -> bool:
         """Whether the state of a function in it has an object in common with another value."""
@@ -178,7 +184,7 @@ class Draft:
         ids = frozenset[int]().union(*self.states)
         if len(ids) < sum(map(len, self.states)):
             return True
-        others = (self.objects.keys(), *(one.members.keys() for one in self.reached))
+        others = (self.objects.keys(), *(one.members.keys() for one in self.holders))
         return not all(some.isdisjoint(ids) for some in others)
 
     def parcels(self) -> list[Parcel]:
@@ -207,6 +213,7 @@ class Draft:
             for key, (path, index, member) in inner.members.items():
                 members[key] = (reference, *path), index, member
         for key, (index, member) in self.memo.items():
-            if index and has_identity(type(member)):  # index 0 is the wrapping dictionary
+            # Index 0 is the wrapping dictionary.
+            if index and (has_identity(type(member)) or has_state(member)):
                 members[key] = (), ROOT if member is value else index, member
         return members

@@ -131,6 +131,10 @@ class Packer:
         """Make one parcel of a value, its functions and classes, and the required modules."""
         return self._pack_self_contained(value, role, required_modules)[0]
 
+    def pack_call(self, call: tuple[object, ...]) -> Packed:
+        """Make one parcel of a call; a function that has its own keeps that, with its members."""
+        return self._pack_self_contained(call, Role.DEFINITION | Role.ARGUMENT, callee=call[0])[0]
+
     def write(self, part: Any) -> None:
         """This object is the file of its picklers."""
         self._draft.write(part)
@@ -156,12 +160,12 @@ class Packer:
             draft.announced = value
             return alias
         kind = self._kinds.get(cls) or self._kinds.setdefault(cls, classify(cls))
+        if (found := draft.find(value)) is not None:
+            return found
         if kind.role is Role.DEFINITION:
             if aliases is not None:
                 return None
             return self._refer_to_definition(value, is_class_of_object=is_announced)
-        if (found := draft.find(value)) is not None:
-            return found
         contained = draft.objects if kind.has_identity else draft.others
         if key in contained:
             return None
@@ -261,7 +265,7 @@ class Packer:
         return None if draft.states else self._finish(value, Role.COMPOSITE, draft, Trailer())
 
     def _pack_self_contained(
-        self, value: object, role: Role, required_modules: Sequence[str] = ()
+        self, value: object, role: Role, required_modules: Sequence[str] = (), callee: object = None
     ) -> tuple[Packed, Surveyed, Draft]:
         """Pack a value with its functions and classes, and the versions of their variables."""
         named = {VALUE: value}
@@ -273,7 +277,8 @@ class Packer:
         with by_value.active(), self._opened(value, contents) as pickler:
 
             def write(root: object) -> Draft:
-                return self._write_parcel(pickler, root, Draft(aliases, role is not Role.ARRAY))
+                empty = Draft(aliases, role is not Role.ARRAY, callee)
+                return self._write_parcel(pickler, root, empty)
 
             self._definitions.refresh_modules()
             draft, packages = by_value.dumped(named, contents, write)

@@ -82,37 +82,17 @@ class Sharer:
         packer, self.is_used = self._packer, True
         pinned = function if type(function) is Pinned else None
         packer.next_call(pinned.instant if pinned else packer.instant)
-        call = pinned.packed if pinned else function, arguments, keywords
-        holders = [pinned.packed] if pinned and pinned.packed.members else []
-        draft = packer.write_call(call, Draft(callee=call[0], holders=holders))
+        callee = pinned.packed if pinned else function
+        draft = packer.write_call((callee, arguments, keywords), Draft(callee=callee))
 
-        if not draft.shares_state():
-            if pinned and pinned.packed in draft.reached:
-                draft = self._with_parts_of(pinned, arguments, keywords, draft)
-            elif draft.has_duplicates:  # as in `f(rows[0], rows)`
-                draft = packer.write_call(call, draft.revised())
+        if pinned and pinned.instant != packer.instant and draft.has_part_of(pinned.packed):
+            # As in `map(graph.visit, graph.walk())`: the part is as it is now, so all must be.
+            callee = packer.pack_object(pinned.packed.value)
+            draft = packer.write_call((callee, arguments, keywords), Draft(callee=callee))
+        if draft.has_duplicates and not draft.shares_state():  # as in `f(rows[0], rows)`
+            draft = packer.write_call((callee, arguments, keywords), draft.revised())
         if draft.shares_state():  # as in `f(rows, lambda: rows)`, which no reference can express
-            whole = packer.pack_whole(call, Role.DEFINITION | Role.ARGUMENT)
-            draft = packer.write_call(whole, Draft())
+            draft = packer.write_call(packer.pack_call((callee, arguments, keywords)), Draft())
 
         packer.note_sent(draft)
         return b"".join(draft.parts), draft.parcels()
-
-    def _with_parts_of(
-        self,
-        function: Pinned,
-        arguments: tuple[Any, ...],
-        keywords: Mapping[str, Any] | None,
-        draft: Draft,
-    ) -> Draft:
-        """Settle a call whose arguments are parts of its function: `map(graph.visit, graph.nodes)`.
-
-        Arguments are as they are now, so the function must be, too.
-        """
-        current = function.packed
-        if function.instant != self._packer.instant:
-            current = self._packer.pack_object(current.value)
-        elif not draft.has_duplicates:
-            return draft
-        revised = draft.revised({function.packed: current})
-        return self._packer.write_call((current, arguments, keywords), revised)

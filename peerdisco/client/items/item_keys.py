@@ -38,10 +38,12 @@ class _Parcel(Loaded):
 
     Attributes:
         within: This parcel and those nested in it, by the ids of their values.
+        holders: The parcels whose parts it refers to.
         walked: The parcel's hash, and the walk that has computed it.
     """
 
     within: dict[int, _Parcel] = field(default_factory=dict)
+    holders: set[Reference] = field(default_factory=set)
     walked: tuple[bytes, _Walk] | None = None
 
 
@@ -126,6 +128,8 @@ class ItemKeys:
             return self._stand_ins.new("shared", given)
         if type(given) is list:  # an `Alias`
             return given[0]
+        if len(given) == 2:  # a `Member`
+            outer.holders.add(given[0][0])
         return outer.object_for(given, partial(self._inner, outer, cache))
 
     def _inner(self, outer: _Parcel, cache: _Cache, reference: Reference) -> _Parcel:
@@ -156,6 +160,8 @@ class ItemKeys:
         is_library = type(value) is StandInClass and value.parts[0] == "name" and len(named) == 1
         if role & (Role.DEFINITION | Role.SHARED) and not is_library:
             if role & Role.ARGUMENT and type(value) is tuple:  # the parcel holds a whole call
+                if self._function in parcel.holders:  # it counts, as in `_of_call`
+                    value = value[0], (*value[1], value[0]), value[2]
                 return _Parcel({VALUE: value}, within=parcel.within)
             digest = _Walk(parcel.within).of(named)
             return _Parcel({VALUE: self._stand_ins.new(_DEFINITION, digest)})

@@ -62,6 +62,12 @@ def test_keys_are_equal_where_the_values_print_alike(values):
     assert len(set(texts)) == len(set(found)) == len(set(zip(texts, found, strict=True)))
 
 
+def test_it_matters_which_part_of_the_function_a_closure_has():
+    rows = [[0], [0]]
+    closures = [(lambda row=row: row) for row in (*rows, [0])]
+    assert 3 == len(set(keys(closures, partial(print, rows))))
+
+
 def test_it_matters_which_mutable_objects_are_one_but_not_which_texts():
     one, text, cycle, large = [], "some text", [], [[n] for n in range(20_000)]
     cycle.append(cycle)

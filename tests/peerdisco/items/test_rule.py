@@ -448,6 +448,42 @@ def test_an_item_may_be_a_part_of_what_is_bound_to_the_function():
     assert results(partial(place, rows), changing()) == [(1, 0), (1, 5)]
 
 
+class Graph:
+    def __init__(self, size):
+        self.nodes = [[number] for number in range(size)]
+
+    def visit(self, item):
+        """The places of some nodes and functions, and of what these functions return."""
+        parts = [*item, *(one() for one in item if callable(one))]
+        return [next((n for n, one in enumerate(self.nodes) if one is x), None) for x in parts]
+
+
+def returning(value):
+    return lambda: value
+
+
+@pytest.mark.parametrize("wrap", [list, lambda items: (one for one in items)])
+@pytest.mark.parametrize("size", [3, 20_000])
+def test_a_closure_among_the_items_has_the_parts_of_what_is_bound(wrap, size):
+    graph = Graph(size)
+    _, one, other = graph.nodes[:3]
+    items = [(one, returning(one)), (returning(other),), (returning(one), graph.nodes, other)]
+    assert [*map(graph.visit, items)] == results(graph.visit, wrap(items))
+    graph.nodes[0] = returning(one)
+    items.append((graph.nodes[0],))
+    assert [*map(graph.visit, items)] == results(graph.visit, wrap(items))
+
+
+def test_a_closure_over_a_part_of_what_is_bound_is_as_it_was_yielded():
+    def items():
+        for rows[0][0] in (1, 2):
+            yield returning(rows[0])
+
+    rows = [[0]]
+    look = partial(lambda rows, get: (get() is rows[0], get()[0]), rows)
+    assert [(True, 1), (True, 2)] == results(look, items())
+
+
 @pytest.mark.parametrize("size", [10, 2 << 20])
 def test_a_part_of_an_own_kind_of_array_is_the_argument_beside_it(size):
     class Samples:
