@@ -11,7 +11,6 @@ import weakref
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import count
-from types import FunctionType
 from typing import Any, NamedTuple
 
 from peerdisco.items.drafts import Draft, Packed
@@ -114,9 +113,10 @@ class DefinitionCache:
         """Learn which modules are the program's own. Call it within `ByValue.active`."""
         self._survey.own = own_names()
 
-    def version_if_constant(self, function: FunctionType) -> bytes | None:
-        """The version of a module's function without state, of which a process has one object."""
-        return self._survey.constant(function)
+    def alias_of(self, function: object) -> list[object]:
+        """What follows a function in its `Alias`; empty unless it is one of an own module."""
+        identity = self._survey.identity(function)
+        return [identity] if identity else []
 
     def survey(
         self,

@@ -40,11 +40,12 @@ from peerdisco.items.parcels import (
 )
 from peerdisco.items.values import ComparingTime, Trials, ValueCache
 from peerdisco.program.by_value import ByValue
-from peerdisco.program.pickling import LOCKS, Contents, new_pickler
+from peerdisco.program.pickling import LOCKS, CachedFunction, Contents, new_pickler
 from peerdisco.program.survey import has_data
 from peerdisco_common.bounded import BoundedDict
 
 KINDS_MAX = 1024
+FUNCTIONS = (FunctionType, CachedFunction)
 
 
 class Packer:
@@ -187,9 +188,8 @@ class Packer:
 
     def _alias(self, value: object, aliases: Aliases) -> Alias | None:
         key = id(value)
-        if type(value) is FunctionType and key not in aliases:
-            version = self._definitions.version_if_constant(value)
-            aliases[key] = [version] if version else []
+        if type(value) in FUNCTIONS and key not in aliases:
+            aliases[key] = self._definitions.alias_of(value)
         return [value, *aliases[key]] if aliases.get(key) else None
 
     def _refer_to_definition(self, value: object, *, is_class_of_object: bool) -> Reference:
@@ -285,8 +285,12 @@ class Packer:
             surveyed = self._definitions.survey(
                 value, draft, contents, packages, required_modules, is_definition=is_definition
             )
-            if is_definition and surveyed.findings.aliases:  # a survey needs the pickle's class ids
-                aliases |= surveyed.findings.aliases
+            # Versions are final only now, since they need the ids that the pickle gave to classes.
+            functions = (one for key, (_, one) in draft.memo.items() if aliases.get(key))
+            final: Aliases = {id(one): self._definitions.alias_of(one) for one in functions}
+            final |= surveyed.findings.aliases if is_definition else {}
+            if any(aliases.get(key) != alias for key, alias in final.items()):
+                aliases |= final
                 draft, _ = by_value.dumped(named, contents, write)
         packed = self._finish(value, role, draft, surveyed.trailer)
         packed.codes = surveyed.codes

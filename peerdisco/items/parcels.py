@@ -47,8 +47,9 @@ ROOT = -1
 Alias = list[Any]
 """A persistent id that tells a process to use an object that it already has.
 
-It is [object, (label, name, version), ...] for an object that is also a variable of the program, as
-a default may be, or [function, version] for a function without state.
+    [object, (label, name, version), ...]    also a variable of the program, as a default may be
+    [function, version]                      without state: a process has one
+    [function, (NO_LABEL, name, version)]    with state: a copy, unless the called function has it
 """
 
 Table = dict[bytes, bytes | str]

@@ -48,6 +48,9 @@ ABSENT = b""
 WHOLE = ""
 """A pseudo-name that marks a module's or class's list of variables as complete."""
 
+NO_LABEL = ""
+"""Stands for the label in the `Alias` of a function with state, which may be in any variable."""
+
 DEFINITIONS = (type, FunctionType, ModuleType, CachedFunction, TypeVar, PerProcess)
 
 Versions = dict[str, dict[str, bytes]]
@@ -138,17 +141,21 @@ class Survey:
                     found.aliases.setdefault(key, []).append(variable)
         return found
 
-    def constant(self, function: FunctionType) -> bytes | None:
-        """Return the version of a stateless module-level function of the program, else None."""
-        if not home_of(function) or self._is_named(function) or not is_constant(function):
+    def identity(self, function: Any) -> bytes | tuple[str, str, bytes] | None:
+        """Return what follows a module-level function of the program in its `Alias`, else None."""
+        if not home_of(function) or self._is_named(function):
             return None
-        try:
-            described = function, function.__doc__, function.__annotations__
-        except Exception:  # since Python 3.14 they are evaluated here
-            return None
+        described, is_stateless = function, is_constant(function)
+        if is_stateless:
+            try:
+                described = function, function.__doc__, function.__annotations__
+            except Exception:  # since Python 3.14 they are evaluated here
+                return None
         self._versions = {}
         version, self._due = self._version(described, None), []
-        return None if version == _UNKNOWN else version
+        if version == _UNKNOWN:
+            return None
+        return version if is_stateless else (NO_LABEL, function.__name__, version)
 
     def forget(self) -> None:
         """Drop the cached hashes of arrays, since the program may change them from now on."""

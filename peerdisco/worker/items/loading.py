@@ -36,6 +36,7 @@ from peerdisco.messages import ItemBatch
 from peerdisco.program.class_ids import id_of
 from peerdisco.program.per_process import built
 from peerdisco.program.pickling import LABEL
+from peerdisco.program.survey import NO_LABEL
 from peerdisco.spec.library_notes import UNLOADABLE
 from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.items.attributes import SavedAttributes, underlying
@@ -84,7 +85,8 @@ class _Loaded(Loaded):
         aliases: The object of each `Alias` in it, by the label, name and version of its variable.
         constants: The stateless functions that this parcel was the first to load, by version.
         functions: All stateless functions in it.
-        in_variables: The functions among the values of its `assignments`.
+        in_variables: The functions among the values of its `assignments`, and the `replaced`.
+        replaced: Its own copy of each function with state that it has taken from the leader.
         is_program: Whether it has functions or classes of the program.
     """
 
@@ -94,6 +96,7 @@ class _Loaded(Loaded):
     constants: dict[bytes, Function] = field(default_factory=dict)
     functions: list[Function] = field(default_factory=list)
     in_variables: set[Function] = field(default_factory=set)
+    replaced: dict[Function, Function] = field(default_factory=dict)
     is_program: bool = False
     aliases: dict[tuple[str, str, bytes], Any] = field(default_factory=dict)
 
@@ -283,19 +286,31 @@ class ItemLoader:
             return function
         held = self._leader.assignments if self._leader else ()
         for label, name, version in variables:
-            since = 0 if (id(holder := self._holder(label)), name) in held else outer.since
-            if (own := self._variables.sent(holder, name, version, since)) is not MISSING:
+            since = 0 if (id(self._holder(label)), name) in held else outer.since
+            if (own := self._own(label, name, version, since)) is not MISSING:
+                if label == NO_LABEL:
+                    outer.replaced[own] = value
                 value = own
                 break
         outer.aliases.update(dict.fromkeys(variables, value))
         return value
 
     def _has_lost_an_alias(self, loaded: _Loaded) -> bool:
-        for (label, name, version), value in loaded.aliases.items():
-            own = self._variables.sent(self._holder(label), name, version)
-            if own is not MISSING and own is not value:
+        for variable, value in loaded.aliases.items():
+            if (own := self._own(*variable)) is not MISSING and own is not value:
                 return True
         return False
+
+    def _own(self, label: str, name: str, version: bytes, since: int = 0) -> Any:
+        """The object that this process has for an `Alias` in the current call, or `MISSING`."""
+        if label != NO_LABEL:
+            return self._variables.sent(self._holder(label), name, version, since)
+        if (leader := self._leader) is None or (label, name, version) not in leader.aliases:
+            return MISSING
+        for one in leader.assignments.values():  # the variable may be from an earlier parcel
+            if (one.name, one.version) == (name, version):
+                return self._variables.sent(one.holder, name, version)
+        return leader.aliases[label, name, version]
 
     def _holder(self, label: str) -> Any:
         return (self._definitions and self._definitions.get(label)) or CLASSES.get(label)
@@ -303,6 +318,7 @@ class ItemLoader:
     def _within(self, outer: _Loaded, reference: Reference) -> _Loaded:
         inner = self._resolved(reference)
         outer.assignments = inner.assignments | outer.assignments
+        outer.aliases = inner.aliases | outer.aliases
         return inner
 
     def _assign(self, loaded: _Loaded) -> None:
@@ -345,6 +361,7 @@ class ItemLoader:
             admits = partial(self._admits, trailer, loaded)
             modules = trailer.modules
             unpickler = _ParcelUnpickler(outside, file, definitions, modules, buffers, admits)
+            unpickler.replaced = loaded.replaced
         try:
             loaded.named = unpickler.load()
         finally:
@@ -359,6 +376,7 @@ class ItemLoader:
             self._variables.assign(absent, self._leader.assignments if self._leader else ())
         values = (one.value for one in loaded.assignments.values())
         loaded.in_variables = {one for one in values if type(one) is FunctionType}
+        loaded.in_variables.update(loaded.replaced)
         return loaded
 
     def _admits(
@@ -432,4 +450,8 @@ class _ItemUnpickler(pickle.Unpickler):
 
 
 class _ParcelUnpickler(_ItemUnpickler, ProgramUnpickler):
-    pass
+    replaced: dict[Any, Any]
+
+    def _fill_function(self, fill: Callable[..., Any], function: FunctionType, state: Any) -> Any:
+        """Fill the parcel's own copy, since a function that replaces it keeps its state."""
+        return super()._fill_function(fill, self.replaced.get(function, function), state)

@@ -6,7 +6,7 @@ import importlib.util
 import itertools
 import os
 import sys
-from functools import lru_cache, partial
+from functools import lru_cache, partial, wraps
 
 import pytest
 
@@ -27,6 +27,12 @@ def call(whole_node):
     """Calls a function in the one process of an Executor."""
     with peerdisco.Executor(1, peer=whole_node.address) as executor:
         yield lambda *given: executor.submit(*given).result(60)
+
+
+@pytest.fixture
+def map_on_node(whole_node):
+    """Unlike `results`, this has the program's globals in modules."""
+    return lambda *given: list(peerdisco.map(*given, peer=whole_node.address))
 
 
 @pytest.fixture
@@ -224,6 +230,81 @@ def test_a_function_among_the_arguments_is_the_one_that_the_globals_have(call):
     assert expected == [call(weight, one) for one in (least, opened)]
 
 
+def tagged():
+    pass
+
+
+def collecting(rows=[]):  # noqa: B006
+    return rows
+
+
+def counting(function):
+    @wraps(function)
+    def wrapper():
+        wrapper.calls += 1
+        return wrapper.calls
+
+    wrapper.calls = 0
+    return wrapper
+
+
+@counting
+def decorated():
+    pass
+
+
+def remembering(number):
+    remembering.seen.append(number)
+    return len(remembering.seen)
+
+
+tagged.tags, remembering.seen = ["a"], []
+STATEFUL = [tagged, collecting, decorated, remembering, model]
+
+
+def test_a_function_with_state_among_the_arguments_is_the_global_of_the_call(call, map_on_node):
+    def by_name(item):
+        return [item[0] is one for one in (tagged, collecting, decorated, remembering, model)]
+
+    def by_list(item):
+        return STATEFUL.index(item[0])
+
+    rows = []
+    items = [(one, *others) for one in STATEFUL for others in ((), (rows, lambda: rows))] * 2
+    for function in (by_name, by_list, partial(by_name)):
+        expected = [*map(function, items)]
+        assert expected == map_on_node(function, items)
+        assert expected == [call(function, one) for one in items]
+
+
+def test_a_function_with_state_is_a_copy_unless_the_call_has_it_as_a_global(call):
+    def tag(function):
+        function.tags.append("b")
+        return len(function.tags)
+
+    for _ in range(2):
+        assert [2, 2] == [call(tag, tagged) for _ in range(2)]
+        assert call(lambda: tagged.tags) == ["a"]
+    assert [2, 3] == [call(lambda one: tag(one) and len(tagged.tags), tagged) for _ in range(2)]
+    assert 1 == call(lambda: decorated())
+    assert [2, 3] == [call(lambda one: one is decorated and one(), decorated) for _ in range(2)]
+
+
+def test_a_function_with_state_is_as_it_was_yielded(map_on_node, monkeypatch):
+    def items():
+        for name in "ab":
+            monkeypatch.setattr(tagged, "tags", [name])
+            yield tagged
+
+    assert [["a"], ["b"]] == map_on_node(lambda one: tagged and one.tags, items())
+
+
+@pytest.mark.parametrize("state", [lambda kind: kind, lambda kind: kind()])
+def test_a_function_that_brings_a_new_class_is_its_global(map_on_node, monkeypatch, state):
+    monkeypatch.setattr(tagged, "tags", state(type("New", (), {})))
+    assert [True] == map_on_node(lambda one: one is tagged, [tagged])
+
+
 def test_functions_that_differ_only_in_annotations_stay_apart(call, change):
     def hint(function):
         return function.__annotations__["x"]
@@ -331,14 +412,6 @@ def tally(_):
 
 def test_a_global_keeps_what_calls_set_on_it_although_it_is_their_argument(call):
     assert [1, 2, 3] == [call(tally, tallied) for _ in range(3)]
-
-
-def remembering(number):
-    remembering.seen.append(number)
-    return len(remembering.seen)
-
-
-remembering.seen = []
 
 
 @pytest.mark.parametrize("function", [counted, remembering])
