@@ -9,6 +9,7 @@ import _thread
 import io
 import operator
 import pickle
+import re
 import sys
 from collections import ChainMap
 from collections.abc import Callable, Iterator
@@ -16,7 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import lru_cache, partial, singledispatch
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FunctionType, GetSetDescriptorType, ModuleType
 from typing import Any, ClassVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
@@ -63,6 +64,7 @@ EQUAL_OVERRIDES = "equal_overrides"
 """In the unused part of a class's pickled state, the key of the names that cloudpickle omits."""
 
 _MODULE = "builtins.module"
+_ENUM_INTERNAL = re.compile(r"_[^_].*_")
 _VALUES = frozenset({type(None), bool, int, float, str, bytes})
 CachedFunction = type(lru_cache(len))
 _DISPATCHER = singledispatch(len).__code__  # type: ignore[attr-defined]  # it is a function
@@ -230,8 +232,10 @@ def new_pickler(
                 value, reduced[1][-2], found.named, claims=found.claims_classes
             ):
                 reduced = super().reducer_override(value)
-            if found.updates_classes and _is_skeleton(value, reduced):
-                _add_equal_overrides(value, *reduced[2])
+            if _is_skeleton(value, reduced):
+                _add_dict_entry(value, reduced[1][3])
+                if found.updates_classes:
+                    _add_equal_overrides(value, *reduced[2])
             if kind is FunctionType and reduced is not NotImplemented:
                 found.namespaces.mark(value.__globals__, reduced[1][1])
                 submodules.drop_internal(reduced[2][1])
@@ -262,15 +266,25 @@ def _is_skeleton(value: object, reduced: Any) -> bool:
     return issubclass(type(value), type) and reduced is not NotImplemented and len(reduced) > 2
 
 
+def _add_dict_entry(kind: type, namespace: dict[str, Any]) -> None:
+    """Add a class's own `__dict__` to what it is made with, since it cannot be set later.
+
+    cloudpickle does that only for a property. An Enum is made with its members instead.
+    """
+    entry = vars(kind).get("__dict__")
+    if not (isinstance(entry, GetSetDescriptorType | None) or issubclass(kind, Enum)):
+        namespace["__dict__"] = entry
+
+
 def _add_equal_overrides(kind: type, attributes: dict[str, Any], unused: dict[str, Any]) -> None:
     """Add the attributes that cloudpickle omits because a base has the same object.
 
     Without them, a class that is already loaded would keep its earlier values.
     """
-    if issubclass(kind, Enum):  # most of what it has in common with its base must not be set
-        return
     added = {}
     for name, value in vars(kind).items():
+        if name == "__dict__" or (issubclass(kind, Enum) and _ENUM_INTERNAL.fullmatch(name)):
+            continue
         owners = [one for one in kind.__mro__[1:] if name in vars(one) and vars(one)[name] is value]
         if owners and name not in attributes:
             added[name] = value

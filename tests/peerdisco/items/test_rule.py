@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import enum
 import importlib.util
 import itertools
 import os
@@ -368,6 +369,38 @@ def test_an_override_may_have_the_value_that_it_inherits(call):
     for Tuned.depth in (3, 1, 2, 1):
         Tuned.copy = Options.copy = collections.UserDict.copy if Tuned.depth == 1 else None
         assert (Tuned.depth, Tuned.depth == 1) == call(look)
+
+
+def test_an_override_in_an_enum_may_have_the_value_that_it_inherits(call):
+    class Shape(enum.Enum):
+        def sides(self):
+            return 0
+
+    class Polygon(Shape):
+        SQUARE = 1
+
+    class Color(str, enum.Enum):  # noqa: UP042 - its metaclass would set another `__str__`
+        RED = "red"
+        __str__ = str.__str__
+
+    for Polygon.sides in (lambda _: 4, Shape.sides) * 2:
+        assert Polygon.SQUARE.sides() == call(lambda: Polygon.SQUARE.sides())
+    assert "red" == call(str, Color.RED)
+
+
+def test_a_class_keeps_its_own_entry_for_the_dictionary_of_its_objects(call):
+    class Fixed:
+        __dict__ = {"a": 1}
+
+    class View:
+        def __get__(self, *_):
+            return {"of": Computed.__name__}
+
+    class Computed:
+        __dict__ = View()
+
+    objects = [Fixed(), type("Derived", (Fixed,), {})(), Computed()]
+    assert [*map(vars, objects)] == [call(lambda one: dict(vars(one)), one) for one in objects]
 
 
 def test_what_a_call_sets_on_a_function_among_its_arguments_is_undone(call):
