@@ -13,6 +13,7 @@ from peerdisco.dataset.plan.estimates import Estimate, Estimates
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Limits, Sharing, SmallSide
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.sources.statistics import Statistics
 
 BROADCAST_BYTES, ASKED_BROADCAST_BYTES = 32 << 20, 64 << 20
 """The largest side that is broadcast: unasked, and with `broadcast=True`."""
@@ -26,6 +27,8 @@ LARGE_BYTES = 256 << 20
 """A side that is estimated to be larger is measured with little hope."""
 DOUBTFUL_TASK_BYTES = 2 << 20
 """What each task of such a side contributes at most, since that is probably stored in vain."""
+APART_FILE_BYTES = 16 << 20
+"""A side whose files are smaller has `max_failed_inputs` for itself. Programs rely on this size."""
 
 LEFT, RIGHT = 0, 1
 
@@ -49,6 +52,20 @@ def _kind(step: Join) -> _Kind:
     return _KINDS["left" if step.asof else step.how]
 
 
+def _side_apart(node: Node, step: Join) -> Node | None:
+    """The side whose failed inputs count alone. No estimate may decide whether a query fails."""
+    sides = [node.inputs[side] for side in reversed(_kind(step).broadcast)]
+    if step.broadcast is False or not sides:
+        return None
+    side = sides[0] if step.broadcast else min(sides, key=_file_bytes)
+    return side if step.broadcast or _file_bytes(side) < APART_FILE_BYTES else None
+
+
+def _file_bytes(side: Node) -> float:
+    sources = (node.source for node in walk(side) if node.source)
+    return sum((one.statistics or Statistics()).file_bytes for one in sources)
+
+
 class _Side(NamedTuple):
     number: int
     estimate: Estimate
@@ -59,11 +76,11 @@ class JoinPlanner:
     """Chooses the exchanges for the joins of one plan.
 
     Attributes:
-        small_sides: The sides that are estimated to fit a broadcast, by the names of their joins.
+        sides_apart: The sides whose failed inputs also count alone, by the names of their joins.
     """
 
     def __init__(self, root: Node, *, may_thin: bool) -> None:
-        self.small_sides: dict[str, Node] = {}
+        self.sides_apart: dict[str, Node] = {}
         self._may_thin = may_thin
         self._estimates = Estimates()
         steps = (node.step for node in walk(root))
@@ -76,8 +93,8 @@ class JoinPlanner:
         assert isinstance(step, Join)
         small, large = self._sides(node, step)
         limits = None if step.broadcast is False else self._limits(step, small, large, name)
-        if limits is not None and limits.expects_broadcast:
-            self.small_sides[name] = node.inputs[small.number]
+        if (apart := _side_apart(node, step)) is not None:
+            self.sides_apart[name] = apart
         if in_place[large.number] and not step.broadcast:  # a broadcast would save nothing
             limits = None
         shared = _kind(step).shared

@@ -81,7 +81,7 @@ class _Lowering:
             node.step.limits.name: node for node in self._nodes if isinstance(node.step, SmallSide)
         }
         # A few failed files must not be all of a small side. The innermost side comes last here.
-        sides = reversed(fragments.joins.small_sides.items())
+        sides = reversed(fragments.joins.sides_apart.items())
         self._pools = {node: name for name, side in sides for node in walk(side)}
         self._stages, self._stage_of = self._scheduled()
         self._operators: dict[Node, Operator] = {}

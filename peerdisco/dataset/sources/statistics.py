@@ -6,6 +6,7 @@ They only guide the planner, so a wrong figure costs time and never changes a re
 from __future__ import annotations
 
 import io
+import math
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import date, datetime
@@ -54,7 +55,7 @@ class Column(NamedTuple):
 
 @dataclass(frozen=True)
 class Statistics:
-    """The rows of a source, and its columns by their names in lower case.
+    """The rows of a source, its columns by their names in lower case, and the size of its files.
 
     The default stands for a source that cannot be seen from here, which counts as large.
     """
@@ -62,13 +63,14 @@ class Statistics:
     rows: float = 1e10
     columns: Mapping[str, Column] = field(default_factory=lambda: {OTHERS: Column(ROW_BYTES)})
     is_counted: bool = False
+    file_bytes: float = math.inf
 
 
 def of_size(size: float, rows: int | None = None) -> Statistics:
     """The statistics of so many bytes, and perhaps rows."""
     if rows is None:
-        return Statistics(size / ROW_BYTES)
-    return Statistics(rows, {OTHERS: Column(size / max(1, rows))}, is_counted=True)
+        return Statistics(size / ROW_BYTES, file_bytes=size)
+    return Statistics(rows, {OTHERS: Column(size / max(1, rows))}, is_counted=True, file_bytes=size)
 
 
 def of_files(cluster: Cluster, files: Sequence[File]) -> Statistics:
@@ -85,9 +87,12 @@ def of_footers(
 ) -> Statistics:
     """The statistics of Parquet files, with the extremes of the `compared` columns."""
     some = _spread(files, FILES_MAX)
-    footers = of_each(cluster, some, lambda content, _: parquet.read_metadata(content))
-    if isinstance(footers, Exception):
+    found = of_each(
+        cluster, some, lambda one, _: (parquet.read_metadata(one), one.seek(0, io.SEEK_END))
+    )
+    if isinstance(found, Exception):
         return Statistics()
+    footers = [footer for footer, _ in found]
     sizes: dict[str, int] = {}
     values: dict[str, list[Any]] = {}
     rows_seen, coded = 0, set()
@@ -107,7 +112,8 @@ def of_footers(
         repeats = name in coded and stored < DISTINCT_BYTES_MIN
         columns[name] = _column(kind, stored, values.get(name, ()))._replace(repeats=repeats)
     rows = sum(footer.num_rows for footer in footers) * len(files) / max(1, len(some))
-    return Statistics(rows, columns, is_counted=True)
+    file_bytes = sum(size for _, size in found) * len(files) / max(1, len(some))
+    return Statistics(rows, columns, is_counted=True, file_bytes=file_bytes)
 
 
 def as_number(value: object) -> float | None:

@@ -187,6 +187,16 @@ def test_few_failed_inputs_must_not_be_all_of_a_small_side(cluster, facts):
     assert [{"k": 8}] == list(rows.collect(max_failed_inputs=0.1))
 
 
+def test_a_side_with_large_files_fails_among_all_inputs_however_little_is_read(
+    cluster, facts, tmp_path
+):
+    for key, size in ((7, 17 << 20), (8, 0)):
+        side = pa.table({"k": [key], "unread": [os.urandom(size)]})
+        parquet.write_table(side, tmp_path / f"side-{key}.parquet")
+    keys = read(f"{tmp_path}/side-*.parquet", peer=cluster).select("k").filter(not_seven)
+    assert [{"k": 8}] == list(facts.join(keys, "k", "semi").collect(max_failed_inputs=0.2))
+
+
 def test_a_failed_input_is_left_out_of_every_use_of_its_dataset(facts):
     assert 18 == facts.filter(not_seven).union(facts).count(max_failed_inputs=0.1)
 
