@@ -132,9 +132,9 @@ class Draft:
         """Whether a parcel duplicates no member of a fixed holder, and no object with an alias."""
         if self.is_revised and packed.members:
             return False
-        return not any(
-            key in packed.members for key in self.aliases or () if key != id(packed.value)
-        )
+        aliased = (packed.members[key][2] for key in self.aliases or () if key in packed.members)
+        # A function has its alias in every parcel.
+        return all(one is packed.value or has_state(one) for one in aliased)
 
     def take(self, packed: Packed) -> Reference:
         """Leave a value to its parcel, and return the reference."""

@@ -79,6 +79,15 @@ def test_a_large_value_is_sent_once(wrap, kind, copies):
     assert stored(wrap(items)) < (copies + 0.1) * 1_500_000
 
 
+def test_a_large_value_is_sent_once_although_a_closure_in_it_comes_first():
+    closures = [returning([number]) for number in range(5)]
+    value = [*(os.urandom(1000) for _ in range(1500)), *closures]
+    assert stored([(one, value) for one in closures]) < 1.1 * 1_500_000
+    assert (
+        results(lambda pair: pair[0] in pair[1], [(one, value) for one in closures]) == [True] * 5
+    )
+
+
 def test_a_buffer_that_is_filled_anew_does_not_send_the_large_value_in_it_again():
     def items():
         item = {"value": [os.urandom(100) for _ in range(8000)]}
