@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from peerdisco.messages import Environment, Library
 from peerdisco.spec.moves import FileRange, MoversConfig
+from peerdisco.spec.remembered import Shelf
 from peerdisco.spec.resources import Variables
 from peerdisco_common.addresses import Address
 
@@ -588,6 +589,7 @@ class Machine:
         platform: Decides which wheels run here; see `host/hardware/own_platform.py`.
         build: Names the node's code; see `host/own_build.py`. Empty in the simulator, where an
             unrelated edit must not change a run.
+        shelf: Where the remembered results of a name and an owner are, if not in a tag.
         meter: CPU and memory of the node and its tasks.
         memory_levels: One for each limit on the node's memory; none if they are unknown.
         options: Lists the options that the node was started with, and the changed settings.
@@ -613,6 +615,7 @@ class Machine:
     installer: str = ""
     platform: str = ""
     build: str = ""
+    shelf: Callable[[str, str], Shelf] | None = None
     meter: Meter = field(default_factory=NoMeter)
     memory_levels: Callable[[], Sequence[MemoryLevel]] = tuple
     while_slow: Callable[

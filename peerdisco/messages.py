@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from itertools import chain, repeat
 
 from peerdisco.spec.bundle_messages import Bundled
+from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.contributions import Contributed
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.error_groups import ErrorGroup
@@ -125,6 +126,7 @@ class StageSpec(Message, frozen=True, array_like=True):
         decisions: They are made when the stage is complete.
         tasks_min, divides: How its labels become tasks; see `coordination/state/partitions.py`.
         subject: Of a first stage: what its job reads or writes, shown beside the name in lists.
+        calls: Its functions whose calls have limits.
     """
 
     name: str
@@ -140,6 +142,7 @@ class StageSpec(Message, frozen=True, array_like=True):
     tasks_min: int = 0
     divides: bool = False
     subject: str = ""
+    calls: tuple[CallLimits, ...] = ()
 
 
 class RunOptions(Message, frozen=True, array_like=True):
@@ -460,6 +463,11 @@ class JobSpec(Message, frozen=True, array_like=True):
     cuts: tuple[Cut, ...] = ()
     function: str = ""
     output_change: TableChange | None = None
+
+    @property
+    def calls(self) -> dict[int, CallLimits]:
+        """The limits of calls by their steps, each of which may be in several stages."""
+        return {one.step: one for stage in self.stages for one in stage.calls}
 
     def listed_inputs(self) -> Iterator[Input]:
         """The inputs as they were submitted: tags are not expanded, and files are not split."""

@@ -22,6 +22,7 @@ from peerdisco.api.cluster.settings import SettingsApi
 from peerdisco.config import DiscoClients, NodeConfig, UdpLibrary
 from peerdisco.coordination import Coordination, CoordinationConfig, Policy, Ports
 from peerdisco.coordination.catalog.job_records import is_over, owner_of
+from peerdisco.coordination.limits.tag_shelf import TagShelf
 from peerdisco.coordination.retention import Retention, RetentionConfig
 from peerdisco.errors import PeerdiscoError, StoreFailed
 from peerdisco.execution import ExecutionConfig, JobServices, Runner
@@ -318,6 +319,7 @@ class Node:
             find_bundle=lambda *args: self.coordination.outputs.bundle(*args),
             add_entries=self.entries.add,
             lend=lambda *args: self.coordination.agent.lend(*args),
+            calls=lambda *args: self.coordination.agent.ask_for_calls(*args),
         )
         return Runner(
             self.identity.node_id,
@@ -366,6 +368,7 @@ class Node:
             rng=self._machine.rng("coordination"),
             read_spec=lambda pack: read_spec(pack, self._pythons),
             usable_bytes=self.storage.health.usable_bytes,
+            shelf=self._machine.shelf or partial(TagShelf, self.storage),
             is_ephemeral=self.config.is_ephemeral,
             on_forgetting=self.storage.on_forgetting,
         )

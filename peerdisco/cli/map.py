@@ -30,6 +30,7 @@ from peerdisco.client.items.item_job import ITEM_OPTIONS
 from peerdisco.client.resolve import VARIABLE, connect, find
 from peerdisco.dataflow.values.display import as_json
 from peerdisco.jobpack import is_named
+from peerdisco.spec.call_options import CALL_OPTIONS
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco.worker.process.shell import SIGNALLED, Outcome, Shell
 from peerdisco_common.terminal import escape_line
@@ -189,6 +190,15 @@ def _full_name(_context: click.Context, _option: click.Parameter, name: str | No
     help="The full name of an earlier map. Commands that have succeeded there do not run again.",
 )
 @click.option("-j", "--jobs", type=int, help="Another name for --max-cores; 0 is no limit.")
+@click.option("--concurrency", type=int, help="Commands at a time, whatever the number of slots.")
+@click.option("--rate", metavar="N/TIME", help="The most commands in a time, such as 500/min.")
+@click.option("--max-calls", type=int, help="Fail rather than start more commands.")
+@click.option(
+    "--remember", metavar="TAG", help="Keep the output of commands that succeed, and reuse it."
+)
+@click.option(
+    "--accept-remembered", is_flag=True, help="Reuse it even if it is from another directory."
+)
 @job_flags({*ITEM_OPTIONS} - {"timeout"})
 @peer_command
 def map_command(
@@ -239,7 +249,7 @@ def map_command(
     # An embedded node would end with this process, and has no earlier map to resume.
     cluster = find(peer) if detach or settings["resume"] is not None else connect(peer)
     shell = _shell(settings, is_embedded=cluster.ends_with_us)
-    options = given_options(settings)
+    options = given_options(settings) | {name: settings[name] for name in CALL_OPTIONS}
     if settings["jobs"]:
         options["max_cores"] = settings["jobs"]
     options |= {"name": settings["name"], "required_files": contents(settings["files"])}

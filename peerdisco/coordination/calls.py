@@ -24,6 +24,7 @@ from peerdisco.coordination.state.kept_outputs import KeptOutputs, OutputsReques
 from peerdisco.coordination.state.messages import (
     AddItems,
     BundleRequest,
+    CallsAsked,
     Discard,
     DoneBatches,
     DoneRequest,
@@ -45,6 +46,7 @@ from peerdisco.coordination.state.messages import (
 from peerdisco.messages import MoreInputs
 from peerdisco.peers import Peers
 from peerdisco.spec.bundle_messages import BundleContents
+from peerdisco.spec.call_limits import CallResponse
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.status.pauses import FAULT_METHOD, Fault
 from peerdisco_dht.calls import A, Method, Nothing, Q, pack, unpack
@@ -79,6 +81,7 @@ BUNDLE = Method("job/bundle", BundleRequest, BundleContents)
 SIDE_RESULTS = Method("job/side_results", SideResultsRequest, SideResultUrls)
 ADD_ITEMS = Method("job/add_items", AddItems, DoneBatches)
 DONE_BATCHES = Method("job/done_batches", DoneRequest, DoneBatches)
+CALLS = Method("job/calls", CallsAsked, CallResponse)
 TASKS = Method("job/tasks", TasksRequest, TaskPage)
 SURVEY = Method("job/survey", JobRequest, JobSurvey)
 ERRORS = Method("job/errors", JobRequest, JobErrors)

@@ -419,6 +419,7 @@ class JobGroups:
         serve(calls.HEARTBEAT, lambda leader, node, request: leader.heartbeat(node, request))
         serve(calls.ADD_ITEMS, lambda leader, _, request: leader.add_items(request))
         serve(calls.DONE_BATCHES, lambda leader, _, request: leader.done_batches(request))
+        serve(calls.CALLS, lambda leader, _, request: leader.exchange_calls(request))
         serve(calls.TASKS, lambda _leader, _, request: self._tasks(request))
         serve(calls.SURVEY, lambda leader, _, request: self._survey(leader, request))
         serve(calls.ERRORS, lambda _leader, _, request: self._errors(request))

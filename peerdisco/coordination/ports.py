@@ -11,6 +11,7 @@ from peerdisco.joining.entrance import ClusterMembers
 from peerdisco.messages import JobSpec
 from peerdisco.peers import Peers
 from peerdisco.reuse.entries import EntryTags
+from peerdisco.spec.remembered import Shelf
 from peerdisco.status.pauses import Pauses
 from peerdisco_dht import Blobs, Registers, StorageError, Tags, Usage
 from peerdisco_election import Groups, RaftError
@@ -31,6 +32,7 @@ class Ports:
         wall_time: Seconds since the epoch, for display.
         read_spec: Reads the plain header of a job pack; raises ValueError for anything else.
         usable_bytes: How much more this node can store until its disk is low; -1 if unknown.
+        shelf: Opens the remembered results of a name, for a job of an owner.
         is_ephemeral: Whether this node only runs tasks.
         on_forgetting: Takes a function to call before the names of purged jobs become free. It
             must drop what is remembered of ended jobs by their names.
@@ -51,5 +53,6 @@ class Ports:
     rng: random.Random
     read_spec: Callable[[bytes], Awaitable[JobSpec]]
     usable_bytes: Callable[[], int]
+    shelf: Callable[[str, str], Shelf]
     is_ephemeral: bool = False
     on_forgetting: Callable[[Callable[[], None]], None] = lambda _listener: None

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import logging
 import os
 import platform
@@ -62,6 +63,7 @@ from peerdisco.host.own_build import own_build
 from peerdisco.host.own_client import CLIENT_PATH
 from peerdisco.host.processes.deployer import host_deployer
 from peerdisco.host.service_manager import ServiceManager
+from peerdisco.host.storage.folder_shelf import FolderShelf
 from peerdisco.host.worker_user import worker_user
 from peerdisco.joining.adoption import finish_adoption
 from peerdisco.joining.entrance import known_addresses
@@ -440,7 +442,8 @@ class Embedded:
     def _run(self) -> None:
         try:
             with host_machine(self._directory, durable=False) as machine:
-                asyncio.run(self._main(machine))
+                shelved = dataclasses.replace(machine, shelf=lambda name, _: FolderShelf(name))
+                asyncio.run(self._main(shelved))
         except BaseException as error:
             self._failure = error
             self._ready.set()

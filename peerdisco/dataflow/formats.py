@@ -21,9 +21,11 @@ from peerdisco.dataflow.batches import read_batches
 from peerdisco.dataflow.columns import ColumnOrder
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 from peerdisco.dataflow.record_text import ReadBatches, RecordTextIndex, record_text
+from peerdisco.dataflow.remembered import read_run
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.texts import compression, decoding, disco_hunks, lines
 from peerdisco.dataflow.texts.streams import READ_BYTES, buffered, joined, peek
+from peerdisco.spec import remembered
 from peerdisco_common.range_file import ReadAt
 
 
@@ -150,6 +152,10 @@ def _stream_batches(file: BinaryIO) -> Iterator[Iterator[Any]]:
     return map(expand, read_batches(file, trusted=False))
 
 
+def _remembered_batches(file: BinaryIO) -> Iterator[Iterator[Any]]:
+    yield read_run(file, trusted=False)
+
+
 def _disco_records(file: BinaryIO, options: ReadOptions) -> Iterator[Any]:
     decode = decoding.line_decoder(options.encoding, name=options.name, warn=options.warn)
     line: disco_stream.DecodeLine = bytes if options.raw else decode
@@ -239,6 +245,13 @@ RECORD_STREAM = FileFormat(
 )
 TABLE_STREAM = replace(RECORD_STREAM, magic=record_stream.TABLES_MAGIC)
 ITEM_STREAM = replace(RECORD_STREAM, magic=record_stream.ITEMS_MAGIC)
+REMEMBERED = FileFormat(
+    magic=remembered.MAGIC,
+    records=lambda file, of: read_run(file, trusted=of.trusted, placeholders=of.placeholders),
+    text=lambda file, _: record_text(_remembered_batches, file),
+    index=partial(_record_index, _remembered_batches, 0),
+    has_records=True,
+)
 DISCO_STREAM = FileFormat(
     magic=bytes([disco_hunks.VERSION]),
     check=lambda head, _: disco_stream.is_disco_stream(head),
@@ -275,6 +288,7 @@ FORMATS = (
     RECORD_STREAM,
     TABLE_STREAM,
     ITEM_STREAM,
+    REMEMBERED,
     DISCO_STREAM,
     TEXT_CHUNK,
     PARQUET,

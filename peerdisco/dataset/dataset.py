@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial, reduce
+from inspect import isasyncgenfunction
 from itertools import islice, pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
@@ -14,6 +15,7 @@ from weakref import WeakSet
 
 import pyarrow as pa
 
+from peerdisco.client.call_limits import limits_of
 from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.inline import LazyCluster
@@ -73,7 +75,7 @@ from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, declared_schema
 from peerdisco.dataset.sources.files import files_of
 from peerdisco.dataset.sources.json_lines import is_json
-from peerdisco.dataset.sources.reading import source_of
+from peerdisco.dataset.sources.reading import kept_here, source_of
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.sources.statistics import ROW_BYTES, of_size
 from peerdisco.dataset.sql.engine import quoted
@@ -90,6 +92,8 @@ from peerdisco.dataset.tables.rows import chunk_of, table_of
 from peerdisco.dataset.tables.schemas import HIDDEN, UNKNOWN, lowered, names_of, unified, visible
 from peerdisco.dataset.writing import write
 from peerdisco.errors import BadQuery
+from peerdisco.spec.asynchrony import defined
+from peerdisco.spec.call_options import CALL_OPTIONS
 from peerdisco.spec.job_options import BadOption
 from peerdisco.spec.option_checks import check_not_async
 
@@ -140,7 +144,7 @@ def read(
         raise TypeError(f"header is a list of the columns' names, or True; got {header!r:.100}")
     dialect = {"header": header, "delimiter": delimiter, "skip": skip, "quoting": quoting}
     given = {name: value for name, value in dialect.items() if value is not None}
-    found = source_of(LazyCluster(peer), source, format, schema, encoding, given)
+    found = source_of(LazyCluster(peer), kept_here(source, peer), format, schema, encoding, given)
     return _reading(found, peer, schema if found.schema is None else None)
 
 
@@ -268,7 +272,9 @@ class Dataset:
         """What a function returns for each row: a dictionary of columns, or any other value.
 
         `schema` gives the types of all its columns, which are otherwise learnt as it runs.
-        `resources` are `cpus`, `gpus`, `memory` and `labels`, as of a `Stage`.
+        `resources` are `cpus`, `gpus`, `memory` and `labels`, as of a `Stage`. The function may be
+        an `async def`; `concurrency`, `rate`, `remember`, `max_calls` and `accept_remembered` are
+        as for `peerdisco.map`.
         """
         return self._calling(RowFunction("map", function), self._node, schema, resources)
 
@@ -391,7 +397,7 @@ class Dataset:
     def collect(self, **options: Any) -> Rows:
         """Compute all rows, to iterate over them or to get pandas, polars or Arrow."""
         _note_draws(self._table)
-        return self._collected(self._table, options)
+        return _collected(Run(self._peer, options), self._table)
 
     def take(self, count: int, **options: Any) -> list[Any]:
         """The first rows. It reads as few files as it can, and after `sort` sorts only the best."""
@@ -402,16 +408,17 @@ class Dataset:
         root = _node(Limit(count), self._node)
         if not root.is_typed:
             root = _tabulated(root, self._table.schema)
-        for some in _on_first_files(root, LazyCluster(options.get("peer") or self._peer)):
+        run = Run(self._peer, options)
+        for some in _on_first_files(root, run.cluster):
             try:
-                rows = list(islice(self._collected(some, options), count))
+                rows = list(islice(_collected(run, some), count))
             except BadQuery:
                 if not any(_follows_learning(node) for node in walk(some)):
                     raise
             else:  # else a column may be only in later files
                 if len(rows) == count:
                     return rows
-        return list(islice(self._collected(root, options), count))
+        return list(islice(_collected(run, root), count))
 
     def count(self, **options: Any) -> int:
         """The number of rows."""
@@ -494,23 +501,24 @@ class Dataset:
             raise TypeError(
                 f"{step.method} takes a function of one argument; got {step.function!r:.100}"
             )
-        for name in resources.keys() - set(RESOURCES):
+        is_by_row = isinstance(step, RowFunction)
+        for name in resources.keys() - {*RESOURCES, *(CALL_OPTIONS if is_by_row else ())}:
             raise TypeError(f"{step.method} has no argument {name!r}")
-        resources = {name: value for name, value in resources.items() if value is not None}
+        if is_by_row and step.method != "flat_map" and isasyncgenfunction(defined(step.function)):
+            raise BadJob(f"the function of {step.method} cannot yield rows: use flat_map")
+        limits = limits_of(step.function, resources) if is_by_row else None
+        resources = {k: v for k, v in resources.items() if k in RESOURCES and v is not None}
         try:
-            check_not_async(step.method, step.function)
+            if not is_by_row:
+                check_not_async(step.method, step.function)
             checked_resources(resources)
         except BadOption as error:
             raise BadJob(str(error)) from None
-        node = _node(step, given, resources=resources)
+        node = _node(step, given, resources=resources, limits=limits)
         if schema is not None:
             node = _node(Tabulate(declared_schema(schema), is_strict=True), node)
         is_filter = step.method == "filter"
         return Dataset(node, self._peer, self._table.schema if is_filter else None)
-
-    def _collected(self, root: Node, options: Mapping[str, Any]) -> Rows:
-        result = Run(self._peer, options).result(root)
-        return Rows(result.urls, result.schema, result.job)
 
     @staticmethod
     def _of(other: Dataset) -> Node:
@@ -582,6 +590,11 @@ class _Text(str):
     """Lines that a prompt or a notebook shows as lines."""
 
     __repr__ = str.__str__
+
+
+def _collected(run: Run, root: Node) -> Rows:
+    result = run.result(root)
+    return Rows(result.urls, result.schema, result.job)
 
 
 def _node(step: Step, *inputs: Node, **fields: Any) -> Node:

@@ -21,6 +21,7 @@ from dataclasses import dataclass, replace
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.persistent import Hold, in_the_way
 from peerdisco.machine import PrintSink, Process, Processes
+from peerdisco.spec.call_limits import CallRequest
 from peerdisco.worker.messages import (
     Completed,
     ExtentWanted,
@@ -31,12 +32,17 @@ from peerdisco.worker.messages import (
     decode_response,
     encode,
 )
+from peerdisco_common.background import each
 from peerdisco_common.codec import BadMessage
 
 SHARE_S = 0.02
 """How long the first tasks of a job wait for its only process before they start another one."""
 STARTS_MAX = 3
 """How many processes may exit before they start a task, until the task fails."""
+CLOSE_S = 3.0
+"""How long a process has to close its objects."""
+BLOCKED_S = 3.0
+"""A map's calls with limits keep their own timeouts. A blocked loop is ended this much later."""
 
 
 Respond = Callable[[InterimResponse], Awaitable[bytes | None]]
@@ -74,6 +80,8 @@ class PooledWorker:
     eviction: WorkerLost | None = None
     attempt: int = 0
     spans_stages: bool = False
+    closer: PrintSink | None = None
+    """Where it prints while it closes its objects, if it has any and is idle."""
 
     def serves(self, hold: Hold) -> bool:
         """Whether it is persistent, and can take a task with this hold."""
@@ -110,6 +118,8 @@ class WorkerPool:
         self.environments: dict[str, Processes] = {}
         self._starters: dict[str, Processes] = {}
         """The starter of each job's processes, by the job's pack."""
+        self._forgotten: dict[str, Processes] = {}
+        """The starters that have to outlast processes which are closing their objects."""
         self._changed = asyncio.Event()
         self._freed = asyncio.Event()
         self.has_tasks = asyncio.Event()
@@ -153,7 +163,9 @@ class WorkerPool:
 
         async def respond_and_lend(response: InterimResponse) -> bytes | None:
             nonlocal has_slot
-            if has_slot and isinstance(response, Waiting):  # from now on the caller alone counts it
+            is_draining = isinstance(response, CallRequest) and response.is_draining
+            if has_slot and (is_draining or isinstance(response, Waiting)):
+                # From now on the caller alone counts it.
                 has_slot = False
                 self._slots.release()
             return await respond(response)
@@ -229,13 +241,15 @@ class WorkerPool:
         self._paths.pop(pack, None)
         for worker in [worker for worker in self._idle if worker.pack == pack]:
             self._discard(worker)
-        processes.forget(pack)
+        if any(worker.pack == pack and worker.closer for worker in self._ended):
+            self._forgotten[pack] = processes
+        else:
+            processes.forget(pack)
 
     async def _execute(
         self, request: RunTask, hold: Hold, output: PrintSink, respond: Respond
     ) -> Completed:
-        pack, frame = request.assignment.pack, encode(request)
-        timeout_s = request.assignment.timeout_s
+        pack = request.assignment.pack
         for failed in range(STARTS_MAX):
             worker = None
             # Retry in a new process: it reports its start, so a crash in the task shows.
@@ -252,10 +266,10 @@ class WorkerPool:
                     worker = await self._start(pack, request.pack_path, hold)
                     self._busy.append(worker)
                 worker.tasks, worker.hold = worker.tasks + 1, hold
-                worker.attempt = request.assignment.attempt
+                worker.attempt, worker.closer = request.assignment.attempt, None
                 worker.has_own_memory = request.assignment.has_own_memory
                 self._note_task(worker)
-                completed = await self._exchange_frames(worker, frame, output, respond, timeout_s)
+                completed = await self._exchange_frames(worker, request, output, respond)
             except BaseException:
                 if worker is not None:
                     self._discard(worker)
@@ -266,6 +280,7 @@ class WorkerPool:
                     self.has_tasks.clear()
             if worker not in self._busy:
                 raise WorkerLost("the node is shutting down")
+            worker.closer = output if completed and completed.must_close else None
             self._release(worker, request, completed)
             if completed is not None:
                 return completed
@@ -344,19 +359,14 @@ class WorkerPool:
         return has_used_up and spare < self._config.workers_warm
 
     async def _exchange_frames(
-        self,
-        worker: PooledWorker,
-        frame: bytes,
-        output: PrintSink,
-        respond: Respond,
-        timeout_s: float,
+        self, worker: PooledWorker, request: RunTask, output: PrintSink, respond: Respond
     ) -> Completed | None:
         """Send a task and handle the responses; None if the process exited before it started."""
-        process = worker.process
+        process, timeout_s = worker.process, request.assignment.timeout_s
         try:
             async with asyncio.timeout(timeout_s or None) as limit:
                 try:
-                    await process.send(frame, output)
+                    await process.send(encode(request), output)
                     received = await process.receive()
                 except ConnectionError:
                     received = None
@@ -366,7 +376,9 @@ class WorkerPool:
                     response = decode_response(received)
                     if isinstance(response, Completed):
                         return response
-                    if isinstance(response, InputsWanted | ExtentWanted):
+                    if isinstance(response, CallRequest) and request.assignment.batch and timeout_s:
+                        limit.reschedule(asyncio.get_running_loop().time() + timeout_s + BLOCKED_S)
+                    if isinstance(response, InputsWanted | ExtentWanted | CallRequest):
                         to_send = await _untimed(respond(response), limit)
                     else:
                         to_send = await respond(response)
@@ -429,17 +441,34 @@ class WorkerPool:
         for workers in (self._idle, self._busy):
             if worker in workers:
                 workers.remove(worker)
-        worker.process.kill()
+        if worker.closer is None:
+            worker.process.kill()
         self._ended.append(worker)
         self._changed.set()
 
     async def _reap(self) -> None:
+        await each([one for one in self._ended if one.closer], self._close)
         while self._ended:
             worker = self._ended[0]
             await self._wait_for_end(worker)
             self._ended.remove(worker)  # removed last, so that a cancelled wait is repeated
+        while self._forgotten:
+            pack, processes = self._forgotten.popitem()
+            processes.forget(pack)
+
+    async def _close(self, worker: PooledWorker) -> None:
+        """Let a process close its objects, and end it."""
+        if (output := worker.closer) is None:
+            return
+        with suppress(TimeoutError, ConnectionError):
+            async with asyncio.timeout(CLOSE_S):
+                await worker.process.send(b"", output)
+                await worker.process.wait()
+        worker.closer = None
+        worker.process.kill()
 
     async def _wait_for_end(self, worker: PooledWorker) -> None:
+        await self._close(worker)
         with suppress(TimeoutError):
             async with asyncio.timeout(self._config.end_timeout_s):
                 await worker.process.wait()

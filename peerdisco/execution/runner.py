@@ -68,6 +68,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.peers import Peers
+from peerdisco.spec.call_limits import CallRequest, CallResponse
 from peerdisco.spec.contributions import MARK
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.resources import Reserved, reserved, taken_by, task_variables
@@ -105,6 +106,9 @@ class _Pack:
     path: str = ""
 
 
+DRAINING_PER_SLOT = 3
+"""How many tasks that only wait for their last calls may lend a slot to their job's next ones."""
+
 RECORDS_SHARE = 4
 """A task's memory limit, divided by this, is for records: the rest is for Python,
 libraries and the user's functions."""
@@ -119,6 +123,7 @@ class JobServices:
         more_inputs: Waits for inputs that an attempt still lacks.
         logged_pack: Reads a job's pack, by its id, from the job's log; None if it is a blob.
         lend: Lends an attempt's slots to the jobs that it now waits for.
+        calls: Passes on what an attempt asks about its calls with limits.
     """
 
     side_result: Callable[[Assignment, str], Awaitable[bytes | None]]
@@ -127,6 +132,7 @@ class JobServices:
     find_bundle: FindBundle
     add_entries: AddEntries
     lend: Callable[[Assignment, tuple[str, ...]], None]
+    calls: Callable[[Assignment, CallRequest], Awaitable[CallResponse]]
 
 
 def _as_stored(local: LocalInput) -> LocalInput:
@@ -544,11 +550,14 @@ class Runner:
             running.report(response)
             return None
         if isinstance(response, Waiting):
-            self._busy_s += self._slot_seconds(running)
-            running.counted_at = asyncio.get_running_loop().time()
-            running.is_waiting = bool(response.jobs)
-            self._services.lend(running.assignment, response.jobs)
+            self._lend(running, response.jobs)
             return None
+        if isinstance(response, CallRequest):
+            if response.is_draining and not running.is_waiting:
+                lenders = sum(one.is_waiting for one in self._running.values())
+                if lenders < DRAINING_PER_SLOT * self._slots:
+                    self._lend(running, (running.assignment.job,))
+            return encode(await self._services.calls(running.assignment, response))
         if isinstance(response, InputsWanted):
             return encode(await self._fetch_more(running, staging))
         if isinstance(response, ExtentWanted):
@@ -563,6 +572,12 @@ class Runner:
             version = "" if found.error else hash_of(found.records)
             staging.notes.side_results.note(response.key, version)
         return encode(found)
+
+    def _lend(self, running: Running, jobs: tuple[str, ...]) -> None:
+        self._busy_s += self._slot_seconds(running)
+        running.counted_at = asyncio.get_running_loop().time()
+        running.is_waiting = bool(jobs)
+        self._services.lend(running.assignment, jobs)
 
     async def _extent(self, running: Running, staging: Staging, wanted: ExtentWanted) -> Extent:
         """Wait for bytes of a stream and locate them. Raises _InputsUnavailable and OSError."""

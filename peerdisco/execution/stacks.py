@@ -6,8 +6,11 @@ The dump has the format of Python's `faulthandler`; see `worker/process/stacks.p
 from __future__ import annotations
 
 import re
+from collections import Counter
+from collections.abc import Iterable
 
 from peerdisco.spec.timing import Phase
+from peerdisco_common.plural import plural
 
 WITHOUT_STACK = {
     Phase.FETCHING: "The task has no process yet: its node is fetching its inputs.",
@@ -21,22 +24,47 @@ OWN_FRAMES_MAX = 8
 _FRAME = re.compile(r'^  File "(.*)", line (\S+) in (.*)$', re.MULTILINE)
 _ESCAPE = re.compile(r"\\(?:x([a-f][0-9a-f])|u((?!d[89a-f])[0-9a-f]{4}))")
 _THREAD = re.compile(r"^(?:Current thread|Thread) (0x\w+)", re.MULTILINE)
+_CALLS = re.compile(r"^Calls (\d+):$", re.MULTILINE)
 _TASK_FILE = "worker/process/task.py"
+_LOOP_FILE = "worker/process/event_loop.py"
+_CALL_FILE = "worker/calls/call.py"
+
+_Frames = tuple[tuple[str, str, str], ...]
 
 
 def shown_stacks(dump: bytes) -> str:
-    """The stack of each thread in the order of a traceback, the task's own thread first."""
+    """The stack of each thread in the order of a traceback, the task's own thread first.
+
+    Calls with limits follow, those that are at the same place together.
+    """
     text = _ESCAPE.sub(lambda one: chr(int(one[1] or one[2], 16)), dump.decode(errors="replace"))
     parts = _THREAD.split(text)
     by_id = dict(zip(parts[1::2], parts[2::2], strict=True))  # both signals may have had an effect
+    awaiting, calls = _CALLS.split(parts[0]), Counter[_Frames]()
+    for count, part in zip(awaiting[1::2], awaiting[2::2], strict=True):
+        calls[_of_the_call(_FRAME.findall(part)[::-1])] += int(count)
     shown: list[str] = []
     for part in reversed(by_id.values()):  # the oldest thread comes last
         frames = _FRAME.findall(part)[::-1]
-        if frames and frames[0][2] != "_await_stack_requests":
-            title = "\nAnother thread" if shown else "Stack"
-            shown.append(f"{title} (most recent call last):")
-            shown += ('  File "{}", line {}, in {}'.format(*one) for one in _of_the_job(frames))
-    return "\n".join(shown)
+        if any(file.endswith(_LOOP_FILE) for file, _, _ in frames):
+            calls[_of_the_call(frames)] += 1
+        elif frames and frames[0][2] != "_await_stack_requests":
+            shown += _lines("\nAnother thread" if shown else "Stack", _of_the_job(frames))
+    for stack, count in calls.most_common():
+        shown += _lines(f"\n{plural(count, 'call')}", stack) if stack else ()
+    return "\n".join(shown).lstrip()
+
+
+def _lines(title: str, frames: Iterable[tuple[str, str, str]]) -> list[str]:
+    lines = ('  File "{}", line {}, in {}'.format(*one) for one in frames)
+    return [f"{title} (most recent call last):", *lines]
+
+
+def _of_the_call(frames: list[tuple[str, str, str]]) -> _Frames:
+    """The frames of the user's function; none if it is not running here."""
+    ours = [place for place, (file, _, _) in enumerate(frames) if file.endswith(_CALL_FILE)]
+    inner = tuple(frames[ours[-1] + 1 :]) if ours else ()
+    return () if inner and inner[0][0].endswith(_LOOP_FILE) else inner
 
 
 def _of_the_job(frames: list[tuple[str, str, str]]) -> list[tuple[str, str, str]]:

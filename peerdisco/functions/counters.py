@@ -5,7 +5,7 @@ from __future__ import annotations
 from operator import index
 
 from peerdisco.spec.counters import NAME_CHARACTERS_MAX, NAMES_MAX, Counters, has_room
-from peerdisco.spec.running_task import RUNNING
+from peerdisco.spec.running_task import CALL_COUNTS, RUNNING
 
 COUNT_MAX = (1 << 63) - 1
 
@@ -17,8 +17,10 @@ def increment_counter(name: str, n: int = 1) -> None:
     """
     if type(n) is not int:
         n = _integer(name, n)
+    if (counts := CALL_COUNTS.get()) is None or RUNNING.is_forked:
+        counts = RUNNING.counts
     try:
-        RUNNING.counts[name] += n  # CPython switches no threads within this statement
+        counts[name] += n  # CPython switches no threads within this statement
     except (KeyError, TypeError):
         pass
     else:
@@ -26,8 +28,8 @@ def increment_counter(name: str, n: int = 1) -> None:
     _check_new(name)
     if RUNNING.facts is not None:
         name = str.__str__(name)  # a subclass, such as numpy's, cannot be encoded
-        RUNNING.counts.setdefault(name, 0)
-        RUNNING.counts[name] += n
+        counts.setdefault(name, 0)
+        counts[name] += n
 
 
 def reported(counts: dict[str, int]) -> Counters:

@@ -26,6 +26,7 @@ from peerdisco.items.sharing import Pinned, Sharer
 from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, Need, StageSpec
 from peerdisco.program.libraries import Imports, merged
 from peerdisco.program.pickling import Unpicklable, culprit_in
+from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.job_options import Destination, sent_to
 from peerdisco.spec.limits import OverLimit
 from peerdisco.spec.wire_versions import Feature
@@ -283,12 +284,14 @@ class BlockMaker:
                 self._end_group()
         return self._finish()
 
-    def pack(self, name: str, blocks: Sequence[Block], **fields: Any) -> bytes:
+    def pack(
+        self, name: str, blocks: Sequence[Block], limits: CallLimits | None = None, **fields: Any
+    ) -> bytes:
         """The job pack, with further fields of its spec. Raises Unpicklable and BadPack."""
         values, is_open = self.values, self.is_open
         spec = jobpack.new_spec(
             name,
-            STAGES,
+            STAGES if limits is None else (StageSpec("map", Grouping.SPLIT, calls=(limits,)),),
             values,
             blocks=tuple(blocks),
             is_open=is_open,

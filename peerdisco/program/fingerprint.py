@@ -39,7 +39,13 @@ from peerdisco.program.bytecode import (
 from peerdisco.program.extras import hinted_classes, own_subclasses
 from peerdisco.program.files import LOCATIONS, texts_of
 from peerdisco.program.fingerprint_models import SCHEMA, has_schema, without_addresses
-from peerdisco.program.modules import imported_modules, inner_imports, installed_among, own_names
+from peerdisco.program.modules import (
+    OURS,
+    imported_modules,
+    inner_imports,
+    installed_among,
+    own_names,
+)
 from peerdisco.program.pickling import Contents, is_dispatcher, is_picklable, new_pickler
 from peerdisco.program.value_hash import Parts, ValueHash
 
@@ -318,6 +324,14 @@ class Fingerprint(ValueHash):
     def _without_spare(self, state: dict[str, Any]) -> dict[str, Any]:
         self._put_off += (item for item in state.items() if item[0] in self._spare.names)
         return {name: one for name, one in state.items() if name not in self._spare.names}
+
+
+class LastingFingerprint(Fingerprint):
+    """A hash that outlasts an upgrade of peerdisco, whose names may move to other modules."""
+
+    def _named(self, module: str, name: str) -> Parts:
+        is_ours = module.partition(".")[0] in OURS
+        return super()._named("peerdisco" if is_ours else module, name)
 
 
 def shared_objects(fingerprints: Sequence[Fingerprint]) -> list[tuple[int, int, int, int]]:

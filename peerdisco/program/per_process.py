@@ -38,7 +38,8 @@ def per_process(kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwa
 
     `kind` is a class with `__call__`, or a function that returns something callable. The process
     that has built the object takes the job's next tasks of the same stage, and ends with that
-    stage. It is killed then: neither `close` nor `__exit__` is called.
+    stage. It is killed then: neither `close` nor `__exit__` is called, unless the process has made
+    calls with limits, as of an `async def`.
 
     Raises TypeError if the object could not be built or called.
     """
@@ -51,12 +52,11 @@ def per_process(kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwa
             f"{function!r} cannot stand for a function: give {function.__name__} a method "
             "__call__, which gets the function's arguments"
         )
-    for one in (kind, call):
-        if inspect.iscoroutinefunction(one) or inspect.isasyncgenfunction(one):
-            raise TypeError(
-                f"{function!r} has an `async def`, which tasks do not await: make it a plain "
-                "function that calls asyncio.run"
-            )
+    if inspect.iscoroutinefunction(kind) or inspect.isasyncgenfunction(kind):
+        raise TypeError(
+            f"{function!r} is built by an `async def`, which tasks do not await: use a class, "
+            "whose __aenter__ may wait"
+        )
     try:
         with suppress(ValueError):  # some C functions have no signature
             inspect.signature(kind, follow_wrapped=False).bind(*arguments, **keywords)
@@ -192,6 +192,11 @@ class Objects:
     def __init__(self) -> None:
         self._places: BoundedDict[bytes, _Once] = BoundedDict(OBJECTS_MAX)
         self._lock = _thread.allocate_lock()
+        self.changes = 0
+
+    def all(self) -> list[Function]:
+        """The objects that are built."""
+        return [one.made for one in self._places.values() if one.made is not None]
 
     def __bool__(self) -> bool:
         """Whether a task has asked for any object."""
@@ -210,6 +215,7 @@ class Objects:
     def note_change(self) -> None:
         """Mark objects as stale after a variable changed, which keys made in tasks cannot show."""
         with self._lock:
+            self.changes += 1
             for once in self._places.values():
                 once.is_recent = False
 
@@ -228,7 +234,7 @@ class _Once:
     """An object that is built once, although a function's threads may want it at the same time."""
 
     def __init__(self) -> None:
-        self._made: Function | None = None
+        self.made: Function | None = None
         self._lock = _thread.RLock()
         self.version = b""
         self.is_recent = True
@@ -238,8 +244,8 @@ class _Once:
         return version == self.version if version and self.version else self.is_recent
 
     def get(self, build: Callable[[], Function]) -> Function:
-        if self._made is None:
+        if self.made is None:
             with self._lock:
-                if self._made is None:
-                    self._made = build()
-        return self._made
+                if self.made is None:
+                    self.made = build()
+        return self.made

@@ -6,18 +6,18 @@ import os
 import re
 from collections.abc import Callable, Iterable, Mapping
 from importlib import import_module
-from inspect import isasyncgenfunction, iscoroutinefunction
 from pathlib import Path, PurePosixPath
 from typing import Any
 
 from peerdisco.spec import amounts
 from peerdisco.spec.amounts import BadOption
+from peerdisco.spec.asynchrony import is_async
 from peerdisco.spec.written_output import FORMATS, shown
 from peerdisco_common.urls import FILE, TAG, is_foreign, split_token, tag_name
 
 NOT_ASYNC = (
-    "is an `async def`, which tasks do not await: make it a plain function that calls asyncio.run "
-    "(checked everywhere since 0.3.0)"
+    "is an `async def`, which only peerdisco.map and a dataset's map, flat_map and filter await: "
+    "use one of these, or make it a plain function that calls asyncio.run"
 )
 
 BYTES = "bytes"
@@ -79,7 +79,7 @@ def one_function(name: str, value: Any) -> Any:
 
 def check_not_async(name: str, function: Any) -> None:
     """Raises BadOption for an `async def`."""
-    if iscoroutinefunction(function) or isasyncgenfunction(function):
+    if is_async(function):
         raise BadOption(f"{name} {NOT_ASYNC}")
 
 

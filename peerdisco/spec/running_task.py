@@ -5,14 +5,20 @@ Workers set it (`worker/context.py`). A job's functions see it as `Task` (`funct
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
+from peerdisco.spec.call_limits import CallGrant, CallLimits, CallRequest
 from peerdisco.spec.contributions import Contributed
 from peerdisco.spec.findings import Findings
+
+T = TypeVar("T")
+
+CALL_COUNTS: ContextVar[dict[str, int] | None] = ContextVar("call_counts", default=None)
+"""The counters of a call that runs beside others; its task adds them up."""
 
 
 class RowWatcher(Protocol):
@@ -43,6 +49,35 @@ class PhaseCounter(Protocol):
 
     def enter(self, phase: Any) -> None: ...
     def leave(self, phase: Any) -> None: ...
+
+
+class Signal(Protocol):
+    """What a task's thread waits for, as for a `threading.Event`."""
+
+    def set(self) -> None: ...
+    def clear(self) -> None: ...
+    def wait(self, timeout: float, /) -> object: ...
+
+
+class CallHost(Protocol):
+    """The event loop of a task's process, for calls with limits (`worker/calls/`)."""
+
+    def start(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine on the loop; from any thread."""
+
+    def soon(self, callback: Callable[[], None]) -> None:
+        """Call a function on the loop; from any thread."""
+
+    def event(self) -> Signal: ...
+    def wall_time(self) -> float: ...
+
+    async def exchange(self, request: CallRequest) -> CallGrant | None:
+        """Ask the job's coordinator; None if that has failed."""
+
+    async def in_thread(self, work: Callable[[], T]) -> T: ...
+
+    async def enter(self, made: Any) -> None:
+        """Enter a `per_process` object once, if it is an asynchronous context manager."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +125,9 @@ class TaskFacts:
     contributed: tuple[Contributed, ...] = ()  # for `contributions.py`, like the next
     sizes: dict[str, int] = field(default_factory=dict)  # of the task's own contributions
     contributed_records: dict[str, int] = field(default_factory=dict)
+    calls: Mapping[int, CallLimits] = field(default_factory=dict)  # for datasets, like the next two
+    retries: int | None = None
+    retry_on: tuple[type[Exception], ...] = ()
 
 
 Ask = Callable[[str], Mapping[str, bytes]]
@@ -99,6 +137,10 @@ Pipe = Callable[[str, Iterator[bytes], Sequence[int], Mapping[str, str]], Iterat
 
 def _no_programs(line: str, *_: object) -> Iterator[bytes]:
     raise OSError(f"{line!r} cannot run here: only task processes start programs")
+
+
+def _no_loop() -> CallHost:
+    raise OSError("calls with limits cannot run here: only task processes have an event loop")
 
 
 @dataclass(slots=True)
@@ -112,6 +154,7 @@ class CurrentTask:
         stopwatch: Gets the phases of the task, if its process measures them.
         ask: Gets side results of other tasks.
         pipe: Runs a shell command; see `peerdisco/worker/process/subprocesses.py`.
+        call_host: Returns the process's event loop, which it starts at the first use.
     """
 
     facts: TaskFacts | None = None
@@ -120,6 +163,7 @@ class CurrentTask:
     stopwatch: PhaseCounter | None = None
     ask: Ask = field(default=lambda _: {})
     pipe: Pipe = field(default=_no_programs)
+    call_host: Callable[[], CallHost] = field(default=_no_loop)
     _stepping: ContextVar[TaskFacts | None] = field(
         default_factory=lambda: ContextVar("stepping", default=None)
     )
@@ -151,14 +195,14 @@ class CurrentTask:
             self._stepping.reset(outer)
 
     @contextmanager
-    def lent(self, ask: Ask, pipe: Pipe) -> Iterator[None]:
-        """Set `ask` and `pipe` for an inline job's task, and restore the outer task afterwards."""
-        outer, before = self.facts, (self.ask, self.pipe)
-        self.ask, self.pipe = ask, pipe
+    def lent(self, ask: Ask, pipe: Pipe, call_host: Callable[[], CallHost]) -> Iterator[None]:
+        """Set these for an inline job's task, and restore the outer task afterwards."""
+        outer, before = self.facts, (self.ask, self.pipe, self.call_host)
+        self.ask, self.pipe, self.call_host = ask, pipe, call_host
         try:
             yield
         finally:
-            self.ask, self.pipe = before
+            self.ask, self.pipe, self.call_host = before
             self.enter(outer)
 
     def note_fork(self) -> None:

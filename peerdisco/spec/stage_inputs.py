@@ -72,6 +72,7 @@ def wire_of_plan(stages: Sequence[StageSpec]) -> int:
         Feature.STAGE_INPUTS: any(one.inputs for one in stages),
         Feature.CONTRIBUTIONS: any(one.decisions for one in stages),
         Feature.SHARES: any(one.tasks_min or one.divides for one in stages),
+        Feature.CALL_LIMITS: any(one.calls for one in stages),
     }
     return max((feature.since for feature, is_used in used.items() if is_used), default=1)
 

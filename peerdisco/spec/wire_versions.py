@@ -66,6 +66,7 @@ class Feature(enum.Enum):
     CONTRIBUTIONS = 5, "Tasks contribute sizes and data, by which coordinators decide."
     SHARES = 5, "A stage may have a least number of tasks, and several for one heavy label."
     TABLE_CHANGES = 5, "An output may have partitions, and keep the parts of earlier jobs."
+    CALL_LIMITS = 5, "Calls may overlap, and coordinators limit and remember them."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

@@ -91,6 +91,9 @@ class TaskContext:
             contributed=task.contributed,
             put_version=task.put_version,
             has_items=task.batch is not None,
+            calls={one.step: one for step in steps for one in step.calls},
+            retries=functions.spec.options.retries if functions.spec else None,
+            retry_on=functions.options.retry_on,
         )
 
     @property

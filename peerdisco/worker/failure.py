@@ -44,6 +44,8 @@ BAD_CONTENT = ("BadGzipFile", "UnidentifiedImageError")
 OUTAGES = (ConnectionError, TimeoutError, socket.gaierror, MemoryError, InputError)
 """No record is to blame for these, even if a library has wrapped them in an error of its own."""
 CAUSES_MAX = 20
+RETRY_PAUSES_S = (0.0, 0.1, 0.5, 2.0, 5.0)
+"""The pauses before the retries of a call; the last one repeats."""
 _OF_THE_TASK = frozenset({"PerProcess._build", "_check_new", "put", "report_finding"})
 """Our functions whose errors are no fault of a record: a setup, and what tasks keep or report."""
 
@@ -146,6 +148,11 @@ def is_transient(error: BaseException, retry_on: tuple[type[Exception], ...]) ->
     """Whether the same call may succeed later: the network and devices recover, code does not."""
     is_system_error = isinstance(error, OSError) and not isinstance(error, PERMANENT_OS_ERRORS)
     return is_system_error or isinstance(error, retry_on)
+
+
+def retry_pause_s(retry: int) -> float:
+    """The pause before a call's retry with this number, from 0."""
+    return RETRY_PAUSES_S[min(retry, len(RETRY_PAUSES_S) - 1)]
 
 
 def is_fault_of_record(error: Exception, retry_on: tuple[type[Exception], ...]) -> bool:

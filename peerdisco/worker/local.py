@@ -12,7 +12,16 @@ import copy
 import dataclasses
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import chdir, closing, contextmanager, nullcontext, suppress
+from contextlib import (
+    AbstractContextManager,
+    ExitStack,
+    chdir,
+    closing,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
+from functools import cache
 from hashlib import file_digest
 from pathlib import Path
 from typing import IO, Any
@@ -38,7 +47,7 @@ from peerdisco.spec.column_orders import order_warnings
 from peerdisco.spec.contributions import MARK, Gathered, Wanted, gathered, told
 from peerdisco.spec.counters import summed
 from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, Findings, joined, size_of
-from peerdisco.spec.running_task import RUNNING
+from peerdisco.spec.running_task import RUNNING, CallHost
 from peerdisco.spec.sampling import keys_per_task, sampled
 from peerdisco.spec.written_output import is_writing
 from peerdisco.worker.bad_records import listing
@@ -69,6 +78,7 @@ class LocalRunner:
         set_up_process: Whether a task finds what it finds in a worker process: its own working
             directory, the ready-made functions as builtins, `get`, and shell commands. Tasks in
             the simulator have none of these.
+        calls: Opens the event loop of a task, if the job has calls with limits.
 
     Attributes:
         side_results: What the tasks have `put`.
@@ -88,7 +98,9 @@ class LocalRunner:
         fetch: Callable[[Sequence[str]], IO[bytes]] | None = None,
         warn: Callable[[str], None] = lambda _: None,
         set_up_process: bool = True,
+        calls: Callable[[], AbstractContextManager[CallHost]] | None = None,
     ) -> None:
+        self._calls = calls
         self._spec = spec
         self._load = load
         self._folder = folder
@@ -209,9 +221,12 @@ class LocalRunner:
             HERE,
             ranges_path=self._ranges,
         )
-        process = self._as_in_a_worker(work) if self._sets_up_process else nullcontext()
-        with process, Objects.restored():
+        ending = ExitStack()
+        process = self._as_in_a_worker(work, ending) if self._sets_up_process else nullcontext()
+        with process, Objects.restored(), ending:
             segments = self._run(request)
+        if spec.stages[stage].calls:  # its objects were closed
+            self._persistent = None
         return [
             Input(((self._folder / one.path).as_uri(),), one.label, one.size, number, one.records)
             for one in segments
@@ -284,12 +299,17 @@ class LocalRunner:
             self.contributions += ((stage, name, size, url) for name, size in put.contributed)
 
     @contextmanager
-    def _as_in_a_worker(self, work: Path) -> Iterator[None]:
+    def _as_in_a_worker(self, work: Path, ending: ExitStack) -> Iterator[None]:
+        @cache
+        def call_host() -> CallHost:
+            assert self._calls is not None
+            return ending.enter_context(self._calls())
+
         known = vars(builtins)
         added = {name: getattr(ready, name) for name in ready.__all__ if name not in known}
         known.update(added)
         try:
-            with chdir(work), RUNNING.lent(self._ask, pipe):
+            with chdir(work), RUNNING.lent(self._ask, pipe, call_host):
                 yield
         finally:
             for name in added:

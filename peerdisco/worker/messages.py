@@ -2,7 +2,8 @@
 
 The node sends a RunTask; the worker responds with any Progress and Waiting, and one Completed. The
 node responds to each SideResultWanted with a SideResultFound, to each InputsWanted with an
-InputsArrived, and to each ExtentWanted with an Extent. Frames are CBOR arrays like those of
+InputsArrived, to each ExtentWanted with an Extent, and to each CallRequest with a CallResponse.
+An empty frame asks a worker to close its objects and to exit. Frames are CBOR arrays like those of
 `peerdisco/messages.py`. Paths are relative to the node's data directory, which is the worker's
 working directory; only `file://` inputs have absolute ones.
 """
@@ -13,6 +14,7 @@ import enum
 from collections.abc import Mapping
 
 from peerdisco.messages import Assignment, Failed, Finished, Split
+from peerdisco.spec.call_limits import CallRequest
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.resources import Variables
 from peerdisco.spec.timing import Timing
@@ -187,6 +189,7 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
         lasts: Whether the stage's processes are persistent (`persistent.py`). With `again`, this
             one then takes only tasks of this job and stage.
         spans_stages: Whether it takes those of the job's other stages, too.
+        must_close: Whether it has objects to close, and so is asked to end before it is killed.
     """
 
     outcome: Finished | Failed
@@ -196,6 +199,7 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
     lasts: bool = False
     observed: Observed = Observed()
     spans_stages: bool = False
+    must_close: bool = False
 
 
 class SideResultWanted(Message, frozen=True, array_like=True, tag="wanted"):
@@ -253,7 +257,7 @@ class ExtentWanted(Message, frozen=True, array_like=True, tag="extent"):
     within: tuple[int, int] = (0, 0)
 
 
-InterimResponse = Progress | Waiting | SideResultWanted | InputsWanted | ExtentWanted
+InterimResponse = Progress | Waiting | SideResultWanted | InputsWanted | ExtentWanted | CallRequest
 """A frame from a worker that continues with its task."""
 
 Response = InterimResponse | Completed

@@ -197,7 +197,12 @@ class Service:
 
     def _task_for(self, request: RunTask, functions: Functions, files: Files) -> Task:
         if request.assignment.batch is not None:
-            return ItemsTask(
+            kind = ItemsTask
+            if functions.spec is not None and functions.spec.calls:
+                from peerdisco.worker.items.calls_task import CallsTask  # it needs asyncio
+
+                kind = CallsTask
+            return kind(
                 request, functions, files, TaskClock(self._clock, self._sleep), self._listing
             )
         return task_for(request, functions, files, self._foreign)

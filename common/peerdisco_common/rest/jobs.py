@@ -187,6 +187,38 @@ class JobSummary(View, frozen=True, kw_only=True):
     subject: str = ""
 
 
+class CallsView(View, frozen=True, kw_only=True):
+    """The calls of a function with limits. A limit of 0 is none.
+
+    Attributes:
+        step: Tells the functions of a job apart.
+        made: Calls that have begun, retries included. A lost node's last ones may be missing.
+        remembered: Items that got their value without a call of their own.
+        failed: Items that have ended with an exception.
+        refused: Items for which a server has responded with 429 or 503 at least once.
+        rate: Calls per second, over the last ten seconds.
+        slowed_to: The rate to which refusals have lowered the job's; else 0.
+        left_s: The time that a map still needs; null while that is unknown.
+        spent: How much of `max_calls` is used or reserved, also by jobs that this one resumes.
+    """
+
+    step: int = 0
+    function: str = ""
+    made: int = 0
+    remembered: int = 0
+    failed: int = 0
+    refused: int = 0
+    in_flight: int = 0
+    rate: float = 0.0
+    slowed_to: float = 0.0
+    left_s: float | None = None
+    spent: int = 0
+    concurrency: int = 0
+    max_rate: float = 0.0
+    max_calls: int = 0
+    remember: str = ""
+
+
 class JobView(JobSummary, frozen=True, kw_only=True):
     """The full status of a job.
 
@@ -217,6 +249,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
             0.5.0.
         contributions: Once the job has ended, the stage, name, size and URL of what each task has
             passed on to later stages.
+        calls: One for each function whose calls have limits.
     """
 
     version: int = 0
@@ -240,6 +273,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     counters: Mapping[str, int] = {}
     findings: tuple[tuple[str, bytes], ...] | None = None
     contributions: tuple[tuple[int, str, int, str], ...] = ()
+    calls: tuple[CallsView, ...] = ()
 
 
 class ResumableStages(View, frozen=True, kw_only=True):

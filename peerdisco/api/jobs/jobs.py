@@ -12,6 +12,7 @@ from msgspec.structs import asdict
 
 from peerdisco import jobpack
 from peerdisco.api.failures import translated
+from peerdisco.api.jobs.calls import calls_of
 from peerdisco.api.masking import Mask, mask_for, masked
 from peerdisco.coordination import (
     JobPhase,
@@ -413,6 +414,7 @@ class JobsApi:
             resume_obstacle=self._directory.resume_obstacle(job),
             resumes=job.resumes,
             cache_changes=job.cache_changes,
+            calls=tuple(calls_of(job)),
         )
 
 

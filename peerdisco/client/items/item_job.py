@@ -16,9 +16,13 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from contextlib import contextmanager, suppress
 from functools import partial
 from http import HTTPStatus
+from inspect import isasyncgenfunction
 from itertools import accumulate
 from typing import Any
 
+from msgspec.structs import replace
+
+from peerdisco.client.call_limits import limits_of, spent_by, with_code
 from peerdisco.client.errors import (
     BadJob,
     JobError,
@@ -50,6 +54,9 @@ from peerdisco.messages import Block, Library
 from peerdisco.program.by_value import ByValue
 from peerdisco.program.libraries import Imports, libraries_of
 from peerdisco.program.modules import as_libraries
+from peerdisco.spec.asynchrony import defined
+from peerdisco.spec.call_limits import CallLimits
+from peerdisco.spec.call_options import CALL_OPTIONS
 from peerdisco.spec.job_options import OPTIONS, BadOption, checked
 from peerdisco.spec.limits import OverLimit
 from peerdisco.spec.option_checks import check_not_async
@@ -81,9 +88,12 @@ def checked_options(options: Mapping[str, Any]) -> dict[str, Any]:
                 f"the option {name!r} does not apply here: to take over the values of an earlier "
                 "map, pass that as resume= to peerdisco.map"
             )
+        if name in CALL_OPTIONS:
+            raise TypeError(f"the option {name!r} is only for peerdisco.map and datasets")
         if name not in ITEM_OPTIONS:
             kind = "is only for MapReduce jobs" if name in OPTIONS else "does not exist"
-            hint = did_you_mean(name, ITEM_OPTIONS) or f": use one of {', '.join(ITEM_OPTIONS)}"
+            hint = did_you_mean(name, (*ITEM_OPTIONS, *CALL_OPTIONS))
+            hint = hint or f": use one of {', '.join(ITEM_OPTIONS)}"
             raise TypeError(f"the option {name!r} {kind}{hint}")
     try:
         return {"owner": os.environ.get("DISCO_JOB_OWNER") or owner(), **checked(options)}
@@ -121,6 +131,7 @@ class ItemJob:
         self._exists = self._may_exist = self._has_tag = False
         self._unlisted: list[str] = []
         self._warnings: dict[str, None] = {}
+        self._limits: CallLimits | None = None
         self._generation = 0
         self._after = 0
         self._imports: Imports = {}
@@ -140,17 +151,32 @@ class ItemJob:
         It takes over the values of the map whose full name is `resume`.
         Raises TypeError, BadJob, the errors of `Job.run`, and what `items` raises.
         """
-        _check_function("function", function)
+        if isasyncgenfunction(defined(function)):
+            raise BadJob("the function of a map cannot yield: let it return a list")
+        limits = limits_of(function, options)
+        options = {key: value for key, value in options.items() if key not in CALL_OPTIONS}
         self, maker = cls._new(name or "map", peer, options, resumes=resume is not None)
         self._function_name = function_name(function)
         ignored = getattr(type(function), "uncompared_arguments", 0)
         old = None if resume is None else resumption_of(self.job.cluster, resume, ignored)
+        if limits is not None:
+            self._limits = self._settled(limits, function, maker, resume)
         with self._submitting():
             blocks = maker.of_items(function, items)
             if old is not None:
                 blocks, self.resumed = old.plan(blocks, maker.setup, self._store, self._keep)
             self._submit(maker, blocks)
         return self
+
+    def _settled(
+        self, limits: CallLimits, function: Function, maker: BlockMaker, resume: str | None
+    ) -> CallLimits:
+        """Complete a map's limits; it gets no more tasks than it may have calls in flight."""
+        cluster, values = self.job.cluster, maker.values
+        if most := limits.concurrency:
+            maker.values = {**values, "max_cores": min(most, values.get("max_cores", most))}
+        limits = with_code(limits, function, cluster, values.get("required_files"))
+        return replace(limits, spent=spent_by(cluster, resume).get(0, 0)) if resume else limits
 
     @classmethod
     def for_calls(
@@ -316,6 +342,7 @@ class ItemJob:
             pack = maker.pack(
                 name,
                 blocks,
+                self._limits,
                 is_nested=is_in_task(),
                 submitted_at=now,
                 temporary_tag=tag,

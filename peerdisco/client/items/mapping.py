@@ -12,7 +12,7 @@ import threading
 import time
 from bisect import bisect_right, insort
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from functools import partial
@@ -57,7 +57,7 @@ _FIRST = operator.attrgetter("first")
 
 
 def map(  # noqa: A001 - it stands for the builtin
-    function: Callable[..., T],
+    function: Callable[..., Awaitable[T]] | Callable[..., T],
     /,
     *iterables: Iterable[Any],
     name: str | None = None,
@@ -66,12 +66,17 @@ def map(  # noqa: A001 - it stands for the builtin
     show: Show = None,
     show_output: bool | None = None,
     resume: Map[Any] | Job | str | None = None,
+    concurrency: int | None = None,
+    rate: str | None = None,
+    remember: str | None = None,
+    max_calls: int | None = None,
+    accept_remembered: bool = False,
     **options: Any,
 ) -> Map[T]:
     """Call a function on each item in the cluster; returns a `Map` once all items are stored.
 
     Args:
-        function: Takes one argument from each iterable.
+        function: Takes one argument from each iterable. It may be an `async def`.
         iterables: The items, which must be picklable. They are read now, until the shortest ends.
         name: The prefix of the job's name. Default: `map`.
         peer: `host:port` of any node, or a client string; see `connect`.
@@ -80,6 +85,12 @@ def map(  # noqa: A001 - it stands for the builtin
         show_output: Whether to show what calls print. Default: in terminals and notebooks.
         resume: An earlier map, or its name; this call waits for its end. Items that returned a
             value there for the same arguments keep that value, even if the function has changed.
+        concurrency: How many calls the whole job has in flight: on event loops, or for a plain
+            function in threads. Default: 100 for an `async def`, else one in each process.
+        rate: The most calls of the whole job in a time, such as `"500/min"`.
+        remember: The tag in which results are kept by their arguments, for this and later jobs.
+        max_calls: The job fails rather than make more calls, with those of a map that it resumes.
+        accept_remembered: Use the remembered results although the function has changed.
         options: Options of `Job.run` that apply to items, such as `timeout`, `cpus` or `memory`.
 
     Raises:
@@ -91,7 +102,12 @@ def map(  # noqa: A001 - it stands for the builtin
     old = None
     if resume is not None:
         peer, old = _resumed(resume, peer)
-    options["show_output"] = show_output
+    options |= {"show_output": show_output, "concurrency": concurrency, "rate": rate}
+    options |= {
+        "remember": remember,
+        "max_calls": max_calls,
+        "accept_remembered": accept_remembered,
+    }
     items = ItemJob.of_items(function, zip(*iterables, strict=False), name, peer, options, old)
     if items.resumed is not None:
         sys.stderr.write(f"peerdisco: resuming {old}: {items.resumed}\n")

@@ -354,7 +354,12 @@ class _Workspace(LazyCluster):
     def runner(self, spec: JobSpec, functions: dict[str, Any]) -> LocalRunner:
         loaded = live_functions(functions)
         fetch = partial(open_any, self)
-        return LocalRunner(spec, lambda: loaded, self.folder, fetch=fetch, warn=warn)
+        calls = None
+        if spec.calls:
+            from peerdisco.client.jobs.inline_calls import InlineCalls  # it needs asyncio
+
+            calls = InlineCalls(spec).task
+        return LocalRunner(spec, lambda: loaded, self.folder, fetch=fetch, warn=warn, calls=calls)
 
 
 class _LocalUploads(LazyCluster):

@@ -36,6 +36,7 @@ from peerdisco.coordination.scheduling.placement import ONE_SLOT
 from peerdisco.coordination.state.history import PRINTED_MAX
 from peerdisco.coordination.state.log_events import Printed
 from peerdisco.coordination.state.messages import (
+    CallsAsked,
     Heartbeat,
     HeartbeatResponse,
     InputsRequest,
@@ -57,6 +58,7 @@ from peerdisco.messages import (
     Resources,
     TaskError,
 )
+from peerdisco.spec.call_limits import CallRequest, CallResponse
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.background import Spawn, background
@@ -233,6 +235,17 @@ class Agent:
             if not self._slot_queue.is_empty:
                 break
         return MoreInputs((), missing, must_yield=True)
+
+    async def ask_for_calls(self, assignment: Assignment, request: CallRequest) -> CallResponse:
+        """Pass an attempt's request to its coordinator; the attempt repeats one that has failed."""
+        asked = CallsAsked(assignment.job, assignment.attempt, request)
+        timeout_s = self._config.commit_timeout_s
+        if (job := self._jobs.get(assignment.job)) is not None:
+            with suppress(JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
+                return await self._leader_client.call(
+                    calls.CALLS, asked, job.route, timeout_s=timeout_s, call_timeout_s=timeout_s
+                )
+        return CallResponse()
 
     def lend(self, assignment: Assignment, awaited: tuple[str, ...]) -> None:
         """Offer an attempt's slots to the jobs that it now waits for (`loans.py`)."""

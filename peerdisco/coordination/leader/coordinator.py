@@ -27,6 +27,7 @@ from peerdisco.coordination.inputs.resolving import locator, named_inputs, names
 from peerdisco.coordination.leader.finalizer import Finalizer
 from peerdisco.coordination.leader.stored_outputs import StoredOutputs
 from peerdisco.coordination.leader.summing import Summing
+from peerdisco.coordination.limits.service import CallService, Leadership
 from peerdisco.coordination.ports import RAFT_ERRORS, Ports
 from peerdisco.coordination.replica import JobGroup, command
 from peerdisco.coordination.scheduling.config import CoordinationConfig
@@ -45,6 +46,7 @@ from peerdisco.coordination.state.log_events import (
 from peerdisco.coordination.state.messages import (
     AddItems,
     BundleRequest,
+    CallsAsked,
     DoneBatches,
     DoneRequest,
     Heartbeat,
@@ -64,6 +66,7 @@ from peerdisco.coordination.state.view import done_batches, job_status, without_
 from peerdisco.coordination.voters import VoterUpkeep
 from peerdisco.messages import Finished, MoreInputs, TaskError
 from peerdisco.spec.bundle_messages import BundleContents
+from peerdisco.spec.call_limits import CallResponse
 from peerdisco.status.pauses import Fault
 from peerdisco_common.background import Bell, Spawn, background
 from peerdisco_dht.calls import NOTHING, Nothing
@@ -135,6 +138,7 @@ class Coordinator:
         self.watch = Watch(ports.members.capacities)
         self._is_first = is_first
         self._is_new = False
+        self._call_service: CallService | None = None
         self._summing: asyncio.Future[None] | None = None
         self._summed: tuple[int, int] | None = None
         """The number and the `changes` of the stage whose outputs are being summed."""
@@ -270,6 +274,13 @@ class Coordinator:
             return found
         is_needed = core.needs_slot(node, request.stage, asyncio.get_running_loop().time())
         return msgspec.structs.replace(found, must_yield=found.must_yield or is_needed)
+
+    async def exchange_calls(self, asked: CallsAsked) -> CallResponse:
+        """Respond to an attempt that makes calls with limits. Raises Deposed."""
+        await self._ready()
+        if self._call_service is None:
+            return CallResponse()
+        return CallResponse(await self._call_service.exchange(asked.attempt, asked.request))
 
     async def add_items(self, request: AddItems) -> DoneBatches:
         """Offer items to the job; the response says how many it has then. Raises Deposed."""
@@ -451,7 +462,7 @@ class Coordinator:
         self._finalizer.take_over(spawn)
         spawn(self._list_inputs(core))
         stored = StoredOutputs(core, self._ports, self._config)
-        spawn(self._reuse(core, stored))
+        spawn(self._reuse(core, stored, spawn))
         pins = InputPins(self._job, self._ports, is_new=is_new)
         spawn(pins.keep(self._replica, self._config.keep_inputs_after_s))
         spawn(self._end_abandoned(core))
@@ -630,6 +641,10 @@ class Coordinator:
         self._work.set()
         await committed
 
+    async def _commit_now(self) -> None:
+        await self._ready()  # no turn would follow if this node was deposed meanwhile
+        await self._committed()
+
     def _release(self) -> None:
         """Fail all calls that wait for this coordinator."""
         self.depose()
@@ -654,10 +669,18 @@ class Coordinator:
         if error is not None:
             self._dead(core, error)
 
-    async def _reuse(self, core: CoordinatorCore, stored: StoredOutputs) -> None:
-        """Read the stored outputs that the job may reuse, as soon as the job is known."""
+    async def _reuse(self, core: CoordinatorCore, stored: StoredOutputs, spawn: Spawn) -> None:
+        """Read the stored outputs and results that the job may reuse, as soon as it is known."""
         while core.spec is None:
             await self._changed.wait(self._config.upkeep_interval_s)
+        if core.spec.calls and not core.ended:
+            leader = Leadership(
+                self._commit_now, self._confirm, self._work.set, partial(self._dead, core)
+            )
+            self._call_service = CallService(
+                core, self._ports, leader, is_successor=not self._is_new
+            )
+            spawn(self._call_service.run())
         if core.reusable.is_awaited and core.spec.reuse is not None and not core.ended:
             is_open = self._replica.state.recipe_changes is not None
             await stored.read(core.spec, core.spec.reuse, is_open=is_open)

@@ -9,6 +9,9 @@ A block whose values are all taken over from an earlier map is one batch, and is
 Very many items begin with a *trial* instead: one batch that runs alone, for a moment. If they are
 quick, that saves a task for each slot; if not, the job is so long that the moment does not count.
 
+Calls with a `concurrency` overlap, so their batches are large from the start, and take longer: a
+task has less in flight while it waits for its last calls.
+
 Only the batches are in the log. A new coordinator derives what is left, and measures anew. Part of
 `core.py`.
 """
@@ -55,6 +58,10 @@ TRIAL_ITEMS = 100
 """The size of a trial: a single quick item would mostly measure the start of a process."""
 TRIAL_S = 0.2
 """The time limit of a trial batch, and how long other batches wait for its measurement."""
+OVERLAPPING_S = 5.0
+"""`BATCH_S` for calls with a `concurrency`."""
+ROUNDS_MIN, FIRST_ROUNDS = 4, 16
+"""Their batches have this many items for each call that a task has in flight."""
 ITEM_MIN_S = 1e-8
 IDLE_S = 30.0
 """An open job ends when it has had nothing to do for this long, since its client may be gone."""
@@ -78,6 +85,8 @@ class BatchCutter:
     def __init__(self, draft: JobState) -> None:
         assert draft.items is not None
         self._draft, self._items = draft, draft.items
+        limits = draft.spec.calls.get(0) if draft.spec else None
+        self._concurrency = limits.concurrency if limits else 0
         self._gaps: list[_Gap] = []
         """The uncut items as a heap, so that results come roughly in order."""
         self._uncut = 0
@@ -132,7 +141,8 @@ class BatchCutter:
         first, count = self._draft.item_range(task)
         done = self._draft.task((0, task)).records_in
         is_measured = not self._items.is_taken(first)
-        if self._is_trial(task) and isinstance(outcome, Finished):  # a trial is meant to stop early
+        may_stop_early = self._concurrency or self._is_trial(task)
+        if may_stop_early and isinstance(outcome, Finished):
             self._add(_Gap(first + done, count - done))
             count = done
         if done < count:
@@ -151,7 +161,8 @@ class BatchCutter:
             return None
         self._take_blocks([])
         stage = draft.stages[0]
-        if not stage.tasks and self._uncut >= MANY_ITEMS * self._width(able):
+        are_many = self._uncut >= MANY_ITEMS * self._width(able)
+        if are_many and not (stage.tasks or self._concurrency):
             self.trial_until = now + TRIAL_S
             return _listed((self._cut(TRIAL_ITEMS),), wall)
         if self.trial_until is not None and now < self.trial_until and not stage.done:
@@ -172,13 +183,13 @@ class BatchCutter:
         """Return the items and the time limit for an attempt of a task."""
         assert self._draft.spec is not None
         slice_s = TRIAL_S if self._is_trial(task) else SLICE_FACTOR * self._batch_s
-        if timeout_s := self._draft.spec.options.timeout_s:
+        if not self._concurrency and (timeout_s := self._draft.spec.options.timeout_s):
             slice_s = min(slice_s, timeout_s / 2)
         return self._items.batch(*self._draft.item_range(task), slice_s)
 
     def _is_trial(self, task: int) -> bool:
         first, count = self._draft.item_range(task)
-        return task == 0 and count > 1 and not self._items.is_taken(first)
+        return task == 0 and count > 1 and not (self._concurrency or self._items.is_taken(first))
 
     def _cut(self, wanted: int) -> Input:
         gap = heappop(self._gaps)
@@ -189,6 +200,8 @@ class BatchCutter:
 
     def _size(self, width: int) -> int:
         """How many items the next batch should have, for this number of slots."""
+        if self._concurrency:
+            return self._overlapping_size(width)
         if self._item_s is None:
             return 1
         assert self._draft.spec is not None
@@ -200,12 +213,19 @@ class BatchCutter:
         share = -(-self._backlog // width)
         return max(1, int(min(batch_s / self._item_s, guided, share)))
 
+    def _overlapping_size(self, width: int) -> int:
+        in_flight = -(-self._concurrency // width)
+        timed = self._batch_s / self._item_s if self._item_s else FIRST_ROUNDS * in_flight
+        wanted = max(ROUNDS_MIN * in_flight, min(timed, self._uncut / width))
+        return max(1, min(int(wanted), -(-self._backlog // width)))
+
     @property
     def _batch_s(self) -> float:
         # An open job has few tasks, and no batch of any job spans two blocks.
         tasks = len(self._draft.stages[0].tasks) - len(self._items.blocks)
         is_open = self._draft.spec is not None and self._draft.spec.is_open
-        return BATCH_S * 2.0 ** (0 if is_open else min(max(0, tasks) // DOUBLING_TASKS, 32))
+        first_s = OVERLAPPING_S if self._concurrency else BATCH_S
+        return first_s * 2.0 ** (0 if is_open else min(max(0, tasks) // DOUBLING_TASKS, 32))
 
     def _width(self, able: Collection[str]) -> int:
         """How many of the job's tasks may run at a time, as far as it is known."""

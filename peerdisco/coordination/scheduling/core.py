@@ -11,7 +11,7 @@ Next: `leader/coordinator.py` (the driver), `scheduler.py` (who gets what) and `
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -43,6 +43,7 @@ from peerdisco.coordination.state.log_events import (
     AttemptEnded,
     AttemptLost,
     CacheOpened,
+    CallsCounted,
     CoordinatorElected,
     ForecastMade,
     InputsListed,
@@ -91,6 +92,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.spec.bundle_messages import BundleContents, Sums
+from peerdisco.spec.call_limits import CallCounts
 from peerdisco.spec.resources import has_own_memory, memory_limit
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.codec import encode
@@ -211,6 +213,15 @@ class CoordinatorCore:
         return self._draft.logged_pack
 
     @property
+    def attempts(self) -> Collection[int]:
+        """The attempts that run, committed or about to be."""
+        return self._draft.attempts
+
+    @property
+    def calls(self) -> Mapping[int, CallCounts]:
+        return self._draft.calls
+
+    @property
     def wants_inputs(self) -> JobSpec | None:
         """The spec whose inputs are to be resolved, if that is still to be done."""
         draft = self._draft
@@ -266,6 +277,10 @@ class CoordinatorCore:
         """Record that the job has found its tags in the cache."""
         if not self._draft.ended:
             self._record(CacheOpened(tuple(changes), wall))
+
+    def count_calls(self, counts: CallCounts, wall: float, warning: str = "") -> None:
+        if not self._draft.ended:
+            self._record(CallsCounted(counts, wall, warning))
 
     def end(self, phase: JobPhase, error: TaskError | None, wall: float) -> None:
         """End the job without results, unless it has ended already."""

@@ -8,7 +8,7 @@ A node cannot continue a job whose log has an event that it does not know. So a 
 needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
 `InputsListed` and `NodesPaused`: 2; `JobRestarted`, `ResultsWithheld`, `OutputsReleased`,
 `OutputsSummed`, `ForecastMade`, `NodesLacking`, `NodeChecked`, `RangesFixed`, `ItemsAdded` and
-`CacheOpened`: 3; `StageRepeated`: 5).
+`CacheOpened`: 3; `StageRepeated` and `CallsCounted`: 5).
 
 Next: `transitions/`, which applies them.
 """
@@ -19,6 +19,7 @@ import enum
 
 from peerdisco.messages import Block, Input, JobSpec, Outcome, TaskError
 from peerdisco.spec.bundle_messages import Sums
+from peerdisco.spec.call_limits import CallCounts
 from peerdisco_common.codec import Message
 
 
@@ -211,6 +212,14 @@ class ForecastMade(Message, frozen=True, array_like=True, tag="forecast"):
     at: float
 
 
+class CallsCounted(Message, frozen=True, array_like=True, tag="calls"):
+    """The numbers of a function whose calls have limits, and perhaps a warning about them."""
+
+    counts: CallCounts
+    at: float
+    warning: str = ""
+
+
 class OutputsSummed(Message, frozen=True, array_like=True, tag="summed"):
     """What the tasks of a large stage have written under each label, as their nodes report it.
 
@@ -299,6 +308,7 @@ LogEvent = (
     | OutputsLost
     | OutputsReleased
     | ForecastMade
+    | CallsCounted
     | OutputsSummed
     | NodeLost
     | NodesPaused

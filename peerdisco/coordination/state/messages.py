@@ -20,6 +20,7 @@ from peerdisco.messages import (
     SideResults,
     TaskError,
 )
+from peerdisco.spec.call_limits import CallCounts, CallLimits, CallRequest
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco.spec.findings import Findings
@@ -181,6 +182,7 @@ class JobStatus(Message, frozen=True, array_like=True):
         function: The name of a map's function, for display.
         commands_failed: Items that are shell commands, and have exited with a code other than 0.
         findings: Those of the first stage's first round, if it was repeated.
+        calls: The limits and the numbers of each function whose calls have limits.
     """
 
     name: str
@@ -216,6 +218,7 @@ class JobStatus(Message, frozen=True, array_like=True):
     commands_failed: int = 0
     findings: Findings = ()
     subject: str = ""
+    calls: tuple[tuple[CallLimits, CallCounts], ...] = ()
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):
@@ -412,6 +415,13 @@ class StatusRequest(JobRequest, frozen=True, array_like=True):
 
     since: int = -1
     timeout_s: float = 0.0
+
+
+class CallsAsked(JobRequest, frozen=True, array_like=True):
+    """What an attempt asks about its calls with limits."""
+
+    attempt: int
+    request: CallRequest
 
 
 class AddItems(JobRequest, frozen=True, array_like=True):

@@ -13,6 +13,7 @@ from peerdisco.coordination.state.parts.items import Items
 from peerdisco.coordination.state.task_blocks import TaskBlocks
 from peerdisco.coordination.state.tasks import Attempt, StageState
 from peerdisco.messages import Input, JobSpec, TaskError
+from peerdisco.spec.call_limits import CallCounts
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco_common.codec import array_head, encode
@@ -66,6 +67,7 @@ class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     reservations: dict[int, int] = {}
     builds: dict[str, tuple[float, float]] = {}
     heavy_keys: dict[int, Counters] = {}
+    calls: dict[int, CallCounts] = {}
 
 
 ELSEWHERE = {

@@ -60,6 +60,7 @@ from peerdisco.messages import (
 )
 from peerdisco.spec.auto_labels import label_count
 from peerdisco.spec.bundle_messages import Bundled
+from peerdisco.spec.call_limits import CallCounts
 from peerdisco.spec.contributions import Gathered
 from peerdisco.spec.findings import Findings, joined
 from peerdisco.spec.resources import memory_limit, resources_of
@@ -160,6 +161,7 @@ class JobState:
         self.temporary = TemporaryResults()
         self.failed_inputs = FailedInputs()
         self.reservations = Reservations()
+        self.calls: dict[int, CallCounts] = {}
         # Indexes and caches, which no snapshot has.
         self.idle: list[Idle] = []
         self.attempts_on: dict[str, dict[int, None]] = {}
@@ -284,6 +286,8 @@ class JobState:
     def has_backups(self, stage: int) -> bool:
         """Whether slow attempts of a stage get speculative copies."""
         assert self.spec is not None
+        if any(one.calls for one in self.spec.stages[stage : stage + 1]):
+            return False
         if (wanted := self.spec.options.backups) is not None:
             return wanted
         return self.items is None and not resources_of(self.spec, stage).gpus

@@ -24,6 +24,7 @@ from peerdisco.coordination.state.pace import estimate
 from peerdisco.coordination.state.side_results import side_results
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import JobSpec, TaskError
+from peerdisco.spec.call_limits import CallCounts
 from peerdisco.spec.counters import INTERNAL, named
 from peerdisco.spec.error_groups import commands_failed
 from peerdisco.spec.sampling import STAGE_NAMES
@@ -74,6 +75,10 @@ def job_status(
         commands_failed=commands_failed(state.history.errors),
         findings=state.findings_for(len(state.stages)),
         subject=state.spec.stages[0].subject if state.spec and state.spec.stages else "",
+        calls=tuple(
+            (limits, state.calls.get(step) or CallCounts(step, spent=limits.spent))
+            for step, limits in (state.spec.calls.items() if state.spec else ())
+        ),
     )
     return _active(status) if state.is_withheld else status
 

@@ -72,9 +72,7 @@ def load_results(
         raise CorruptRecords(f"the results of items are damaged: {error}") from None
     if not all(0 <= position < len(values) for position in (*pickles, *raised)):
         raise CorruptRecords("the results of items are damaged: one is out of place")
-    loads: Callable[[bytes], Any] = partial(loads_untrusted, placeholders=placeholders)
-    if trusted:
-        loads = _Classes(classes).loads if classes else class_ids.loads
+    loads = loader_for(classes, trusted=trusted, placeholders=placeholders)
     for position, pickled in pickles.items():
         try:
             values[position] = loads(pickled)
@@ -85,6 +83,15 @@ def load_results(
     for position, one in raised.items():
         values[position] = Failure(_exception(one, loads if trusted else None))
     return first, values
+
+
+def loader_for(
+    classes: dict[str, bytes], *, trusted: bool, placeholders: bool = False
+) -> Callable[[bytes], Any]:
+    """The function that loads pickles of results which came with these classes."""
+    if not trusted:
+        return partial(loads_untrusted, placeholders=placeholders)
+    return _Classes(classes).loads if classes else class_ids.loads
 
 
 def _unloadable(number: int, error: BaseException) -> BaseException:

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack
 from functools import partial
 from itertools import chain, count, groupby
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
@@ -41,6 +42,9 @@ from peerdisco.functions.task import values_with
 from peerdisco.worker.failed_record import VALUE_CHARACTERS_MAX, record_text
 from peerdisco.worker.inputs.reduce_input import ReduceInput
 
+if TYPE_CHECKING:
+    from peerdisco.dataset.execution.calling import LimitedCalls
+
 TRIAL_BYTES, KEPT_SHARE_MAX = 32 << 20, 0.5
 """Before a shuffle, a task chooses the best rows only if of its first ones at most half stay."""
 
@@ -54,6 +58,7 @@ class Evaluation:
         entries: What the reader of the task's source gives.
         places: Knows where in their file these are.
         spools: They have the tables that have arrived, by their exchanges.
+        ending: Is closed when the task ends.
     """
 
     def __init__(
@@ -65,8 +70,9 @@ class Evaluation:
         entries: Iterable[Any],
         places: ReduceInput,
         spools: Spools,
+        ending: ExitStack,
     ) -> None:
-        self._session, self._spools = session, spools
+        self._session, self._spools, self._ending = session, spools, ending
         self._entries, self._places = entries, places
         self._bindings = Bindings(session.engine, graph, values_with, findings)
         self._running = set(running)
@@ -148,10 +154,12 @@ class Evaluation:
             case SqlStep():
                 return self._by_types(node) if node.is_learning else self._run(self._query(node))
             case RowFunction() if not node.gives_rows:
-                kept = step.of_tables(self._read(given), self._converter(given), reject)
+                kept = self._calls(node).of_tables(
+                    self._read(given), self._converter(given), reject
+                )
                 return (conformed(table, narrowed(table.schema, node.wanted)) for table in kept)
             case RowFunction():
-                return step.apply(self._rows(given), reject)
+                return self._calls(node).apply(self._rows(given), reject)
             case BatchFunction():
                 return step.apply(self._read(given), reject)
             case Tabulate(is_irregular=True):
@@ -169,6 +177,33 @@ class Evaluation:
                 return step.of_rows(read) if node.gives_rows else step.of_tables(read)
         tables = chain.from_iterable(map(self._read, node.inputs))
         return map(partial(conformed, schema=self._schema(node)), tables)
+
+    def _calls(self, node: Operator) -> RowFunction | LimitedCalls:
+        step = node.step
+        assert isinstance(step, RowFunction)
+        if not step.number:
+            return step
+        from peerdisco.dataset.execution.calling import LimitedCalls  # it needs asyncio
+
+        is_whole, places = self._follows_source(node), self._places
+        return LimitedCalls(
+            step,
+            self._limit_after(node),
+            lambda: places.place_at(self._row if is_whole else None),
+            places.pin,
+            self._ending,
+        )
+
+    def _limit_after(self, node: Operator) -> int:
+        """The count of a limit that alone gets a node's rows; else 0."""
+        while self._readers[node] == 1:
+            reader = next((one for one in self._running if node in one.inputs), None)
+            if reader is None or not isinstance(reader.step, RowFunction | Tabulate | Limit):
+                break
+            if isinstance(reader.step, Limit):
+                return reader.step.offset + reader.step.count
+            node = reader
+        return 0
 
     def _decoded(self, step: Read) -> Iterable[Any]:
         decoded = step.decode(iter(self._entries))
@@ -205,7 +240,7 @@ class Evaluation:
         if node.gives_rows:
             return self._read(node)
         if isinstance(node.step, RowFunction) and self._readers[node] == 1:  # a filter
-            return node.step.apply(self._rows(node.inputs[0]), partial(self._reject, node))
+            return self._calls(node).apply(self._rows(node.inputs[0]), partial(self._reject, node))
         tables = self._read(node) if node.is_typed else self._noting_fields(node)
         return chain.from_iterable(map(self._converter(node), tables))
 
@@ -293,13 +328,15 @@ class Evaluation:
             assert binding is not None
             yield from self._statement(binding, tables)
 
+    def _follows_source(self, node: Operator) -> bool:
+        """Whether a node gets the rows of the source one by one, as they are read."""
+        while isinstance(node.step, RowFunction) and self._readers[node.inputs[0]] == 1:
+            node = node.inputs[0]
+        return isinstance(step := node.step, Read) and (step.gives_rows or not step.draws)
+
     def _reject(self, node: Operator, error: Exception, record: Any) -> None:
         """Set a record aside, or raise; with its line or row, unless a step has read ahead."""
-        first = node
-        while isinstance(first.step, RowFunction) and self._readers[first.inputs[0]] == 1:
-            first = first.inputs[0]
-        is_whole = isinstance(step := first.step, Read) and (step.gives_rows or not step.draws)
-        self._places.point_at(self._row if is_whole else None)
+        self._places.point_at(self._row if self._follows_source(node) else None)
         rows = len(record) if isinstance(record, pa.Table) else 1
         record = next(rows_of(record[:1])) if isinstance(record, pa.Table) else record
         try:

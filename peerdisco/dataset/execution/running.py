@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import pyarrow as pa
 
+from peerdisco.client.call_limits import files_sent, spent_by
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.inline import LazyCluster
@@ -24,6 +25,7 @@ from peerdisco.client.submitting import stages as pipelines
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.learning import Bindings
+from peerdisco.dataset.execution.limits import with_limits
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.tasks import Process
 from peerdisco.dataset.plan.describing import Description
@@ -32,7 +34,7 @@ from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, rewritten, walk
 from peerdisco.dataset.plan.partitions import skip_folders
 from peerdisco.dataset.plan.programs import NO_ROWS
-from peerdisco.dataset.plan.python_steps import Read
+from peerdisco.dataset.plan.python_steps import Read, RowFunction
 from peerdisco.dataset.plan.rules import optimized
 from peerdisco.dataset.plan.sql_steps import Group
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage, lower
@@ -45,6 +47,7 @@ from peerdisco.dataset.tables.schemas import lowered
 from peerdisco.functions.readers import arrow_reader
 from peerdisco.messages import StageInput
 from peerdisco.program.per_process import per_process
+from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.written_output import shown
 
 LIBRARIES = ("duckdb", "numpy", "pyarrow")
@@ -134,6 +137,9 @@ class Run:
         self._peer = self._options.pop("peer", peer)
         self._is_inline = "runner" in self._options
         self.cluster = LazyCluster(self._peer)
+        self._limits: dict[int, CallLimits] = {}
+        self._before: Any = self._options.get("resume")
+        """The job whose calls count against the `max_calls` of the next one."""
         if isinstance(packages := self._options.get("packages"), list | tuple | set):
             self._options["packages"] = [*packages, *_lacking(packages)]
 
@@ -142,16 +148,27 @@ class Run:
         limits = (self._options.get(name) for name in ("max_bad_records", "max_failed_inputs"))
         allows_shares = any(isinstance(one, Real) and 0 < float(one) < 1 for one in limits)
         query = with_sources(query, lambda source: source.listed(self.cluster))
+        query = self._with_limits(query, output.get("output", ""))
         plan = planned(query, self.cluster, allows_shares=allows_shares)
         job = Job(self._name, self._peer)
         arguments = self._arguments(plan, output.get("output", ""), layout) | output
         job._submit_job(collect_arguments(job, arguments))  # noqa: SLF001 - for internal options
+        self._before = None if self._is_inline else job
         job.result(show=self._show)
         if not self._is_inline:
             show_warnings(job.cluster.events(job.name))
         notes, found = partial(values_of_job, job), partial(findings_of, job)
         schema = Bindings(planning_engine(), [plan.root], notes, found).schema(plan.root)
         return Result(job, job.results()[1], schema)
+
+    def _with_limits(self, query: Node, target: str) -> Node:
+        if not any(node.limits for node in walk(query)):
+            return query
+        before = getattr(self._before, "name", self._before)
+        spent = spent_by(self.cluster, before) if isinstance(before, str) else {}
+        files = files_sent(self._options.get("required_files"))
+        query, self._limits = with_limits(query, self._peer, spent, files, target)
+        return query
 
     def _arguments(self, plan: PhysicalPlan, target: str, layout: Layout | None) -> dict[str, Any]:
         inputs = dict(self._inputs(plan))
@@ -177,6 +194,7 @@ class Run:
                 "tasks_min": self._tasks_min(stage),
                 "divides": _may_divide(stage),
                 "subject": _subject(plan, target) if is_first else "",
+                "calls": tuple(self._limits[one] for one in _limited_steps(stage)),
             }
             made = pipelines.Stage(
                 name,
@@ -230,6 +248,11 @@ def _listed(stage: Stage, inputs: Mapping[str, Source]) -> Iterator[StageInput]:
     for one in stage.inputs:
         for name in filter(inputs.__contains__, (one.name, one.name + NO_ROWS)):
             yield StageInput(name, one.within, one.beyond, one.pool)
+
+
+def _limited_steps(stage: Stage) -> Iterable[int]:
+    steps = (node.step for node in stage.program.operators)
+    return dict.fromkeys(one.number for one in steps if isinstance(one, RowFunction) and one.number)
 
 
 def _may_divide(stage: Stage) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
@@ -97,10 +97,12 @@ class DatasetTask:
         given = self._scanned(name) if name else self._received(share)
         running, sent = self._reached(given)
         entries = () if name.endswith(NO_ROWS) else self._records
-        rows = evaluation(running, sent, entries, self._records, self._spools)
         try:
-            for node in sent:
-                self._sender.send(node.exchange, rows.sent(node), partial(rows.without_rows, node))
+            with ExitStack() as ending:
+                rows = evaluation(running, sent, entries, self._records, self._spools, ending)
+                for node in sent:
+                    empty = partial(rows.without_rows, node)
+                    self._sender.send(node.exchange, rows.sent(node), empty)
         except BadQuery:
             if not self._awaits_types():
                 raise

@@ -16,6 +16,7 @@ from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.python_steps import Function, Limit, Read, RowFunction, Tabulate
 from peerdisco.dataset.plan.sql_steps import PartialAggregate, Step
 from peerdisco.dataset.tables.schemas import Wanted, lowered
+from peerdisco.spec.call_limits import CallLimits
 
 if TYPE_CHECKING:
     from peerdisco.dataset.sources.source import Source
@@ -31,6 +32,7 @@ class Node:
         depth: The most steps that lead to it.
         source: What a `Read` reads.
         resources: What a function asks for.
+        limits: Those of a function's calls.
     """
 
     step: Step
@@ -40,6 +42,7 @@ class Node:
     depth: int = 0
     source: Source | None = None
     resources: Mapping[str, Any] = field(default_factory=dict)
+    limits: CallLimits | None = None
 
     @property
     def exchange(self) -> Exchange:

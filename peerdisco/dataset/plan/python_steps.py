@@ -108,7 +108,9 @@ class Function(Step):
 
 @dataclass(frozen=True)
 class RowFunction(Function):
-    """`map`, `flat_map` or `filter`."""
+    """`map`, `flat_map` or `filter`. If its calls have limits, the job knows them by `number`."""
+
+    number: int = 0
 
     def apply(self, rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
         function = built(self.function)
@@ -158,12 +160,15 @@ def _flat_calls(
         except Exception as error:
             reject(error, row)
             continue
-        if type(made) is list:
-            yield made
-        elif isinstance(made, str | bytes | Mapping) or not isinstance(made, Iterable):
-            raise BadQuery(f"flat_map needs a list or a generator of rows; got {shown(made)}")
-        else:
-            yield _all_or_none(made, row, reject)
+        yield made if type(made) is list else _all_or_none(listed_rows(made), row, reject)
+
+
+def listed_rows(made: Any) -> Iterable[Any]:
+    """What the function of a `flat_map` has returned. Raises BadQuery unless it is rows."""
+    if isinstance(made, str | bytes | Mapping) or not isinstance(made, Iterable):
+        raise BadQuery(f"flat_map needs a list or a generator of rows; got {shown(made)}")
+    rows: Iterable[Any] = made
+    return rows
 
 
 def _all_or_none(made: Iterable[Any], row: Any, reject: Reject) -> Iterator[Any]:

@@ -17,6 +17,8 @@ import pyarrow as pa
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.resolve import Peer, connect
+from peerdisco.dataflow.remembered import remembered_rows
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.csv.source import csv_source
@@ -27,9 +29,11 @@ from peerdisco.dataset.sources.parquet import parquet_source
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import VALUE
 from peerdisco.functions.readers import file_reader, json_reader
+from peerdisco.host.storage.folder_shelf import FolderShelf, folder_of
+from peerdisco.spec.remembered import EXTENSION
 from peerdisco.spec.written_output import shown
 from peerdisco_common.plural import plural
-from peerdisco_common.urls import WEB
+from peerdisco_common.urls import TAG, WEB
 
 FORMATS = {
     "text": ("txt", "text", "log", "md"),
@@ -39,6 +43,15 @@ FORMATS = {
     "files": (),
 }
 """The extensions of each format."""
+
+
+def kept_here(given: Input | Iterable[Input], peer: Peer) -> Input | Iterable[Input]:
+    """The files for a tag of remembered results, if there is no cluster; else what is given."""
+    if isinstance(given, str) and given.startswith(TAG):
+        name = given.removeprefix(TAG)
+        if (runs := FolderShelf(name).listing().runs) and connect(peer).ends_with_us:
+            return [folder_of(name) / run for run in runs]
+    return given
 
 
 def source_of(
@@ -57,6 +70,8 @@ def source_of(
     files = files_of(cluster, inputs, 1 if form in ("text", "jsonl", "files") else None)
     is_one = len(inputs) == 1 and isinstance(inputs[0], str | Path)
     name = shown(str(inputs[0])).partition("?")[0] if is_one else plural(len(inputs), "input")
+    if not form and files and all(one.name.endswith(f".{EXTENSION}") for one in files):
+        return Source(name, inputs, Read(decoding.as_read, True), remembered_rows)
     form = form or _format(name, files)
     if form not in FORMATS:
         raise BadInput(f"unknown format {form!r}: use one of {', '.join(FORMATS)}")

@@ -163,6 +163,8 @@ class Entries:
         self._order = ColumnOrder(self._on_table)
         self._begun: Iterator[Any] | None = None
         self.pointed: int | None = None
+        self.pinned: Place | None = None
+        """The place that errors are about, if the task has read ahead of it."""
         self.gauge: Gauge | None = None
         self._opening = self._opened(self._entries)
         self.stream = self._counter.through(chain.from_iterable(self._followed(self._opening)))
@@ -183,6 +185,8 @@ class Entries:
     @property
     def place(self) -> Place:
         """Where the last entry is in its file."""
+        if self.pinned is not None:
+            return self.pinned
         place = self._position.of_entry(self.position + 1) if self.url else Place()
         if self.pointed == -1:
             return Place(origin_of(self._position.name)[0])

@@ -20,6 +20,7 @@ from peerdisco.dataflow.segments import SegmentWriter
 from peerdisco.spec.timing import Phase
 from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.inputs.key_kinds import KeyKinds
+from peerdisco.worker.inputs.position import Place
 from peerdisco.worker.messages import InputKind, LocalInput
 
 if TYPE_CHECKING:
@@ -127,6 +128,17 @@ class ReduceInput:
     def point_at(self, row: int | None) -> None:
         """Say which row of the last entry errors are about; None if they are about none."""
         self._entries.pointed = -1 if row is None else row
+
+    def place_at(self, row: int | None) -> Place:
+        """The place that errors would name after `point_at`."""
+        self.point_at(row)
+        place = self._entries.place
+        self.point_at(None)
+        return place
+
+    def pin(self, place: Place | None) -> None:
+        """Have errors name this place, whatever is read meanwhile; None ends that."""
+        self._entries.pinned = place
 
     def numbering(self) -> tuple[str, str, Callable[..., int] | int]:
         """Just after the first entry is read: its URL, its file, and its line or row there.

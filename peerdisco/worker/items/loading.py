@@ -173,7 +173,7 @@ class ItemLoader:
         self._table = content.table
         return content
 
-    def prepare(self) -> Function | None:
+    def prepare(self, *, builds: bool = True) -> Function | None:
         """Run the initializer once, and return the function of a map, or None for an Executor.
 
         Raises MissingHere, InputError, and what initializers and constructors raise.
@@ -192,7 +192,8 @@ class ItemLoader:
             if setup.function[1] != Role.DEFINITION:
                 self._bound |= {*loaded.functions, *_kept_functions(loaded)}
         self.restore()
-        return built(self._function.named[VALUE]) if self._function else None
+        function: Function | None = self._function.named[VALUE] if self._function else None
+        return built(function) if builds and function is not None else function
 
     def end(self) -> None:
         """Drop the task's large texts."""

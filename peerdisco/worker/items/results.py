@@ -37,6 +37,8 @@ RESULT_BYTES_MAX = BATCH_BYTES_MAX - (16 << 20)
 CLASS_BYTES_MAX = 64 << 10
 """A larger class, with the globals of its methods, is not sent to programs that lack it."""
 
+CLASSES_MAX = 100
+
 PLAIN_TEXT_MAX = 64 << 10
 """A longer text is pickled by itself, like any object."""
 
@@ -63,10 +65,8 @@ class ResultWriter:
         self._first = first
         self._pickles: dict[int, bytes] = {}
         self._raised: dict[int, Raised] = {}
-        self._classes: dict[str, bytes] = {}
-        self._reductions: dict[int, tuple[type, Any]] = {}
-        self._parts: list[bytes] = []
-        self._pickler: _ResultPickler | None = None
+        self._pickler = ResultPickles()
+        self._classes = self._pickler.classes
         self._flushed_size = 0
         self._failed = bytearray()
         self.values: list[Any] = []
@@ -86,7 +86,7 @@ class ResultWriter:
         ):
             self.values.append(value)
         else:
-            value = self._pickles[len(self.values)] = self._dumps(value)
+            value = self._pickles[len(self.values)] = self._pickler.dumps(value)
             self.values.append(None)
         self.size += len(value)
         return self.size - self._flushed_size >= BATCH_BYTES_TARGET
@@ -117,7 +117,7 @@ class ResultWriter:
             CallOnLoad(rebuilt, (type(error), (line.partition(": ")[2],), {})),
         ):
             with suppress(BaseException):
-                pickled = self._dumps(form)
+                pickled = self._pickler.dumps(form)
                 break
         raised = self._raised[len(self.values)] = line, trace, pickled, as_data(error)
         self.values.append(None)
@@ -136,8 +136,9 @@ class ResultWriter:
             data += pickle.dumps((list(self.counts), self.counted), 5)
             del self.counted[:-1]
         count = len(self.values)
-        for held in (self.values, self._pickles, self._raised, self._classes, self._reductions):
+        for held in (self.values, self._pickles, self._raised):
             held.clear()
+        self._pickler.clear()
         self._writer.write_framed(*framed(ITEMS, self._compressor.compress(data), count))
         # `size` has not counted the numbers, which may be long.
         self._flushed_size = self.size = max(self.size, self._flushed_size + len(data))
@@ -148,9 +149,34 @@ class ResultWriter:
         self._writer.finish()
         return self._writer.size
 
-    def _dumps(self, value: object) -> bytes:
+
+class ResultPickles:
+    """Pickles results one by one.
+
+    Attributes:
+        classes: The program's classes in the results so far, of which pickles have only skeletons.
+    """
+
+    def __init__(self) -> None:
+        self.classes: dict[str, bytes] = {}
+        self._reductions: dict[int, tuple[type, Any]] = {}
+        self._parts: list[bytes] = []
+        self._pickler: _ResultPickler | None = None
+
+    def clear(self) -> None:
+        self.classes.clear()
+        self._reductions.clear()
+
+    def of(self, value: object) -> tuple[bytes, dict[str, bytes]]:
+        """A value's pickle, and the classes that it needs."""
+        if len(self.classes) > CLASSES_MAX:
+            self.clear()
+        data = self.dumps(value)
+        return data, {key: whole for key, whole in self.classes.items() if key.encode() in data}
+
+    def dumps(self, value: object) -> bytes:
         parts = self._parts
-        pickler = self._pickler or _ResultPickler(parts, self._classes, self._reductions)
+        pickler = self._pickler or _ResultPickler(parts, self.classes, self._reductions)
         self._pickler = None
         try:
             pickle.Pickler.dump(pickler, value)

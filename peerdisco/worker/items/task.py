@@ -34,6 +34,7 @@ from peerdisco.worker.failure import (
     is_transient,
     last_line,
     note_missing_module,
+    retry_pause_s,
     traceback_of,
 )
 from peerdisco.worker.inputs.ranged_file import InputError
@@ -55,9 +56,6 @@ RESULTS_BYTES_MAX = 16 << 20
 
 RETRIES = 5
 """How often an item is retried if the job has `retry_on` but no `retries`."""
-
-RETRY_PAUSES_S = (0.0, 0.1, 0.5, 2.0, 5.0)
-"""The pauses before the retries of an item; the last one repeats."""
 
 
 class TaskClock(NamedTuple):
@@ -104,7 +102,7 @@ class ItemsTask(Task):
 
     def run(self) -> Generator[None, None, list[Segment]]:
         """Call the function for the first items of the batch, at least for one."""
-        batch, loader, now = self._batch, self._loader, self._clock.now
+        batch, loader = self._batch, self._loader
         path = f"{self._request.output_directory}/0"
         try:
             with Phase.LOADING:
@@ -113,7 +111,7 @@ class ItemsTask(Task):
                 # If all items reuse earlier results, an expensive setup would be wasted.
                 if batch.block.taken < batch.block.count:
                     with Phase.LOADING:
-                        self._function = loader.prepare()
+                        self._function = self._prepare()
             except FileNotFoundError as error:
                 add_note(error, missing_note(self._request.node))
                 raise
@@ -121,21 +119,7 @@ class ItemsTask(Task):
             before = self._files_here()
             with self._files.open_write(path) as file:
                 results = ResultWriter(file, batch.first, current.Task.counts)
-                # Exclude the batch's fixed costs from the timing, or one quick item would seem
-                # slow.
-                entries = chain([next(entries)], entries)
-                loader.loading_s, began = 0.0, now()
-                while True:
-                    until = min(began + batch.slice_s, now() + STEP_S)
-                    self._call_some(islice(entries, STEP_ITEMS_MAX), results, until)
-                    self.work_s = max(0.0, now() - began - loader.loading_s)
-                    with Phase.STORING:
-                        results.flush()
-                    self._done, self.records_out = results.count, results.count - results.failures
-                    is_over = now() >= began + batch.slice_s or results.size >= RESULTS_BYTES_MAX
-                    if is_over or self._done == batch.count:
-                        break
-                    yield
+                yield from self._work(entries, results)
                 if left := self._files_here() - before:
                     loader.has_left_files = True
                     self.entries.warnings[left_warning(min(left))] = None
@@ -146,6 +130,26 @@ class ItemsTask(Task):
         finally:
             self._function = None
             loader.end()
+
+    def _prepare(self) -> Any:
+        return self._loader.prepare()
+
+    def _work(self, entries: Iterator[Any], results: ResultWriter) -> Generator[None]:
+        batch, loader, now = self._batch, self._loader, self._clock.now
+        # Exclude the batch's fixed costs from the timing, or one quick item would seem slow.
+        entries = chain([next(entries)], entries)
+        loader.loading_s, began = 0.0, now()
+        while True:
+            until = min(began + batch.slice_s, now() + STEP_S)
+            self._call_some(islice(entries, STEP_ITEMS_MAX), results, until)
+            self.work_s = max(0.0, now() - began - loader.loading_s)
+            with Phase.STORING:
+                results.flush()
+            self._done, self.records_out = results.count, results.count - results.failures
+            is_over = now() >= began + batch.slice_s or results.size >= RESULTS_BYTES_MAX
+            if is_over or self._done == batch.count:
+                return
+            yield
 
     def _files_here(self) -> set[str]:
         """The files in the working directory; none if new ones would cause no further warning."""
@@ -162,7 +166,7 @@ class ItemsTask(Task):
             try:
                 value = function(*entry) if type(entry) is tuple else self._call(entry)
             except BaseException as error:
-                value = _Raised(error)
+                value = Raised(error)
             if type(value) in SCALARS:
                 append(value)
             elif self._add(entry, value, results):
@@ -187,7 +191,7 @@ class ItemsTask(Task):
         try:
             function, arguments, keywords = self._loader.call_in(entry)
         except InputError as error:
-            return _Raised(error, fails_task=True)
+            return Raised(error, fails_task=True)
         except BaseException as error:
             self._loader.restore()
             add_note(error, "The item cannot be unpickled on the node.")
@@ -202,9 +206,12 @@ class ItemsTask(Task):
 
     def _add(self, entry: Entry, value: Any, results: ResultWriter) -> bool:
         """Add a call's value or error to the results, and return whether their frame is full."""
-        if type(value) is _Raised:
+        if type(value) is Raised:
             value = self._retried(entry, value, results)
-        if type(value) is _Raised:
+        return self._add_outcome(value, results)
+
+    def _add_outcome(self, value: Any, results: ResultWriter) -> bool:
+        if type(value) is Raised:
             if isinstance(value.error, FileNotFoundError):
                 add_note(value.error, missing_note(self._request.node))
             if memmaps.is_refused_write(value.error):
@@ -227,15 +234,15 @@ class ItemsTask(Task):
 
     def _retried(self, entry: Entry, value: Any, results: ResultWriter) -> Any:
         for retry in range(self._retries):
-            is_own = type(value) is _Raised and not value.fails_task  # else the task is retried
+            is_own = type(value) is Raised and not value.fails_task  # else the task is retried
             if not is_own or not is_transient(value.error, self._options.retry_on):
                 break
-            self._clock.sleep(RETRY_PAUSES_S[min(retry, len(RETRY_PAUSES_S) - 1)])
+            self._clock.sleep(retry_pause_s(retry))
             roll_back(results.counts, results.counted[-1])
             try:
                 value = self._call(entry)
             except BaseException as error:
-                value = _Raised(error)
+                value = Raised(error)
         return value
 
     def _add_failure(self, error: BaseException, results: ResultWriter) -> bool:
@@ -251,7 +258,7 @@ class ItemsTask(Task):
         self.item_errors = with_group(self.item_errors, new, BATCH_GROUPS_MAX)
 
 
-class _Raised:
+class Raised:
     """Stands for the value of a call that has raised."""
 
     def __init__(self, error: BaseException, *, fails_task: bool = False) -> None:

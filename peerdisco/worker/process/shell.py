@@ -76,6 +76,11 @@ class Shell:
     uncompared_arguments: ClassVar = 1
     """A resumed map ignores the command, which may have been fixed, and compares its arguments."""
 
+    @property
+    def peerdisco_code(self) -> object:
+        """What remembered outcomes depend on, beside their command lines."""
+        return "sh", self.directory
+
     @staticmethod
     def is_failed_outcome(outcome: Outcome) -> bool:
         """Whether a map that resumes this one is to run the command again."""

@@ -31,8 +31,10 @@ THREAD_STACK_BYTES = 256 << 10
 """Far below the default, since it counts against a job's `memory`."""
 
 
-def serve_stacks(descriptor: int, tick: Callable[[], None]) -> None:
-    """Write the stacks of all threads to a pipe, whenever the node asks.
+def serve_stacks(
+    descriptor: int, tick: Callable[[], None], of_calls: Callable[[], str] = str
+) -> None:
+    """Write the stacks of all threads, and those `of_calls`, to a pipe whenever the node asks.
 
     On Linux, the same thread also calls `tick` every TICK_S.
     """
@@ -43,7 +45,7 @@ def serve_stacks(descriptor: int, tick: Callable[[], None]) -> None:
     blocked = signal.pthread_sigmask(signal.SIG_BLOCK, _ALL_BUT_INSIST)
     before = _thread.stack_size(THREAD_STACK_BYTES)
     with suppress(RuntimeError):  # the system has no thread left, which the task may not need
-        _thread.start_new_thread(_await_stack_requests, (descriptor, tick))
+        _thread.start_new_thread(_await_stack_requests, (descriptor, tick, of_calls))
     _thread.stack_size(before)
     signal.pthread_sigmask(signal.SIG_SETMASK, [*blocked, *_BLOCKED_BY_TASKS])
     # The idle thread holds no lock that a forked child could miss.
@@ -63,13 +65,16 @@ def send_request(pid: int, listener: int, number: int) -> None:
             os.kill(listener, number)
 
 
-def _await_stack_requests(descriptor: int, tick: Callable[[], None]) -> None:
+def _await_stack_requests(
+    descriptor: int, tick: Callable[[], None], of_calls: Callable[[], str]
+) -> None:
     if not _BLOCKED_BY_TASKS:
         with suppress(OSError):
             os.write(descriptor, b"%s%d\n" % (LISTENER, _thread.get_native_id()))
     while True:
         with suppress(Exception):  # such as a lack of memory, which the task itself reports
             if _is_asked():
+                os.write(descriptor, of_calls().encode(errors="backslashreplace"))
                 faulthandler.dump_traceback(descriptor)
             else:
                 tick()

@@ -24,7 +24,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from io import BytesIO
 from pathlib import Path
-from typing import BinaryIO, NoReturn
+from typing import TYPE_CHECKING, BinaryIO, NoReturn
 
 import msgspec
 
@@ -32,7 +32,9 @@ from peerdisco import functions as ready
 from peerdisco import native
 from peerdisco.dataflow import read_records
 from peerdisco.functions.task import ANY
+from peerdisco.program.per_process import Objects
 from peerdisco.security.private_dirs import make_private
+from peerdisco.spec.call_limits import CallGrant, CallRequest, CallResponse
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.timing import Phase
 from peerdisco.worker import call_warnings
@@ -64,6 +66,9 @@ from peerdisco.worker.process.usage import time_imports, usage
 from peerdisco.worker.process.waits import WAITS
 from peerdisco.worker.service import Service
 from peerdisco_common.codec import decode
+
+if TYPE_CHECKING:
+    from peerdisco.worker.process.event_loop import EventLoop
 
 FRAME_BYTES_MAX = 64 << 20
 
@@ -106,8 +111,9 @@ def run_tasks(
         warnings += (f"tasks run without the compiled module, which is slower: {native.missing}",)
     with socket.socket(fileno=frames) as connection:
         process = _TaskProcess(root, functions, connection, warnings)
-        serve_stacks(stacks, process.report_progress)
+        serve_stacks(stacks, process.report_progress, process.stacks_of_calls)
         process.run()
+        process.close_objects()
     os._exit(0)
 
 
@@ -196,15 +202,16 @@ class _TaskProcess:
         )
         self._talking = threading.RLock()
         """Guards the socket, since libraries read inputs in threads of their own."""
+        self._loop: EventLoop | None = None
 
     def run(self) -> None:
         RUNNING.ask = self._ask
-        RUNNING.pipe = pipe
+        RUNNING.pipe, RUNNING.call_host = pipe, self._event_loop
         os.register_at_fork(before=_note_fork, after_in_child=self._renew_lock)
         os.register_at_fork(after_in_child=RUNNING.note_fork)
         clock = _ActiveClock()
         is_fresh = True
-        while (frame := _read_frame(self._source)) is not None:
+        while frame := _read_frame(self._source):
             began = clock.now()
             request = decode_request(frame)
             self._enter_directory(request)
@@ -222,7 +229,10 @@ class _TaskProcess:
                 if isinstance(response, Completed):
                     WAITS.end_task()
                     self._service.progress = None
+                    must_close = self._loop is not None and bool(Objects.current)
+                    response = msgspec.structs.replace(response, must_close=must_close)
                 if isinstance(response, Completed) and not (response.lasts and response.again):
+                    self.close_objects()
                     self._leave_directory()
                     is_short = clock.now() - began < SHORT_TASK_S
                     again = response.again and is_short and not _has_threads_or_children()
@@ -245,6 +255,28 @@ class _TaskProcess:
                     self._write(progress())
             finally:
                 self._talking.release()
+
+    def stacks_of_calls(self) -> str:
+        return self._loop.stacks() if self._loop is not None else ""
+
+    def close_objects(self) -> None:
+        """Close the `per_process` objects, if calls with limits may have used them."""
+        loop, self._loop = self._loop, None
+        if loop is not None:
+            loop.close(Objects.current.all() if Objects.current else ())
+
+    def _event_loop(self) -> EventLoop:
+        from peerdisco.worker.process.event_loop import EventLoop  # few tasks need asyncio
+
+        with self._talking:
+            self._loop = self._loop or EventLoop(self._ask_for_calls)
+            return self._loop
+
+    def _ask_for_calls(self, request: CallRequest) -> CallGrant | None:
+        with self._talking:
+            self._write(request)
+            frame = _read_frame(self._source)
+        return decode(frame, CallResponse).grant if frame else None
 
     def _renew_lock(self) -> None:
         self._talking = threading.RLock()

@@ -114,6 +114,7 @@ class Runners:
         node.disk, node.processes = machine.disk, machine.processes
         node.side_result = node.find_bundle = nothing
         services = JobServices(
+            calls=None,
             lend=lambda *_: None,
             side_result=lambda *args: node.side_result(*args),
             more_inputs=lambda *args: node.more_inputs(*args),

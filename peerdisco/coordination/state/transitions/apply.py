@@ -17,6 +17,7 @@ from peerdisco.coordination.state.log_events import (
     AttemptEnded,
     AttemptLost,
     CacheOpened,
+    CallsCounted,
     CoordinatorElected,
     ForecastMade,
     InputsListed,
@@ -82,6 +83,8 @@ def apply(state: JobState, event: LogEvent) -> None:
             losses.on_released(state, event)
         case ForecastMade():
             state.history.add_forecast(event.at, event.text)
+        case CallsCounted():
+            job.on_calls_counted(state, event)
         case OutputsSummed():
             stages.on_summed(state, event)
         case NodeLost():

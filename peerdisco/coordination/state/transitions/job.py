@@ -5,6 +5,7 @@ from __future__ import annotations
 from peerdisco.coordination.state.history import REUSED
 from peerdisco.coordination.state.log_events import (
     CacheOpened,
+    CallsCounted,
     CoordinatorElected,
     JobEnded,
     JobPhase,
@@ -54,6 +55,12 @@ def on_cache_opened(state: JobState, event: CacheOpened) -> None:
     state.recipe_changes = event.changes
     for text in event.changes:
         state.history.add_event(event.at, "", text)
+
+
+def on_calls_counted(state: JobState, event: CallsCounted) -> None:
+    state.calls[event.counts.step] = event.counts
+    if event.warning:
+        state.history.warn(event.at, (event.warning,), "")
 
 
 def on_restarted(state: JobState, event: JobRestarted) -> None:

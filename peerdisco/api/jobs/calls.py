@@ -1,0 +1,35 @@
+"""What clients see of a job's calls with limits."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.coordination.state.messages import JobStatus
+from peerdisco.spec.call_limits import CallCounts
+from peerdisco_common.rest.jobs import CallsView
+
+
+def calls_of(job: JobStatus) -> Iterator[CallsView]:
+    """The view of each function. Nothing is in flight once the job has ended."""
+    for limits, counts in job.calls:
+        tally = counts.tally
+        now = counts if job.status is JobPhase.ACTIVE else CallCounts(counts.step)
+        left = max(0, job.items - max(job.records, tally.finished))
+        yield CallsView(
+            step=limits.step,
+            function=limits.function,
+            made=tally.made,
+            remembered=tally.remembered,
+            failed=tally.failed,
+            refused=tally.refused,
+            in_flight=now.in_flight,
+            rate=now.rate,
+            slowed_to=now.slowed_to,
+            left_s=left / now.finishing if left and now.finishing else None,
+            spent=max(counts.spent, limits.spent),
+            concurrency=limits.concurrency,
+            max_rate=limits.rate,
+            max_calls=limits.max_calls,
+            remember=limits.remember,
+        )

@@ -1,0 +1,84 @@
+"""Makes the `CallLimits` of a function from its options, for maps and datasets alike."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from msgspec.structs import replace
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadJob, NotFound
+from peerdisco.client.items.function_names import function_name
+from peerdisco.client.jobs.packing import PICKLING
+from peerdisco.host.storage.folder_shelf import FolderShelf
+from peerdisco.program.modules import own_modules_by_value
+from peerdisco.spec.asynchrony import is_async
+from peerdisco.spec.call_limits import CallLimits
+from peerdisco.spec.call_options import CONCURRENCY, checked_limits
+from peerdisco.spec.job_options import BadOption, checked
+from peerdisco.spec.remembered import CODE, Listing, objection
+
+CODE_BYTES = 16
+
+
+def limits_of(function: Any, options: Mapping[str, Any]) -> CallLimits | None:
+    """The limits that options ask for; None if the function is called as usual. Raises BadJob."""
+    try:
+        fields = checked_limits(options)
+    except BadOption as error:
+        raise BadJob(str(error)) from None
+    if is_async(function):
+        fields.setdefault("concurrency", CONCURRENCY)
+    return (
+        CallLimits(function=function_name(function) or "the function", **fields) if fields else None
+    )
+
+
+def with_code(limits: CallLimits, function: Any, cluster: Cluster, files: object) -> CallLimits:
+    """Add the hash of a function and its `files`. Raises BadJob if it may not use the results."""
+    if not limits.remember:
+        return limits
+    from peerdisco.program.fingerprint import LastingFingerprint, Unkeyable  # few jobs need it
+
+    if hasattr(type(function), "peerdisco_code"):
+        function = function.peerdisco_code
+    try:
+        with PICKLING, own_modules_by_value():
+            digest = LastingFingerprint((function, files or None)).digest
+    except Unkeyable as error:
+        raise BadJob(
+            f"{limits.function} cannot be sent to the nodes: {error}. Build clients and "
+            "connections with peerdisco.per_process"
+        ) from None
+    limits = replace(limits, code=digest[:CODE_BYTES].hex())
+    if problem := objection(_stored(cluster, limits.remember), limits):
+        raise BadJob(problem)
+    return limits
+
+
+def files_sent(required_files: object) -> object:
+    """The checked value of a job's `required_files`, with their contents. Raises BadJob."""
+    try:
+        return checked({"required_files": required_files}).get("required_files")
+    except BadOption as error:
+        raise BadJob(str(error)) from error.__cause__
+
+
+def spent_by(cluster: Cluster, job: str) -> dict[int, int]:
+    """What each function has used of its `max_calls` in a job, and in those before that."""
+    with suppress(NotFound):  # resuming says so better
+        return {one.step: max(one.spent, one.made) for one in cluster.job(job).calls}
+    return {}
+
+
+def _stored(cluster: Cluster, name: str) -> Listing:
+    if cluster.ends_with_us:
+        return FolderShelf(name).listing()
+    with suppress(NotFound):
+        tag = cluster.tag(name)
+        return Listing(
+            tuple(urls[0] for urls in tag.urls if urls), cluster.attributes(name).get(CODE, "")
+        )
+    return Listing()

@@ -1,0 +1,48 @@
+"""`InlineCalls`: keeps the limits of calls for tasks that run in the client's process."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from peerdisco.client.errors import BadJob
+from peerdisco.coordination.limits.gate import Gate
+from peerdisco.messages import JobSpec
+from peerdisco.program.per_process import Objects
+from peerdisco.spec.call_limits import CallCounts, CallGrant, CallRequest
+from peerdisco.spec.running_task import CallHost
+from peerdisco.worker.process.event_loop import EventLoop
+
+
+class InlineCalls:
+    """Stands for the coordinator of tasks that run one after the other."""
+
+    def __init__(self, spec: JobSpec) -> None:
+        self._gates = {
+            step: Gate(limits, CallCounts(step), time.monotonic(), is_successor=False)
+            for step, limits in spec.calls.items()
+        }
+
+    @contextmanager
+    def task(self) -> Iterator[CallHost]:
+        """An event loop for one task. Its `per_process` objects are closed with it."""
+        loop = EventLoop(self._ask)
+        try:
+            yield loop
+        finally:
+            loop.close(Objects.current.all() if Objects.current else ())
+            for gate in self._gates.values():
+                gate.accounts.clear()
+
+    def _ask(self, request: CallRequest) -> CallGrant:
+        gate = self._gates[request.step]
+        if gate.limits.remember:
+            raise BadJob(
+                "only nodes remember results, so this would pay for all calls again: run the "
+                "query on a cluster, or leave out remember="
+            )
+        grant = gate.grant(0, request, request.waiting, time.monotonic())
+        if request.is_stuck and grant.is_spent and not request.in_flight:
+            raise BadJob(f"{gate.limits.function} has reached max_calls={gate.limits.max_calls:,}")
+        return grant

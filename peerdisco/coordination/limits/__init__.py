@@ -1,0 +1,1 @@
+"""The coordinator's side of calls with limits; `service.py` joins the parts."""

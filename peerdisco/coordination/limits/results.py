@@ -1,0 +1,160 @@
+"""`RememberedResults`: what a job knows of the results under one name, and who is asking for more.
+
+All results pass through the coordinator, so a job writes one run a second however many tasks it
+has, and knows which task may call for a key. Small runs are merged, sixteen of a size at a time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import defaultdict
+from collections.abc import Callable, Collection, Hashable, Sequence
+
+from msgspec.structs import replace
+
+from peerdisco.coordination.limits.index import Place, ResultIndex
+from peerdisco.spec import remembered
+from peerdisco.spec.call_limits import MESSAGE_BYTES_MAX, CallLimits, CallRequest, Claim, Result
+from peerdisco.spec.remembered import HEAD, Listing, Shelf
+from peerdisco_common.background import each
+from peerdisco_common.bounded import BoundedDict
+
+GATHER_S = 0.02
+"""How long results wait for those of other tasks."""
+CONFLICTS_MAX = 8
+MERGED_RUNS = 16
+MERGED_BYTES_MAX = 1 << 20
+"""A larger run is not merged any more."""
+PAGE_BYTES, PAGES_MAX = 1 << 20, 128
+"""Values are read in pages, the unit in which blobs are verified, and the last ones are kept."""
+
+
+class Unusable(Exception):
+    """What is stored under the name is not for this function; the message is for users."""
+
+
+class RememberedResults:
+    """The results under one name. Coroutines raise Unusable, and as the shelf does.
+
+    Attributes:
+        is_loaded: Set once all results from before the job are known.
+    """
+
+    def __init__(self, shelf: Shelf, limits: CallLimits, warn: Callable[[str], None]) -> None:
+        self._shelf = shelf
+        self._limits = limits
+        self._warn = warn
+        self._listing = Listing()
+        self._index = ResultIndex()
+        self._pages: BoundedDict[tuple[str, int], bytes] = BoundedDict(PAGES_MAX)
+        self._changing = asyncio.Lock()
+        self._unwritten: dict[bytes, Result] = {}
+        self._holders: dict[bytes, Hashable] = {}
+        self._held: dict[Hashable, list[bytes]] = {}
+        self.is_loaded = asyncio.Event()
+
+    def claim(
+        self, task: Hashable, request: CallRequest, *, may_call: bool
+    ) -> tuple[bytes, list[Place]]:
+        """Decide on the keys of a request; return the claims, and where the known values are."""
+        self.release(task)
+        holders, claims, places, size = self._holders, bytearray(), list[Place](), 0
+        held = self._held[task] = [k for k in request.held if holders.setdefault(k, task) == task]
+        for key in request.keys:
+            place = self._index.find(key)
+            if place is None and may_call and holders.setdefault(key, task) == task:
+                held.append(key)
+                claims.append(Claim.CALL)
+            elif place is None or size >= MESSAGE_BYTES_MAX:
+                claims.append(Claim.WAIT)
+            else:
+                places.append(place)
+                size += place.size
+                claims.append(Claim.KNOWN)
+        return bytes(claims), places
+
+    def release(self, task: Hashable) -> None:
+        """Let others call for the keys of a task."""
+        for key in self._held.pop(task, ()):
+            self._holders.pop(key, None)
+
+    async def values(self, places: Sequence[Place]) -> tuple[bytes, ...]:
+        found = {place: await self._read(*place) for place in sorted(places)}
+        return tuple(map(found.__getitem__, places))
+
+    async def store(self, results: Sequence[Result]) -> None:
+        """Return when these results are stored, and can be found."""
+        self._unwritten.update((one.key, one) for one in results)
+        await asyncio.sleep(GATHER_S)
+        async with self._changing:
+            some, self._unwritten = self._unwritten | {one.key: one for one in results}, {}
+            if new := [one for one in some.values() if self._index.find(one.key) is None]:
+                run = remembered.run_of(new)
+                await self._add(await self._shelf.put(run), run)
+
+    async def refresh(self) -> None:
+        """Learn what other jobs have stored, and merge small runs."""
+        async with self._changing:
+            await self._list()
+        self.is_loaded.set()
+        tiers = defaultdict(list)
+        for name, size in self._index.sizes.items():
+            if size < MERGED_BYTES_MAX:
+                tiers[int(math.log(size, MERGED_RUNS))].append((name, size))
+        if due := next(
+            (one[:MERGED_RUNS] for one in tiers.values() if len(one) >= MERGED_RUNS), ()
+        ):
+            run = remembered.merged([await self._shelf.read(name, 0, size) for name, size in due])
+            name = await self._shelf.put(run)
+            async with self._changing:
+                await self._add(name, run, dict(due))
+
+    async def _add(self, name: str, run: bytes, instead_of: Collection[str] = ()) -> None:
+        for _ in range(CONFLICTS_MAX):
+            if not all(map(self._index.sizes.__contains__, instead_of)):
+                return  # another job has merged them, or the user has deleted them
+            if self._listing.code != self._limits.code:
+                await self._list()
+                await self._shelf.mark(self._limits.code)
+                await self._list()
+            if (listing := await self._shelf.add(self._listing, name, instead_of)) is not None:
+                await self._index_run(name, run[: remembered.records_offset(run)])
+                self._listing = listing
+                self._index.keep(listing.runs)
+                return
+            await self._list()
+        raise TimeoutError("other jobs keep changing it")
+
+    async def _list(self) -> None:
+        if (found := await self._shelf.list(self._listing)) is self._listing:
+            return
+        if problem := remembered.objection(found, self._limits):
+            raise Unusable(problem)
+        await each([one for one in found.runs if one not in self._index.sizes], self._load)
+        if self._limits.accepts_old and found.runs:
+            await self._shelf.mark(self._limits.code)
+        self._limits = replace(self._limits, accepts_old=False)
+        self._listing = found
+        self._index.keep(found.runs)
+
+    async def _load(self, run: str) -> None:
+        try:
+            end = remembered.records_offset(await self._read(run, 0, HEAD.size))
+            await self._index_run(run, await self._read(run, 0, end))
+        except LookupError:
+            self._warn(f"some results in {self._limits.remember!r} are lost, and are asked again")
+        except ValueError as error:
+            raise Unusable(f"the tag {self._limits.remember!r} has {run}, but {error}") from None
+
+    async def _index_run(self, run: str, start: bytes) -> None:
+        for _ in self._index.add(run, start[HEAD.size :], may_replace=self.is_loaded.is_set()):
+            await asyncio.sleep(0)
+
+    async def _read(self, run: str, offset: int, size: int) -> bytes:
+        parts = []
+        for start in range(offset - offset % PAGE_BYTES, offset + size, PAGE_BYTES):
+            if (page := self._pages.use((run, start))) is None:
+                page = self._pages[run, start] = await self._shelf.read(run, start, PAGE_BYTES)
+            parts.append(page[max(0, offset - start) : offset + size - start])
+        return b"".join(parts)

@@ -1,0 +1,63 @@
+"""`TagShelf`: the runs of remembered results as the blobs of a tag."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from peerdisco.spec.remembered import CODE, EXTENSION, Listing
+from peerdisco_common.rest.file_names import file_url
+from peerdisco_common.urls import BLOB, blob_id, blob_url
+from peerdisco_dht import Caller, Conflict, NoSuchTag, Storage
+from peerdisco_dht.blobs.pins import TAG_OWNER
+
+
+class TagShelf:
+    """A `Shelf` whose tag belongs to `owner`, unless it exists. A run's name is its URL."""
+
+    def __init__(self, storage: Storage, name: str, owner: str) -> None:
+        self._storage, self._tags = storage, storage.tags
+        self._name = name
+        self._caller = Caller(name=owner)
+
+    async def list(self, known: Listing) -> Listing:
+        try:
+            found = await self._tags.get(self._name, brief=True)
+            if found.version == known.version:
+                return known
+            if len(found.urls) < found.entries:
+                found = await self._tags.get(self._name)
+        except NoSuchTag:
+            return Listing()
+        runs = tuple(urls[0] for urls in found.urls if urls)
+        is_ours = all(run.startswith(BLOB) for run in runs)
+        return Listing(runs, found.attrs.get(CODE, "") if is_ours else "", found.version)
+
+    async def mark(self, code: str) -> None:
+        await self._storage.admit(self._name, self._caller.name)
+        await self._tags.append(self._name, [], caller=self._caller)
+        await self._tags.set_attribute(self._name, CODE, code, caller=self._caller)
+
+    async def put(self, run: bytes) -> str:
+        return blob_url((await self._storage.blobs.put_bytes(run)).id)
+
+    async def add(self, known: Listing, run: str, instead_of: Collection[str]) -> Listing | None:
+        runs = (run, *(one for one in known.runs if one not in instead_of))
+        name, version, caller = self._name, known.version, self._caller
+        try:
+            if instead_of:  # the other runs stay named, and need no new pins
+                await self._storage.blobs.pin([blob_id(run)], owner=TAG_OWNER)
+                entries = [self._entry(one) for one in runs]
+                changed = await self._tags.rewrite(name, entries, version, caller=caller)
+            else:
+                await self._storage.admit(name, caller.name, entries := [self._entry(run)])
+                changed = await self._tags.append(name, entries, if_version=version, caller=caller)
+        except Conflict:
+            return None
+        return Listing(runs, known.code, changed.version)
+
+    async def read(self, run: str, offset: int, size: int) -> bytes:
+        async with self._storage.blobs.get(blob_id(run), offset=offset, size=size) as pieces:
+            return b"".join([piece async for piece in pieces])
+
+    def _entry(self, run: str) -> tuple[str, ...]:
+        return run, file_url(blob_id(run), f"{blob_id(run)[3:15]}.{EXTENSION}", 0)

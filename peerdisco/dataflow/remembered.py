@@ -1,0 +1,73 @@
+"""The values and arguments in runs of remembered results (`spec/remembered.py`).
+
+Each is `Pickled` as the result of an item is, and compressed if that pays.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Iterator
+from typing import Any, BinaryIO, NamedTuple
+
+import zstandard
+
+from peerdisco.dataflow.errors import CorruptRecords
+from peerdisco.dataflow.reader_kinds import ReaderKind, reads
+from peerdisco.dataflow.values.item_results import loader_for
+from peerdisco.dataflow.values.trust import loads_untrusted
+from peerdisco.spec.counters import Counters
+from peerdisco.spec.remembered import ENTRY, HEAD, records_offset
+
+COMPRESSED_BYTES_MIN = 512
+
+
+class Pickled(NamedTuple):
+    """A value with the classes that it needs, and what its call has counted."""
+
+    data: bytes
+    classes: dict[str, bytes]
+    counters: Counters = ()
+
+    @classmethod
+    def decoded(cls, stored: bytes, *, trusted: bool = True) -> Pickled:
+        if stored.startswith(zstandard.FRAME_HEADER):
+            stored = zstandard.decompress(stored)
+        fields: Any = (pickle.loads if trusted else loads_untrusted)(stored)
+        return cls(*fields)
+
+    def encoded(self) -> bytes:
+        stored = pickle.dumps(tuple(self), 5)
+        return stored if len(stored) < COMPRESSED_BYTES_MIN else zstandard.compress(stored, 1)
+
+    def loaded(self, *, trusted: bool = True, placeholders: bool = False) -> Any:
+        return loader_for(self.classes, trusted=trusted, placeholders=placeholders)(self.data)
+
+
+def read_run(
+    file: BinaryIO, *, trusted: bool, placeholders: bool = False
+) -> Iterator[tuple[Any, Any]]:
+    """Yield (argument, result); several arguments are a tuple. Raises CorruptRecords."""
+
+    def read(size: int) -> bytes:
+        if len(data := file.read(size)) < size:
+            raise CorruptRecords("the remembered results are truncated")
+        return data
+
+    def load(size: int) -> Any:
+        pickled = Pickled.decoded(read(size), trusted=trusted)
+        return pickled.loaded(trusted=trusted, placeholders=placeholders)
+
+    try:
+        index = read(records_offset(read(HEAD.size)) - HEAD.size)
+    except ValueError as error:
+        raise CorruptRecords(f"cannot read a file: {error}") from None
+    for _, value_bytes, argument_bytes in ENTRY.iter_unpack(index):
+        result, arguments = load(value_bytes), load(argument_bytes) if argument_bytes else (None,)
+        yield arguments[0] if len(arguments) == 1 else arguments, result
+
+
+@reads(ReaderKind.STORED)
+def remembered_rows(file: BinaryIO, size: int, url: str) -> Iterator[dict[str, Any]]:
+    """A reader with a row for each result."""
+    del size, url
+    return ({"argument": one, "result": result} for one, result in read_run(file, trusted=True))

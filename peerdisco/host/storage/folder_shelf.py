@@ -1,0 +1,79 @@
+"""`FolderShelf`: remembered results as files, for an embedded node, whose tags end with it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import tempfile
+from collections.abc import Collection
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+
+from peerdisco.spec.remembered import EXTENSION, Listing
+
+CODE_FILE = "code"
+
+
+def folder_of(name: str) -> Path:
+    """Where this user's embedded nodes keep the results of a name."""
+    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
+    return Path(state, "peerdisco-remembered", name).absolute()
+
+
+class FolderShelf:
+    """A `Shelf` that several programs may use at once: a file is never changed, only replaced."""
+
+    def __init__(self, name: str) -> None:
+        self._folder = folder_of(name)
+        self._unlisted: dict[str, bytes] = {}
+
+    def listing(self) -> Listing:
+        with suppress(FileNotFoundError, NotADirectoryError):
+            code = (self._folder / CODE_FILE).read_text()
+            return Listing(tuple(sorted(p.name for p in self._folder.glob(f"*.{EXTENSION}"))), code)
+        return Listing()
+
+    async def list(self, known: Listing) -> Listing:
+        found = await asyncio.to_thread(self.listing)
+        return known if found == known else found
+
+    async def mark(self, code: str) -> None:
+        await asyncio.to_thread(self._write, CODE_FILE, code.encode())
+
+    async def put(self, run: bytes) -> str:
+        name = f"{sha256(run).hexdigest()[:32]}.{EXTENSION}"
+        self._unlisted[name] = run
+        return name
+
+    async def add(self, known: Listing, run: str, instead_of: Collection[str]) -> Listing | None:
+        def add() -> Listing | None:
+            if self.listing() != known:
+                return None
+            self._write(run, self._unlisted.pop(run))
+            for old in instead_of:
+                (self._folder / old).unlink(missing_ok=True)
+            kept = (one for one in known.runs if one not in instead_of)
+            return known._replace(runs=tuple(sorted({run, *kept})))
+
+        return await asyncio.to_thread(add)
+
+    async def read(self, run: str, offset: int, size: int) -> bytes:
+        def read() -> bytes:
+            with (self._folder / run).open("rb") as file:
+                return os.pread(file.fileno(), size, offset)
+
+        return await asyncio.to_thread(read)
+
+    def _write(self, name: str, data: bytes) -> None:
+        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        descriptor, temporary = tempfile.mkstemp(dir=self._folder, prefix=".")
+        try:
+            with open(descriptor, "wb") as file:
+                file.write(data)
+                file.flush()
+                os.fsync(descriptor)
+            os.replace(temporary, self._folder / name)
+        except BaseException:
+            os.unlink(temporary)
+            raise

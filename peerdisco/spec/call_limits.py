@@ -1,0 +1,182 @@
+"""The limits on a function's calls, and the exchange by which tasks keep them. Pure.
+
+A task that makes such calls asks its coordinator several times a second. Each request has the
+task's whole state, so a repeated one does no harm, and a new coordinator needs no earlier ones.
+The two sides are `worker/calls/` and `coordination/limits/`.
+"""
+
+from __future__ import annotations
+
+import enum
+
+from peerdisco_common.codec import Message
+
+ASK_S = 0.25
+"""The longest pause between two requests of a task."""
+HORIZON_S = 0.5
+"""How far ahead the moments of a rate are handed out."""
+SLACK_S = 0.5
+"""A call begins at most this long after its moment, which bounds bursts."""
+LEASE_S = 1.5
+"""A task begins no call later than this after its last grant."""
+STORE_S = 1.0
+"""How often results are stored."""
+UNSTORED_S_MAX = 2.0
+"""A task with an older result that is not stored yet begins no call."""
+
+RESULT_BYTES_MAX = 32 << 20
+MESSAGE_BYTES_MAX = 8 << 20
+"""A message with this many bytes of results takes no further one."""
+
+
+class CallLimits(Message, frozen=True, array_like=True):
+    """What holds for the calls of one function in the whole job; 0 is no limit.
+
+    Attributes:
+        step: Tells the functions of a job apart.
+        function: Its name, for display.
+        concurrency: With 0, each task makes one call at a time.
+        rate: Calls per second.
+        spent: How much of `max_calls` the jobs that this one continues have used.
+        remember: The tag with the results; empty if they are not remembered.
+        code: A hash of the function, which the results in that tag must share.
+        accepts_old: Whether results of other code will do.
+    """
+
+    step: int = 0
+    function: str = ""
+    concurrency: int = 0
+    rate: float = 0.0
+    max_calls: int = 0
+    spent: int = 0
+    remember: str = ""
+    code: str = ""
+    accepts_old: bool = False
+
+
+class Tally(Message, frozen=True, array_like=True):
+    """Numbers that only grow.
+
+    Attributes:
+        made: Calls that have begun, retries included.
+        returned: Those that have given a value.
+        remembered: Items that got their value without a call of their own.
+        failed: Items that have ended with an exception.
+        refused: Items for which a server has said, at least once, that it gets too many calls.
+    """
+
+    made: int = 0
+    returned: int = 0
+    remembered: int = 0
+    failed: int = 0
+    refused: int = 0
+
+    @property
+    def finished(self) -> int:
+        """The items that have a value or an exception."""
+        return self.returned + self.remembered + self.failed
+
+    def plus(self, other: Tally, sign: int = 1) -> Tally:
+        fields = self.__struct_fields__
+        return Tally(*(getattr(self, name) + sign * getattr(other, name) for name in fields))
+
+
+class CallCounts(Message, frozen=True, array_like=True):
+    """What a job's log knows of the calls of one function.
+
+    Attributes:
+        spent: No more calls than this were granted; kept only with `max_calls`.
+        rate, finishing: Calls that began, and items that ended, in each of the last seconds.
+        slowed_to: The rate to which refusals have lowered the job's; else 0.
+    """
+
+    step: int
+    tally: Tally = Tally()
+    spent: int = 0
+    in_flight: int = 0
+    rate: float = 0.0
+    finishing: float = 0.0
+    slowed_to: float = 0.0
+
+
+class Result(Message, frozen=True, array_like=True, gc=False):
+    """A result to remember. Only workers decode `value` and `arguments`."""
+
+    key: bytes
+    value: bytes
+    arguments: bytes
+
+
+class CallRequest(Message, frozen=True, array_like=True, tag="calls"):
+    """The state of one task's calls of one function.
+
+    Attributes:
+        number: Grows with each request.
+        share: How many calls the task may have in flight until it gets the response.
+        permits: How many more it may begin until then.
+        waiting: The calls that have not begun. With `remember`, `keys` has one for each.
+        call_s: How long a call has taken lately; 0 while that is unknown.
+        pause_s: How much longer a server has asked for a pause.
+        held: The keys that the task has called for, and whose results are not stored yet.
+        is_draining: Whether it only waits for calls in flight, so that its slot is of no use to it.
+        is_stuck: Whether it can do nothing without further calls, which `max_calls` forbids.
+        is_last: Whether it has ended.
+    """
+
+    step: int
+    number: int
+    tally: Tally = Tally()
+    in_flight: int = 0
+    share: int = 0
+    permits: int = 0
+    waiting: int = 0
+    call_s: float = 0.0
+    pause_s: float = 0.0
+    keys: tuple[bytes, ...] = ()
+    held: tuple[bytes, ...] = ()
+    results: tuple[Result, ...] = ()
+    is_draining: bool = False
+    is_stuck: bool = False
+    is_last: bool = False
+
+
+class Claim(enum.IntEnum):
+    """What a task shall do about a key."""
+
+    WAIT = 0
+    CALL = 1
+    KNOWN = 2
+
+
+class CallGrant(Message, frozen=True, array_like=True):
+    """The response to a CallRequest, whose results are stored now. Times count from its making.
+
+    Attributes:
+        share: How many calls the task may have in flight.
+        permits: How many further calls it may begin: from `first_s` on, one every `interval_s`.
+        is_paused: Whether the permits that it has are void.
+        is_spent: Whether `max_calls` is used up.
+        is_lost: Whether the job has given the attempt up.
+        claims: A `Claim` for each of the request's `keys`.
+        values: One for each that is KNOWN.
+        store_in_s: When all tasks send their next results, which then share a write.
+        age_s: How long the coordinator has had the request.
+    """
+
+    share: int = 0
+    permits: int = 0
+    first_s: float = 0.0
+    interval_s: float = 0.0
+    is_paused: bool = False
+    is_spent: bool = False
+    is_lost: bool = False
+    claims: bytes = b""
+    values: tuple[bytes, ...] = ()
+    store_in_s: float = 0.0
+    age_s: float = 0.0
+
+
+class CallResponse(Message, frozen=True, array_like=True):
+    """What a coordinator sends; without a grant the task is to ask again."""
+
+    grant: CallGrant | None = None

@@ -1,0 +1,69 @@
+"""The options that put limits on the calls of one function, and their checks."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from peerdisco.spec import amounts
+from peerdisco.spec.amounts import BadOption
+from peerdisco.spec.option_checks import boolean
+from peerdisco_common.urls import TAG
+
+CALL_OPTIONS = ("concurrency", "rate", "remember", "max_calls", "accept_remembered")
+CONCURRENCY = 100
+"""That of an `async def`, unless the job says otherwise."""
+CONCURRENCY_MAX = 100_000
+
+_UNITS_S = {
+    **dict.fromkeys(("s", "sec", "second"), 1),
+    **dict.fromkeys(("m", "min", "minute"), 60),
+    **dict.fromkeys(("h", "hr", "hour"), 3600),
+    **dict.fromkeys(("d", "day"), 86_400),
+}
+_RATE = re.compile(r"([0-9_.]+)\s*(?:/|\sper\s)\s*([0-9.]*)\s*([a-z]+)")
+_NAME = re.compile(r"[A-Za-z0-9_\-@:]{1,255}")
+
+
+def checked_limits(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Those of the options that are set, as fields of `CallLimits`. Raises BadOption."""
+    fields: dict[str, Any] = {}
+    for name, most in (("concurrency", CONCURRENCY_MAX), ("max_calls", amounts.COUNT_MAX >> 1)):
+        if (value := given.get(name)) is not None:
+            fields[name] = int(amounts.integer(name, value, 1, most))
+    if (rate := given.get("rate")) is not None:
+        fields["rate"] = _per_second(rate)
+    if (tag := given.get("remember")) is not None:
+        fields["remember"] = _tag(tag)
+    if (accepts := given.get("accept_remembered")) is not None and boolean(
+        "accept_remembered", accepts
+    ):
+        if tag is None:
+            raise BadOption("accept_remembered is for the results of remember=NAME: pass that too")
+        fields["accepts_old"] = True
+    return fields
+
+
+def _per_second(rate: Any) -> float:
+    if isinstance(rate, str) and (found := _RATE.fullmatch(rate.strip().lower())):
+        calls, count, unit = found.groups()
+        unit = unit.removesuffix("s") if len(unit) > len("ms") else unit
+        with suppress(KeyError, ValueError, ZeroDivisionError):
+            if 0 < (per_second := float(calls) / (float(count or 1) * _UNITS_S[unit])) < math.inf:
+                return per_second
+    raise BadOption(
+        "rate must be a number of calls and a time, such as '20/s', '500/min', '100/15min', "
+        f"'1000/h' or '5000/day'; got {rate!r:.100}"
+    )
+
+
+def _tag(name: Any) -> str:
+    if not (isinstance(name, str) and _NAME.fullmatch(name.removeprefix(TAG))):
+        raise BadOption(
+            "remember must be the name of a tag, of 1-255 characters from A-Z a-z 0-9 _ - @ : "
+            f"such as 'labels'; got {name!r:.100}"
+        )
+    return name.removeprefix(TAG)

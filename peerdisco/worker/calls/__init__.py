@@ -1,0 +1,1 @@
+"""Calls with limits, in a task. Start with `caller.py`."""

@@ -1,0 +1,98 @@
+"""`Caller`: makes a task's calls of one function, many at once and within the job's limits.
+
+The task's own thread adds items and takes results, in order. Everything else happens on the
+process's event loop (`dispatcher.py`), so calls go on and results are stored while that thread is
+busy with other steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+
+from peerdisco.functions.counters import increment_counter
+from peerdisco.spec.call_limits import ASK_S, CallLimits
+from peerdisco.worker.calls.call import Call, Callee
+from peerdisco.worker.calls.dispatcher import Dispatcher
+
+AHEAD_MAX = 1024
+"""How many items wait for their call, beside one for each call in flight."""
+HELD_BYTES_MAX = 64 << 20
+"""The size of the items and results that a task holds, beside those of calls in flight."""
+
+
+class Caller:
+    """The calls of one function in one task.
+
+    Args:
+        wanted: The task is expected to need no more results than this; 0 if it needs all.
+        slice_s: Unless 0, only the first items need a result: those begun within this time.
+    """
+
+    def __init__(
+        self, callee: Callee, limits: CallLimits, *, wanted: int = 0, slice_s: float = 0.0
+    ) -> None:
+        self._callee, self._wanted = callee, wanted
+        self._dispatcher = Dispatcher(callee, limits, slice_s)
+        self._added = self._taken = self._held_bytes = 0
+        callee.host.start(self._dispatcher.run())
+
+    def results(self, items: Iterable[Call]) -> Iterator[Call | None]:
+        """Yield the items when they are done, in order, and None after each wait."""
+        dispatcher, unread = self._dispatcher, iter(items)
+        is_reading = True
+        while True:
+            dispatcher.news.clear()
+            is_over = dispatcher.is_over
+            while dispatcher.window.done:
+                yield self._take(dispatcher.window.done.popleft())
+            if is_over:
+                break
+            if is_reading and self._has_room():
+                is_reading = self._add(next(unread, None))
+            else:
+                dispatcher.news.wait(ASK_S)
+                yield None
+        if dispatcher.failure is not None:
+            raise dispatcher.failure
+
+    def closing(self) -> Generator[None]:
+        """Begin no further call, and wait until all that was paid for is stored."""
+        dispatcher = self._dispatcher
+        if not dispatcher.is_over:
+            self._callee.host.soon(dispatcher.abandon)
+        while not dispatcher.is_over:
+            dispatcher.news.wait(ASK_S)
+            dispatcher.news.clear()
+            yield
+
+    def cut(self) -> None:
+        """End the slice now."""
+        self._dispatcher.cut()
+
+    def _has_room(self) -> bool:
+        window, share = self._dispatcher.window, self._dispatcher.permits.share
+        held = self._added - self._taken
+        if window.has_all or (self._wanted and held >= self._still_wanted()):
+            return False
+        is_small = self._held_bytes + window.result_bytes < HELD_BYTES_MAX
+        return held <= share or (is_small and self._added - window.begun < AHEAD_MAX + share)
+
+    def _still_wanted(self) -> int:
+        """Beyond the wanted results, as after a filter, ever more items are begun at once."""
+        return max(1, abs(self._wanted - self._taken))
+
+    def _add(self, call: Call | None) -> bool:
+        if call is not None:
+            if not call.is_done:
+                self._callee.prepare(call)
+            self._added += 1
+            self._held_bytes += call.size
+        self._dispatcher.offer(call)
+        return call is not None
+
+    def _take(self, call: Call) -> Call:
+        self._taken += 1
+        self._held_bytes -= call.size
+        for name, count in call.counters:
+            increment_counter(name, count)
+        return call

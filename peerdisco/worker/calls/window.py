@@ -1,0 +1,148 @@
+"""`Window`: the items that a task has begun to work on, in their order. Pure.
+
+An item is *unclaimed* until the coordinator has said that nobody has its result or is asking for
+it; without `remember` it is *ready* at once. From its first try on it is *paid* for. Of items with
+equal keys only the first takes these steps, and the others get its outcome.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Sequence
+
+from peerdisco.dataflow.remembered import Pickled
+from peerdisco.spec.call_limits import CallGrant, Claim, Tally
+from peerdisco.worker.calls.call import Call
+
+
+class Window:
+    """The items of one task. Another thread may read the numbers, and take from `done`.
+
+    Attributes:
+        done: The items that have their outcome, as all before them have.
+        held: The keys that are called for, until their results are stored.
+        begun: How many items wait no longer for their first try.
+        result_bytes: The size of the results that wait for earlier ones.
+        has_all: Whether no further item is taken.
+        is_cut: Whether the last items were dropped.
+    """
+
+    def __init__(self) -> None:
+        self._items: deque[Call] = deque()
+        self._unclaimed: deque[Call] = deque()
+        self._first_of: dict[bytes, Call] = {}
+        self._has_result = False
+        self.ready: deque[Call] = deque()
+        self.done: deque[Call] = deque()
+        self.held: dict[bytes, None] = {}
+        self.counts: Counter[str] = Counter()
+        self.begun = self.result_bytes = 0
+        self.has_all = self.is_cut = False
+
+    @property
+    def tally(self) -> Tally:
+        return Tally(**self.counts)
+
+    @property
+    def waiting(self) -> int:
+        return len(self.ready) + len(self._unclaimed)
+
+    def waiting_items(self) -> list[Call]:
+        return [*self.ready, *self._unclaimed]
+
+    def add(self, call: Call) -> None:
+        self._items.append(call)
+        first = self._first_of.setdefault(call.key, call) if call.key else call
+        if first is call and not call.is_done:
+            (self._unclaimed if call.key else self.ready).append(call)
+            return
+        self.begun += 1
+        if call.is_done:
+            self.result_bytes += call.result_bytes
+            return
+        first.equals.append(call)
+        if first.is_done:
+            self._share_outcome(first)
+
+    def sort(self, asked: Sequence[Call], grant: CallGrant) -> None:
+        """Apply the coordinator's claims; some of the items may have begun since it was asked."""
+        claims, values = dict(zip(asked, grant.claims, strict=True)), iter(grant.values)
+        known = {call: next(values) for call, claim in claims.items() if claim == Claim.KNOWN}
+        waiting, self.ready, self._unclaimed = self.waiting_items(), deque(), deque()
+        for call in waiting:
+            if call in known:
+                call.error, call.pickled = None, Pickled.decoded(known[call])
+                call.counters = call.pickled.counters
+                self.begun += not call.tries
+                self.finish(call)
+                self.forget(call.key)
+            elif claims.get(call, Claim.CALL if call.tries else Claim.WAIT) == Claim.CALL:
+                self.ready.append(call)
+            else:
+                self._unclaimed.append(call)
+
+    def begin(self) -> Call:
+        """Take the first ready item for a try."""
+        call = self.ready.popleft()
+        self.begun += not call.tries
+        call.tries += 1
+        self.counts["made"] += 1
+        if call.key:
+            self.held[call.key] = None
+        return call
+
+    def retry(self, call: Call) -> None:
+        self.held.pop(call.key, None)
+        self.ready.appendleft(call)
+
+    def finish(self, call: Call) -> None:
+        """Note that an item has its outcome."""
+        call.is_done = True
+        self.result_bytes += call.result_bytes
+        if call.tries:
+            self.counts["failed" if call.has_failed else "returned"] += 1
+        self._share_outcome(call)
+
+    def _share_outcome(self, call: Call) -> None:
+        while call.equals:
+            equal = call.equals.pop()
+            equal.error, equal.pickled, equal.counters = call.error, call.pickled, call.counters
+            equal.is_failure = call.is_failure
+            self.finish(equal)
+
+    def forget(self, key: bytes) -> None:
+        """Leave later items with this key to the coordinator."""
+        self._first_of.pop(key, None)
+        self.held.pop(key, None)
+
+    def hand_over(self) -> None:
+        """Move the first items to `done`, as far as they are."""
+        while self._items and self._items[0].is_done:
+            call, self._has_result = self._items.popleft(), True
+            self.result_bytes -= call.result_bytes
+            if call.key and not call.tries:  # counted only now, since it might have been dropped
+                self.counts["failed" if call.has_failed else "remembered"] += 1
+            self.done.append(call)
+
+    def cut(self, *, may_call: bool) -> None:
+        """Drop the items after the last one that is paid for, unless no result would be left."""
+        self.hand_over()
+        if not (self._has_result or any(one.tries for one in self._items)):
+            return
+        self.has_all = self.is_cut = True
+        dropped: dict[Call, None] = {}
+        while self._items and not self._items[-1].tries:
+            dropped[self._items.pop()] = None
+        self.ready = deque(one for one in self.ready if one not in dropped)
+        self._unclaimed = deque(one for one in self._unclaimed if one not in dropped)
+        while self.ready and not may_call:
+            call = self.ready.popleft()
+            call.error = call.error or RuntimeError("the job has reached its max_calls")
+            self.finish(call)
+            self.forget(call.key)
+
+    def clear(self) -> None:
+        """Drop all items."""
+        self.has_all = True
+        for calls in (self._items, self._unclaimed, self.ready):
+            calls.clear()

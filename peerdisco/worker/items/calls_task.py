@@ -1,0 +1,95 @@
+"""The task for a batch of items whose calls have limits: it makes many at once (`calls/`)."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Generator, Iterator
+from functools import partial
+from typing import Any
+
+from peerdisco.items.blocks import Entry
+from peerdisco.spec.error_groups import FAILED_COMMAND
+from peerdisco.spec.running_task import RUNNING
+from peerdisco.spec.timing import Phase
+from peerdisco.worker.calls.call import Call, Callee
+from peerdisco.worker.calls.caller import Caller
+from peerdisco.worker.failure import add_note
+from peerdisco.worker.inputs.ranged_file import InputError
+from peerdisco.worker.items.results import ResultWriter
+from peerdisco.worker.items.taking import KeptResult
+from peerdisco.worker.items.task import RESULTS_BYTES_MAX, ItemsTask, Raised
+from peerdisco.worker.loading import BadFunctions
+
+SHARED_VARIABLES = (
+    "the items hold functions or classes that need different values of one global, but calls with "
+    "limits share their process at the same time: pass these values as arguments"
+)
+
+
+class CallsTask(ItemsTask):
+    """One attempt of a batch. It ends with the items that have begun within its slice."""
+
+    def _prepare(self) -> Any:
+        return self._loader.prepare(builds=False)
+
+    def _work(self, entries: Iterator[Any], results: ResultWriter) -> Generator[None]:
+        assert self._job_functions.spec is not None
+        limits, began = self._job_functions.spec.calls[0], self._clock.now()
+        callee = Callee(
+            self._function,
+            RUNNING.call_host(),
+            remembers=bool(limits.remember),
+            pickles=True,
+            timeout_s=self._assignment.timeout_s,
+            retries=self._retries,
+            retry_on=self._options.retry_on,
+        )
+        caller = Caller(callee, limits, slice_s=self._batch.slice_s)
+        for call in caller.results(map(self._call_of, entries)):
+            if call is None:
+                yield
+                continue
+            is_full = self._add_call(call, results)
+            if results.counts:
+                results.counted.append(tuple(results.counts.values()))
+            if is_full:
+                with Phase.STORING:
+                    results.flush()
+            if results.size >= RESULTS_BYTES_MAX:
+                caller.cut()
+            self._done, self.records_out = results.count, results.count - results.failures
+        self.work_s = self._clock.now() - began
+
+    def _call_of(self, entry: Entry | KeptResult) -> Call:
+        if isinstance(entry, tuple):
+            return Call(partial(tuple, entry))
+        if isinstance(entry, bytearray):
+            return Call(partial(pickle.loads, entry))
+        if isinstance(entry, KeptResult):
+            return Call(tuple, entry, is_done=True)
+        changes = self._job_functions.objects.changes
+        try:
+            function, arguments, _ = self._loader.call_in(entry)
+        except InputError:
+            raise
+        except Exception as error:
+            add_note(error, "The item cannot be unpickled on the node.")
+            return Call(tuple, is_done=True, error=error)
+        finally:
+            self._loader.restore()
+            self._loader.saved.clear()  # calls are under way, so nothing can be undone
+        if self._job_functions.objects.changes != changes:
+            raise BadFunctions(SHARED_VARIABLES)
+        own = None if function is self._function else function
+        return Call(partial(tuple, arguments), function=own, size=len(entry))
+
+    def _add_call(self, call: Call, results: ResultWriter) -> bool:
+        if call.error is not None:
+            return self._add_outcome(Raised(call.error), results)
+        if call.pickled is None:
+            return self._add_outcome(self._call(call.context), results)
+        is_full = results.add_pickled(call.pickled.data, call.pickled.classes)
+        if call.is_failure:
+            results.mark_failed()
+            self._note_error(self._batch.first + results.count - 1, FAILED_COMMAND)
+        return is_full
