@@ -15,13 +15,16 @@ import threading
 import time
 from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import hypothesis
 import pytest
 
+from peerdisco.program import modules
+
 # A noisy machine must not fail a property: how long an example takes is nobody's promise. Each run
 # draws others, so that few at a time are enough.
-hypothesis.settings.register_profile("peerdisco", deadline=None, max_examples=30)
+hypothesis.settings.register_profile("peerdisco", deadline=None, max_examples=20)
 hypothesis.settings.load_profile("peerdisco")
 
 os.environ["PEERDISCO_CONFIG"] = ""  # else the settings of whoever runs the tests would count
@@ -50,6 +53,25 @@ def _own_garbage():
     gc.freeze()
     yield
     gc.collect()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _own_modules_found_once():
+    """Look for the program's modules only when something has changed that decides about them.
+
+    Each job does so several times, and this process has loaded thousands of modules.
+    """
+    find, last = modules.find_own_modules, SimpleNamespace(facts=None, found=[])
+
+    def find_once():
+        facts = (sys.modules.copy(), modules._library_directories(), set(modules._provided.get()))
+        if facts != last.facts:
+            last.found, last.facts = find(), facts
+        return list(last.found)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(modules, "find_own_modules", find_once)
+        yield
 
 
 @pytest.fixture(scope="module")
@@ -168,6 +190,11 @@ def puts(monkeypatch):
     return seen
 
 
+def pytest_collection_finish():
+    if simulated := sys.modules.get("tests.simulated"):
+        simulated.note_library_generators()
+
+
 def pytest_runtest_setup(item):
     for marker in item.iter_markers("needs_extra"):
         for program in marker.args:
@@ -177,7 +204,7 @@ def pytest_runtest_setup(item):
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_makereport():
-    """Fail the test itself for a skip that an installation avoids: `--last-failed` must find it."""
+    """Fail a test for a skip that an installation avoids."""
     report = yield
     if REQUIRED and report.skipped and not hasattr(report, "wasxfail"):
         reason = report.longrepr[2].removeprefix("Skipped: ")

@@ -10,12 +10,25 @@ from aiohttp import web_app
 from peerdisco_sim.network import ambient
 from peerdisco_sim.world import world
 
+_library_generators = []
+_process = SimpleNamespace(simulates=False)
+
+
+def note_library_generators():
+    """Call before the first test: a world need not reseed the generators that tests leave behind.
+
+    Real nodes leave hundreds, and a world would save and restore each whenever it runs.
+    """
+    _library_generators.extend(ref() for ref in ambient._scan().generators)
+
 
 def bury():
     """Free what killed processes left open while a test held their world.
 
     Later, the complaints of their sessions and coroutines would fail another test.
     """
+    if not _process.simulates:  # xdist's controller, too, gets the hooks of each test's end
+        return
     web_app._cached_build_middleware.cache_clear()  # a thousand handlers, each with its whole node
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
@@ -29,13 +42,14 @@ def frozen_heap():
     A world freezes the heap when it begins, to hide older garbage, and unfreezes all of it when it
     ends. Here it collects that garbage instead.
     """
-    generators = [ref() for ref in ambient._scan().generators]
+    _process.simulates = True
     gc.freeze()
     changes = {
         "freeze": bury,
         "unfreeze": lambda: None,
-        "get_objects": lambda: [*generators, *gc.get_objects()],
+        "get_objects": lambda: [*_library_generators, *gc.get_objects()],
     }
+    ambient._Scan.modules = 0  # a world outside of this fixture may have scanned the whole heap
     with pytest.MonkeyPatch.context() as patch:
         for module in (ambient, world):
             patch.setattr(module, "gc", SimpleNamespace(**vars(gc) | changes))
