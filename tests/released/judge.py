@@ -8,7 +8,6 @@ A full run also fails if no test has passed, or if that file lists a test that d
 """
 
 import argparse
-import json
 import os
 import shutil
 import subprocess
@@ -51,9 +50,6 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
     parser.add_argument("--release", action="append", choices=RELEASES, help="only this one")
     parser.add_argument("--sample", action="store_true", help=f"only one test in {SAMPLE}")
-    parser.add_argument(
-        "--flaky", type=Path, help="try once more what fails; add it to this file if it passes then"
-    )
     chosen, options = parser.parse_known_args()
     failed = False
     for version in chosen.release or RELEASES:
@@ -65,23 +61,8 @@ def main():
             command = [sys.executable, "-m", "pytest", "-p", __spec__.name, f"--release={version}"]
             command += ["--sample"] * chosen.sample + options
             status = subprocess.run(command, cwd=stage, check=False).returncode
-            if chosen.flaky and status == pytest.ExitCode.TESTS_FAILED:
-                status = try_again(command, stage, f"test-releases {version}", chosen.flaky)
             failed |= status not in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED)
     return int(failed)
-
-
-def try_again(command, stage, label, flaky):
-    """Run the tests that have failed, and return pytest's status."""
-    record = stage / ".pytest_cache/v/cache/lastfailed"
-    names = json.loads(record.read_text(encoding="utf-8")) if record.exists() else {}
-    if not names:  # no test is to blame
-        return pytest.ExitCode.TESTS_FAILED
-    if subprocess.run([*command, "--last-failed"], cwd=stage, check=False).returncode:
-        return pytest.ExitCode.TESTS_FAILED
-    with flaky.open("a", encoding="utf-8") as file:
-        file.writelines(f"{label} {name}\n" for name in names)
-    return pytest.ExitCode.OK
 
 
 def set_up(released, stage):
