@@ -1,8 +1,9 @@
 # One command for each habit. Every target makes its own virtual environment when there is none,
 # and adds what it needs to one that is there.
 #   make demo             the main job on three real daemons, one of which is killed
-#   make test             enough to trust a change: all but the slow tests, and the kept schedules
-#   make test-all         also what is slow by nature: browser, sshd, MinIO, Azurite, storms, crash points
+#   make test             enough to trust a change: all but the slow tests
+#   make test-all         also what is slow by nature: browser, sshd, MinIO, Azurite, rolling upgrades,
+#                         most losses of real nodes, crash points, storms and the kept schedules
 #   make test-fast        only the tests that start no daemon
 #   make test-releases    the tests of earlier releases, against this code; ARGS=--sample for a few
 #   make test-deployments the Dockerfile under buildah, real Slurm, a bare host; as root on Debian
@@ -46,9 +47,8 @@ export PYTHONDONTWRITEBYTECODE =
 demo: $(STAMP)
 	@$(BIN)/peerdisco demo $(ARGS)
 
-test: $(DATA_STAMP) $(AXE_STAMP)
+test: $(DATA_STAMP)
 	$(PYTEST) -m "not slow" $(ARGS)
-	$(if $(ARGS),,@$(MAKE) --no-print-directory corpus)
 
 test-all: $(DATA_STAMP) $(AXE_STAMP) $(MINIO_STAMP) $(AZURITE_STAMP)
 	$(PYTEST) $(ARGS)

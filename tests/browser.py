@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 AXE = Path(sys.prefix, "node_modules/axe-core/axe.min.js")
-"""`make test` installs it."""
+"""`make test-all` installs it."""
 WCAG = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa"]
 TIMEOUT_S = 60.0
 FRUGAL = (

@@ -393,7 +393,7 @@ def storm(world, seed):
     return story
 
 
-@pytest.mark.parametrize("seed", [0, 1])
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.slow)])
 def test_no_storm_loses_or_revives_a_value(world, seed):
     story = storm(world, seed)
     assert [] == story.wrong

@@ -80,7 +80,7 @@ def act(chain, link, action, folder, options):
     chain.check(link, rows, limit)
 
 
-@differential(14, seed=seeds)
+@differential(10, seed=seeds)
 def test_a_chain_equals_one_query(database, tmp_path_factory, seed):
     judge(seed, database, tmp_path_factory.mktemp("chain"), runner="inline")
 

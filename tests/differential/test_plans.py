@@ -20,6 +20,8 @@ from peerdisco.dataset.plan import join_order, joins, rules  # noqa: E402
 from tests.differential.chains import Chain  # noqa: E402
 from tests.differential.test_datasets import act, reported  # noqa: E402
 
+pytestmark = pytest.mark.slow
+
 seeds = st.integers(0, 1 << 32 if MINUTES else 3)
 
 

@@ -10,6 +10,8 @@ pytest.importorskip("duckdb")
 from peerdisco import read
 from tests.differential import retail_questions
 
+pytestmark = pytest.mark.slow
+
 HERE = {"runner": "inline", "partitions": 3}
 _MEASURE = "any_of(100000) / 64"
 

@@ -31,6 +31,7 @@ print(read("tag://earlier", peer=peer).group_by().agg(n="sum(n)").take(1), table
 """
 
 
+@pytest.mark.slow
 def test_datasets_of_the_last_release_run_on_an_upgraded_node(tmp_path):
     try:
         released = take_out(RELEASES["0.4.0"].commit, tmp_path / "released")

@@ -33,11 +33,12 @@ except AssertionError:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("release", "kind", "reason"),
     [
         ("0.3.0", "job", "before an upgrade"),
-        pytest.param("0.4.0", "query", "planned by 0.4.0", marks=pytest.mark.slow),
+        ("0.4.0", "query", "planned by 0.4.0"),
     ],
 )
 def test_resume_says_why_it_keeps_nothing(tmp_path, release, kind, reason):

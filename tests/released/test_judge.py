@@ -8,6 +8,8 @@ import pytest
 
 from tests.released.nodes import ROOT
 
+pytestmark = pytest.mark.slow
+
 PLUGIN = """
 from pathlib import Path
 from tests.released import judge

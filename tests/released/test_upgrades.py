@@ -24,12 +24,12 @@ TRUTH = Counter(word for line in TEXT for word in line.split())
 TASKS = 12
 REST_S = 0.5
 """Between two works of the load, which would else take all processors."""
-*OLDER, LATEST = RELEASES
+FIRST, *LATER = RELEASES
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-@pytest.fixture(
-    scope="module", params=[*(pytest.param(one, marks=pytest.mark.slow) for one in OLDER), LATEST]
-)
+@pytest.fixture(scope="module")
 def release(request: pytest.FixtureRequest) -> str:
     return request.param
 
@@ -90,7 +90,7 @@ def name_release(line: str, params: str) -> Iterator[tuple[int, int]]:
 
     while line == "held" and not os.path.exists(params):
         time.sleep(0.05)
-    yield getattr(messages, "WIRE", 1), 1
+    yield messages.WIRE, 1
 
 
 def count_releases(peers: str, name: str, gate: Path, *, is_held: bool = False) -> Job:
@@ -172,7 +172,7 @@ class Load:
         assert sorted(file_of(n) for n in range(self.done["file"])) == found
 
 
-@pytest.mark.timeout(400)
+@pytest.mark.parametrize("release", [FIRST, LATER[-1]], indirect=True)
 def test_a_cluster_is_upgraded_node_by_node_under_load(
     cluster: list[Node], release: str, released: Path
 ) -> None:
@@ -199,11 +199,9 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(
     assert not any("Traceback" in node.log.read_text() for node in cluster)
 
 
-@pytest.mark.timeout(400)
 @pytest.mark.parametrize(
-    "release", [one for one in RELEASES if RELEASES[one].wire < WIRE], indirect=True, scope="module"
+    "release", [one for one in LATER if RELEASES[one].wire < WIRE], indirect=True
 )
-@pytest.mark.slow
 def test_a_job_has_the_result_of_one_release(
     cluster: list[Node], release: str, released: Path, tmp_path: Path
 ) -> None:

@@ -17,6 +17,8 @@ from peerdisco_sim.campaign.result import Result
 from peerdisco_sim.campaign.runner import Run, differing
 from peerdisco_sim.run.schedule import Fault, Schedule, read_schedule
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -24,7 +26,6 @@ def simulate(*arguments):
     return CliRunner().invoke(cli.simulate, arguments, catch_exceptions=False)
 
 
-@pytest.mark.slow
 def test_forked_plays_and_fresh_interpreters_give_the_same_digests():
     """Under different hash seeds; what a fork inherits must not show."""
     options = "--swarm --seeds 1 --duration 4 --nodes 3 --repeat 1 --jobs 2 --json"
@@ -105,7 +106,6 @@ def test_a_digest_that_differs_elsewhere_is_named_with_the_line_that_replays_it(
     assert "replay: PYTHONHASHSEED=1729 peerdisco simulate run --swarm --seed 2  #" in line
 
 
-@pytest.mark.slow
 def test_an_installed_package_has_every_schedule_that_is_kept(tmp_path):
     build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(tmp_path)]
     subprocess.run(build, cwd=ROOT, check=True, capture_output=True)

@@ -60,6 +60,8 @@ from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.processes import SimProcess
 from peerdisco_sim.world.world import World
 
+pytestmark = pytest.mark.slow
+
 
 def violations(*kinds, faults=(), duration_s=3.0):
     """The rules that complain about a short run of a small cluster."""
@@ -456,7 +458,6 @@ def test_all_checkers_take_part_unless_told_otherwise():
     assert [CHECKERS[name]().name for name in CHECKERS] == list(CHECKERS)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "schedule", list(sweep(5, first=43, last=82, every=39)), ids=lambda each: each.why
 )

@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 import cbor2
+import pytest
 
 from peerdisco.messages import WIRE
 from peerdisco_common.codec import decode, encode
@@ -15,6 +16,8 @@ from peerdisco_election.messages import Envelope, Frame, VoteResponse
 from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.run.schedule import Fault, Place, Schedule, Value, WorkloadSpec
 from peerdisco_sim.workloads.churn import speak_next_version
+
+pytestmark = pytest.mark.slow
 
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 

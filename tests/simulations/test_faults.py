@@ -14,6 +14,8 @@ from peerdisco_sim.run.faults import FAULTS
 from peerdisco_sim.run.schedule import Fault, Schedule, Value, WorkloadSpec
 from peerdisco_sim.run.targets import SELECTORS
 
+pytestmark = pytest.mark.slow
+
 NEEDS_WORK = (*(kind for kind in FAULTS if kind.startswith("worker_")), "bit_rot", "reclaim")
 ELSEWHERE = ("kill", "power_cut", "partition", "pause", "disk_loss", "clock_jump")
 """Other tests see these happen."""

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from peerdisco_sim.network.network import LAN
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.injector import Injector
 from peerdisco_sim.run.schedule import Fault, Place, Schedule
 from peerdisco_sim.world.world import World
+
+pytestmark = pytest.mark.slow
 
 NAMES = [f"n{number}" for number in range(1, 8)]
 HALVES = [Fault(0.2 * number, "clock_jump", "half") for number in range(1, 9)]

@@ -153,6 +153,7 @@ def test_a_third_copy_follows_within_seconds_although_the_writer_has_died(world)
     large.until(lambda: third in large.holders(blob), 5.0)
 
 
+@pytest.mark.slow
 def test_the_status_names_a_blob_with_two_copies_and_then_its_loss(world):
     large = Large(world, 7)
     large.until_it_can_lose(2)
@@ -169,6 +170,7 @@ def test_the_status_names_a_blob_with_two_copies_and_then_its_loss(world):
     large.until(lambda: (large.verdict.level, large.verdict.can_lose) == (Level.GOOD, 2), 60.0)
 
 
+@pytest.mark.slow
 def test_a_lost_blob_is_named_after_the_healing_and_a_restart_of_its_finder(world):
     large = Large(world, 7)
     large.until_it_can_lose(2)
@@ -182,6 +184,7 @@ def test_a_lost_blob_is_named_after_the_healing_and_a_restart_of_its_finder(worl
     large.until(lambda: large.verdict.level is Level.GOOD, 45.0)
 
 
+@pytest.mark.slow
 def test_replica_sets_do_not_shrink_over_deaths_that_gossip_has_not_noticed(world):
     large = Large(world, 7)
     blobs = large.fill()
@@ -193,6 +196,7 @@ def test_replica_sets_do_not_shrink_over_deaths_that_gossip_has_not_noticed(worl
     large.check(blobs)
 
 
+@pytest.mark.slow
 def test_a_job_of_five_voters_heals_among_four_nodes(world):
     large = Large(world, 6)
     large.request(5)
@@ -221,6 +225,7 @@ def test_one_command_turns_it_on_and_off_and_running_jobs_follow(world):
     large.check(blobs)
 
 
+@pytest.mark.slow
 def test_an_upgrade_ends_with_five_replicas_although_a_node_dies_in_the_move(world):
     large = Large(world, 8, old=["n8"])
     blobs = large.fill()
@@ -239,6 +244,7 @@ def test_an_upgrade_ends_with_five_replicas_although_a_node_dies_in_the_move(wor
     large.check(blobs)
 
 
+@pytest.mark.slow
 def test_a_zone_that_holds_most_nodes_may_be_lost(world):
     large = Large(world, 9, "aaaaabbcc")
     blobs = large.fill(8)

@@ -1,6 +1,7 @@
 """Measuring mode: busy event loops take time, and a recording repeats them."""
 
 import msgspec
+import pytest
 from click.testing import CliRunner
 
 from peerdisco_sim.cli import simulate
@@ -9,6 +10,8 @@ from peerdisco_sim.measure.big_job import Plan, Recording, measure
 from peerdisco_sim.measure.meter import Meter
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.world import World
+
+pytestmark = pytest.mark.slow
 
 SMALL = Plan(nodes=5, slots=2, tasks=40, task_s=0.2, killed=1, killed_at=0.5)
 

@@ -108,6 +108,7 @@ def test_deleted_outputs_are_made_again_when_a_node_dies(world):
     assert disks.numbers() == NUMBERS
 
 
+@pytest.mark.slow
 def test_a_reader_gets_deleted_outputs_and_then_they_stay(world):
     disks = Disks(world, 10 * MB, stages=8)
     disks.until(said("the outputs of s0 are deleted"))

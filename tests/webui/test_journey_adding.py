@@ -13,7 +13,11 @@ from peerdisco.host.own_client import CLIENT_PATH
 from tests.browser import Browser
 from tests.ssh_hosts import QUICK, network, until
 
-pytestmark = [pytest.mark.timeout(600), pytest.mark.needs_extra("chromium", "curl")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(600),
+    pytest.mark.needs_extra("chromium", "curl"),
+]
 
 URL = "https://10.77.0.1:8989"
 LINES = "document.querySelector('#by-lines .lines code').textContent"
@@ -63,7 +67,6 @@ def add(browser, name):
 
 
 def test_a_machine_is_added_by_its_name(net, remote):
-    """Not marked as slow: it stands for all tests of the browser and of deployments."""
     host = net.add_host(known=False)
     remote.visit(f"{URL}/")
     remote.click("Add a machine")
@@ -85,7 +88,6 @@ def test_a_machine_is_added_by_its_name(net, remote):
     assert remote.script("document.querySelectorAll('.steps [data-state=done]').length") == 4
 
 
-@pytest.mark.slow
 def test_a_machine_without_an_index_is_added_by_the_lines(net, remote):
     host = net.add_host()
     remote.visit(f"{URL}/nodes/add")
@@ -104,7 +106,6 @@ def test_a_machine_without_an_index_is_added_by_the_lines(net, remote):
     assert "peerdisco" in host.run("/srv/root/.local/bin/peerdisco", "version").stdout
 
 
-@pytest.mark.slow
 def test_the_browser_saves_the_installer_of_a_node_on_loopback(
     whole_node, browser, tmp_path, monkeypatch
 ):

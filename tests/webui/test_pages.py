@@ -317,8 +317,8 @@ def test_templates_refer_only_to_existing_fields():
 
 
 @pytest.mark.needs_extra("chromium")
-@pytest.mark.slow
 async def test_a_page_that_cannot_be_refreshed_says_why(jobs, web, tmp_path):
+    """Not marked as slow: it shows that the pages' scripts run at all."""
     assert web._base_url is not None
     jobs.add("gone", JobState.ACTIVE)
     browser = await asyncio.create_subprocess_exec(

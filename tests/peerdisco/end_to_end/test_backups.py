@@ -128,6 +128,7 @@ Backups(sys.argv[1]).create(sys.argv[2], peer=sys.argv[3], progress=progress)
 """
 
 
+@pytest.mark.slow
 def test_a_killed_backup_harms_no_other(files, own, backups, three, tmp_path, monkeypatch):
     push(files, own + "a", b"first")
     first = backups.create(own + "*", peer=files.cluster)

@@ -3,10 +3,13 @@
 import shutil
 import time
 
+import pytest
+
 from peerdisco.demo.nodes import join_token_of
 from peerdisco_gossip.duplicates import KNOWN_S
 
 
+@pytest.mark.slow
 def test_the_copy_stops_and_the_cluster_keeps_the_original(nodes, peerdisco, until):
     first = nodes("first")
     original = nodes("original", join=join_token_of(first))

@@ -61,6 +61,7 @@ def small_disk(nodes):
         subprocess.run([umount, str(root)], check=True)
 
 
+@pytest.mark.slow
 def test_a_full_disk_loses_no_acknowledged_data(
     small_disk, nodes, connect_to, until, peerdisco, tmp_path
 ):

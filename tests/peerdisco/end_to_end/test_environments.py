@@ -69,6 +69,7 @@ def built(node):
     return sorted(node.root.glob("environments/built/*"))
 
 
+@pytest.mark.slow
 def test_two_versions_at_once_each_built_once_for_all_slots(nodes, connect_to, tmp_path):
     node = nodes("wide", "--slots", "8")
     cluster = connect_to(node)
@@ -193,6 +194,7 @@ def test_an_environment_beyond_the_size_goes_when_no_job_uses_it(
     until(lambda: not (node.root / "environments/cache").exists(), "the cache is removed")
 
 
+@pytest.mark.slow
 def test_a_node_without_environments_leaves_jobs_to_one_that_keeps_its_own(nodes, connect_to):
     """The other one needs it again after a restart, for temporary results that are lost."""
     off = nodes("off", "--no-environments")

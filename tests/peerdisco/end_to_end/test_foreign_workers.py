@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from peerdisco import Job, result_iterator
 from peerdisco.client.results import records_or_lines
 from tests.peerdisco.end_to_end.conftest import forked_daemons
@@ -10,6 +12,7 @@ EXAMPLE = Path(__file__).parents[3] / "examples/workers/wordcount.sh"
 TEXTS = 9
 
 
+@pytest.mark.slow
 def test_a_node_dies_under_foreign_workers(tmp_path, connect_to, until):
     slow = tmp_path / "slow.sh"
     slow.write_text(EXAMPLE.read_text().replace("case $stage in", "sleep 0.5\ncase $stage in", 1))

@@ -18,6 +18,7 @@ def halves(line, params):
     yield line[:8], line[8:]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="counts the bytes that processes write")
 def test_movers_carry_a_job_and_end_with_their_daemon(tmp_path):
     draws = random.Random(1)

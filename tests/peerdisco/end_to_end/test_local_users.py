@@ -185,6 +185,7 @@ def test_an_upgrade_excludes_no_user_and_the_page_says_so(nodes: Nodes, tmp_path
     assert "<code>--no-trust-local-users</code>" in page(node)
 
 
+@pytest.mark.slow
 @needs_root
 def test_a_new_secret_revokes_all_tokens_and_keeps_all_data(
     peerdisco: CommandLine, tmp_path: Path

@@ -102,6 +102,7 @@ def test_a_crash_and_a_timeout_cost_only_their_items(cluster):
     results.purge()
 
 
+@pytest.mark.slow
 def test_the_node_that_leads_a_map_and_serves_its_program_may_die(tmp_path, connect_to):
     gate = tmp_path / "go"
 

@@ -17,7 +17,7 @@ from peerdisco.demo.nodes import HOST, DaemonProcess
 from peerdisco.host.free_ports import free_ports
 from tests.peerdisco.end_to_end.conftest import CommandLine, Nodes, wait_until
 
-pytestmark = pytest.mark.needs_extra("prometheus", "promtool")
+pytestmark = [pytest.mark.slow, pytest.mark.needs_extra("prometheus", "promtool")]
 
 ROOT = Path(__file__).parents[3]
 MANUAL = (ROOT / "docs/monitoring.md").read_text()

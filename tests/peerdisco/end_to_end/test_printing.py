@@ -3,6 +3,8 @@
 import os
 import time
 
+import pytest
+
 from peerdisco import Job
 
 
@@ -42,6 +44,7 @@ def test_each_printed_line_is_one_event_in_order(cluster):
     assert all(lines.index(f"begin {one}") < lines.index(f"end {one}") for one in "ab")
 
 
+@pytest.mark.slow
 def test_printed_lines_survive_the_loss_of_their_node(nodes, connect_to, until, tmp_path):
     from peerdisco.demo.nodes import join_token_of
 

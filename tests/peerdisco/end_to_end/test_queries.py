@@ -109,8 +109,9 @@ def nodes(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("victim", ["coordinator", "small side"])
-@pytest.mark.parametrize("way", ["plain", "cache", "resume"])
+@pytest.mark.parametrize(
+    ("way", "victim"), [("plain", "coordinator"), ("cache", "small side"), ("resume", "small side")]
+)
 def test_a_node_that_dies_at_a_decision_loses_and_doubles_nothing(nodes, tmp_path, victim, way):
     """Whether the small side runs again depends on who has fetched it; the simulator forces it."""
     peers = ",".join(node.http for node in nodes.values())

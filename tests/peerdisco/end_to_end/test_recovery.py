@@ -2,6 +2,8 @@
 
 import time
 
+import pytest
+
 from peerdisco import Job, result_iterator
 from tests.peerdisco.end_to_end.conftest import forked_daemons
 
@@ -18,6 +20,7 @@ def total(records, params):
     yield "total", sum(one for _, one in records)
 
 
+@pytest.mark.slow
 def test_a_job_continues_after_the_recovery_of_its_group(tmp_path, peerdisco, connect_to, until):
     """Two of three voters are lost; the layout's group recovers by itself when they return."""
     gate = tmp_path / "go"

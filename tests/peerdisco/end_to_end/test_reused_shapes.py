@@ -64,9 +64,13 @@ SHAPES = {
     "by node": pipeline("group_node_label"),
     "side results": pipeline(last=with_side),
 }
+QUICK = ("auto", "temporary", "concurrent", "side results")
+"""Each shape takes six jobs."""
 
 
-@pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.parametrize(
+    "shape", [one if one in QUICK else pytest.param(one, marks=pytest.mark.slow) for one in SHAPES]
+)
 def test_a_job_with_other_inputs_equals_a_fresh_one(cluster, shape):
     if shape == "tables":
         pytest.importorskip("pyarrow")

@@ -101,6 +101,7 @@ def test_nodes_join_by_token_and_status_says_which_losses_they_survive(
     second.wait_ready(members=3)
 
 
+@pytest.mark.slow
 def test_a_member_starts_with_its_old_join_file_after_the_secret_has_changed(nodes, tmp_path):
     """Also before the node that the token names."""
     first = nodes("first")
@@ -185,6 +186,7 @@ def test_a_second_signal_stops_a_node_at_once(nodes):
     assert (node.root / "metadata" / "log.sqlite-wal").exists(), "it took its time to tidy up"
 
 
+@pytest.mark.slow
 def test_a_node_that_restarts_alone_finds_its_cluster_later(nodes, until):
     first = nodes("first")
     second = nodes("second", join=join_token_of(first))

@@ -15,6 +15,8 @@ from peerdisco import Job, result_iterator
 from peerdisco.client import Cluster
 from peerdisco.demo.nodes import DaemonProcess, join_token_of
 
+pytestmark = pytest.mark.slow
+
 Connect = Callable[[DaemonProcess], Cluster]
 WAIT_S = 60
 ALL = "<&- >&- 2>&-"

@@ -26,6 +26,7 @@ def count(records, params):
     yield Columns(records.to_arrow().group_by("n").aggregate([("n", "count")]))
 
 
+@pytest.mark.slow
 def test_outputs_that_are_lost_with_a_node_are_made_again(tmp_path, connect_to, until):
     with forked_daemons(tmp_path / "nodes", 3, ("--slots", "1")) as nodes:
         job = Job("tables", connect_to(nodes[0])).run(

@@ -1,5 +1,7 @@
 """Garbage collection, draining a node and lookups with real daemons and commands."""
 
+import pytest
+
 from peerdisco.client import DDFS
 from peerdisco.demo.nodes import join_token_of
 from tests.peerdisco.end_to_end.conftest import wait_until
@@ -24,6 +26,7 @@ def test_a_key_is_found_from_any_node(three, peerdisco):
     assert all(answer["told_by"] for answer in answers)
 
 
+@pytest.mark.slow
 def test_a_drained_node_moves_its_blobs_first_and_may_then_be_removed(nodes, peerdisco, connect_to):
     first = nodes("a")
     join = join_token_of(first)

@@ -187,6 +187,7 @@ def test_readers_learn_that_temporary_results_were_killed_or_purged(cluster, unt
     assert "it may have been purged" in reason()
 
 
+@pytest.mark.slow
 def test_a_reader_goes_on_where_it_was_when_the_node_of_an_output_dies(tmp_path, connect_to):
     """And a job that begins afterwards gets the temporary results of that node."""
 

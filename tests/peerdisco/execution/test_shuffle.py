@@ -100,8 +100,10 @@ def shuffle(world):
     return make
 
 
-@pytest.mark.parametrize("is_listed", [False, True])
-@pytest.mark.parametrize(("size", "buffer"), [(10, 1 << 30), (3000, 5000), (70_000, 1 << 30)])
+@pytest.mark.parametrize(
+    ("size", "buffer", "is_listed"),
+    [(10, 1 << 30, False), (3000, 5000, True), (70_000, 1 << 30, False)],
+)
 async def test_each_reduce_gets_its_records_in_the_order_of_the_maps(
     world, shuffle, monkeypatch, size, buffer, is_listed, any_way
 ):

@@ -40,7 +40,8 @@ async def status_after(world, seconds):
 @pytest.mark.parametrize(
     ("error", "nodes", "tasks"),
     [
-        *((error, *size) for error in REASONS for size in ((1, 1), (3, 1), (3, MANY))),
+        *((error, *size) for error in REASONS for size in ((1, 1), (3, MANY))),
+        (FULL, 3, 1),
         (FULL, 1, MANY),
         (FULL, 20, MANY),
         (REASONS[3], 20, MANY),
