@@ -64,6 +64,8 @@ APPENDS_SHARE = 0.08
 """The share of the seeds left after that whose first workload becomes `appends`."""
 COMMIT_HIT_EVERY_S = 4.0
 """The mean interval of the extra faults that hit the commits of `appends`."""
+LIMITED_SHARE = 0.08
+"""The share of the seeds left after that whose first workload becomes `limited`."""
 TOMBSTONES_SHARE = 0.08
 """The share of the seeds left after that whose work is replaced by `tombstones`."""
 ABSENT_SHARES = (0.45, 0.65)
@@ -72,7 +74,7 @@ CALM_FAULTS_EVERY = 5
 """Such a run keeps one in this many faults: forgetting needs all nodes."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
-    *("appends", "tombstones"),
+    *("appends", "limited", "tombstones"),
     *ITEM_JOBS,
 )
 """Workloads that are never drawn, and only replace others."""
@@ -296,6 +298,7 @@ def _permanent(
         ("dirty", DIRTY_SHARE, ("dirty",)),
         ("scans", SCANS_SHARE, ("scans",)),
         ("appends", APPENDS_SHARE, ("appends",)),
+        ("limited", LIMITED_SHARE, ("limited",)),
     ):
         if stream(seed, "swarm", name).random() < share and all(one in workloads for one in kinds):
             schedule = _with_first(schedule, kinds)

@@ -12,8 +12,8 @@ as an exception into a node's code.
     blobs        B1 B3 B4 B6 B9; B2 is checked by all clients that read a blob
     fullness     B9, that a full node stays readable
     lookups      B7
-    jobs         F1 J2 J3 J4 J5 J6 J7 J8 J9, R7 of jobs; J1, and J12 J13 J14 of items, by the
-                 workloads, which know the results
+    jobs         F1 J2 J3 J4 J5 J6 J7 J8 J9, R7 of jobs; J1, J12 J13 J14 of items, and J17 J18 J19
+                 J20 of calls with limits, by the workloads, which know the results
     purges       J15
     resources    J10 J11
     ephemeral    E1 E2

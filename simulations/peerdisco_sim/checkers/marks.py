@@ -69,6 +69,10 @@ MARKS: Mapping[str, str] = {
     "items.resumed": "a map took over values of an earlier one",
     "items.refused": "a job took no more items",
     "items.idle_end": "an open job ended, since it had nothing to do",
+    "calls.remembered": "an item got a remembered result",
+    "calls.repeated": "a call was repeated, since its result was lost before it was stored",
+    "calls.refused": "a server refused a call with 429",
+    "calls.capped": "a job failed at its max_calls",
 }
 
 

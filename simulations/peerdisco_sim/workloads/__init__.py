@@ -20,6 +20,7 @@ paused       word counts while an operator pauses and resumes nodes
 mistake      jobs whose own code misbehaves
 map          jobs over items, which take time, raise, crash and share large values
 executor     such jobs that get further items while they run
+limited      maps whose calls have a rate or a cap, and whose results are remembered
 small_jobs   many at once, some killed or purged
 operator     nodes are drained, removed and added again
 churn        machines join, and daemons are stopped and restarted
@@ -43,6 +44,7 @@ from peerdisco_sim.workloads.dirty import DirtyWork
 from peerdisco_sim.workloads.intruder import IntruderWork
 from peerdisco_sim.workloads.items import ExecutorWork, MapWork
 from peerdisco_sim.workloads.libraries import LibrariesWork
+from peerdisco_sim.workloads.limited import LimitedWork
 from peerdisco_sim.workloads.operator import OperatorWork
 from peerdisco_sim.workloads.pauses import PausedWork
 from peerdisco_sim.workloads.programs import PROGRAMS, pipeline
@@ -79,6 +81,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "paused": PausedWork,
     "map": MapWork,
     "executor": ExecutorWork,
+    "limited": LimitedWork,
     "small_jobs": CrowdWork,
     "churn": ChurnWork,
     "upgrade": UpgradeWork,

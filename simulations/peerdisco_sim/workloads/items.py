@@ -26,6 +26,7 @@ from peerdisco.items.blocks import BlockMaker, CallMaker
 from peerdisco.items.parcels import Part
 from peerdisco.items.sharing import Sharer
 from peerdisco.messages import Block, RunOptions
+from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.job_options import checked
 from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, JobState, JobView, NewBlock, NewItems
 from peerdisco_common.rest.messages import Append
@@ -68,7 +69,7 @@ class ItemsWork(Work):
         super().__init__(name, params, DEFAULTS)
         self.marks: Counter[str] = Counter()
         self.tokens = (f"{name}{number}" for number in count())
-        self.jobs: list[_Job] = []
+        self.jobs: list[ItemJob] = []
 
     async def work(self) -> None:
         async with asyncio.TaskGroup() as group:
@@ -111,18 +112,18 @@ class MapWork(ItemsWork):
             program = dataclasses.replace(programs.word_count(draws), options=options)
             await JobRunner(self, client).run(name, program)
             return
-        job = _Job(self, client, draws)
+        job = ItemJob(self, client, draws)
         if not await job.submit(name, is_open=False):
             return
         await self._follow(job, draws)
-        new = _Job(self, client, draws)
+        new = ItemJob(self, client, draws)
         is_resumed = draws.random() < RESUME_CHANCE and await new.resume(f"{name}-resumed", job)
         await job.finish()  # may purge the old job, on which the new one must not depend
         if is_resumed:
             await self._follow(new, draws)
             await new.finish()
 
-    async def _follow(self, job: _Job, draws: Stream) -> None:
+    async def _follow(self, job: ItemJob, draws: Stream) -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(job.read())
             if draws.random() < KILL_CHANCE:
@@ -137,14 +138,14 @@ class ExecutorWork(ItemsWork):
         super().__init__("executor", params)
 
     async def one(self, client: Client, draws: Stream, name: str) -> None:
-        job = _Job(self, client, draws)
+        job = ItemJob(self, client, draws)
         if await job.submit(name, is_open=True):
             async with asyncio.TaskGroup() as group:
                 group.create_task(job.read())
                 await self._feed(job, draws)
             await job.finish()
 
-    async def _feed(self, job: _Job, draws: Stream) -> None:
+    async def _feed(self, job: ItemJob, draws: Stream) -> None:
         """Add items to an open job until it refuses, or end it by kill, idleness or close."""
         for _ in range(draws.randint(0, 6)):
             await self.pause(draws, draws.choice((0.02, 1.0)))
@@ -167,7 +168,7 @@ class ExecutorWork(ItemsWork):
                 self.wrong("J12 closed job took items", job.name)
 
 
-class _Job:
+class ItemJob:
     """One job, for the user who submits and reads it.
 
     Attributes:
@@ -179,6 +180,7 @@ class _Job:
     name: str
     rules: ItemRules
     items: list[Item]
+    limits: CallLimits | None = None
     _maker: BlockMaker
 
     def __init__(self, work: ItemsWork, client: Client, draws: Stream) -> None:
@@ -213,12 +215,12 @@ class _Job:
             parts = range(1 if is_open else draws.randint(1, 4))
             blocks = [block for _ in parts for block in self._pickle(is_open=is_open)]
             await self._upload()
-            self.pack = self._maker.pack(alias, blocks, temporary_tag=input_tag(alias))
+            self.pack = self._maker.pack(alias, blocks, self.limits, temporary_tag=input_tag(alias))
             return self.pack
 
         return await self._submit(name, pack)
 
-    async def resume(self, name: str, old: _Job) -> bool:
+    async def resume(self, name: str, old: ItemJob) -> bool:
         """Submit most items of an ended map, shuffled or not, with fixed and new ones."""
         draws = self._draws
         items = [
@@ -413,8 +415,11 @@ class _Job:
                 if not isinstance(result, Failure):
                     self.values[item.token] = None
                 # Workers map large values, and trust a copy that their node has read recently.
-                if not item.explains(result) and not (item.has_blob and has_rotted(events)):
+                if not (self._explains(item, result) or (item.has_blob and has_rotted(events))):
                     self._work.wrong("J1 wrong result", f"{self.name}: {result} for {item[:3]}")
+
+    def _explains(self, item: Item, result: Any) -> bool:
+        return item.explains(result)
 
     def _judge_end(self, view: JobView) -> None:
         self.rules.ended(view.state, view.items, view.items_done)

@@ -4,7 +4,8 @@ A worker is a `Service`: one request frame in, response frames out, synchronousl
 leaves after a modelled cost: a base, plus a cost per byte of the request and of the files that
 were read and written for it, plus the time that the job's functions `spend`. A worker can be
 killed, hang or crash, and it ends with its node's daemon. Between response and pipe nothing is
-lost: what was written before a kill can still be read, as from a real pipe.
+lost: what was written before a kill can still be read, as from a real pipe. Calls with
+limits run beside all that, on a `CallLoop`.
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ from typing import TYPE_CHECKING, Protocol
 
 from peerdisco.machine import MemoryLevel, PrintSink
 from peerdisco.spec.resources import Variables
+from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.messages import Progress, encode, waits_for_node
+from peerdisco_sim.world.call_loop import CallLoop
 from peerdisco_sim.world.files import SimFiles
 from peerdisco_sim.world.installation import portable, portable_response
 
@@ -185,7 +188,7 @@ class SimProcess:
     Attributes:
         request: The request frame that the worker is handling; empty while it is idle.
         response: The last response frame that the worker has sent for `request`.
-        spent_s: The process's clock, which only `spend` advances.
+        spent_s: The process's clock, which only `spend` and waits for calls advance.
         held_bytes: The memory that its code says it has.
         is_doomed: Whether it crashes instead of sending its next response.
     """
@@ -213,6 +216,8 @@ class SimProcess:
         self._status: asyncio.Future[int] = loop.create_future()
         self._changed = asyncio.Event()
         self._printed = _Printed()
+        self._call_loop: CallLoop | None = None
+        self._asking: asyncio.Future[bytes] | None = None
 
     # -- the interface -----------------------------------------------------------------------
 
@@ -223,6 +228,10 @@ class SimProcess:
     async def send(self, frame: bytes, output: PrintSink) -> None:
         self._check_alive()
         self._printed.output = output
+        if (asking := self._asking) is not None:
+            self._asking = None
+            asking.set_result(bytes(frame))
+            return
         self._inbox.append(bytes(frame))
         self._continue()
         while sum(map(len, self._inbox)) > _INBOX_BYTES_MAX and not self._status.done():
@@ -258,6 +267,7 @@ class SimProcess:
     def hang(self) -> None:
         """Stop responding, without ending."""
         self._hanging = True
+        self._stop_calls()
 
     def crash(self, status: int = -signal.SIGSEGV) -> None:
         self._printed.write(f"worker {self._pid} ended with status {status}\n")
@@ -289,6 +299,7 @@ class SimProcess:
             self.request = self._inbox[0]
         before, spent_before = self._files.traffic_bytes, self.spent_s
         _Computing.process = self
+        call_host, RUNNING.call_host = RUNNING.call_host, self._call_host
         printed = self._printed
         with (
             self.world.acting(self._processes.node),
@@ -302,7 +313,7 @@ class SimProcess:
                 self._end(1)
                 return
             finally:
-                _Computing.process = None
+                _Computing.process, RUNNING.call_host = None, call_host
         size = self._files.traffic_bytes - before + self._request_bytes
         self._request_bytes = 0
         delay = self._processes.duration(size) if response is not None else 0.0
@@ -353,6 +364,27 @@ class SimProcess:
         self._notify()
         self._continue()
 
+    # -- calls with limits -------------------------------------------------------------------
+
+    def _call_host(self) -> CallLoop:
+        self._call_loop = self._call_loop or CallLoop(self._processes.node, self._ask, self._idle)
+        return self._call_loop
+
+    async def _ask(self, frame: bytes) -> bytes:
+        await asyncio.sleep(self._processes.duration(len(frame)))
+        self._asking = asking = asyncio.get_running_loop().create_future()
+        self._outbox.append(frame)
+        self._notify()
+        response: bytes = await asking
+        return response
+
+    def _idle(self, seconds: float) -> None:
+        self.spent_s += seconds
+
+    def _stop_calls(self) -> None:
+        if self._call_loop is not None:
+            self._call_loop.bury()
+
     # -- ending ------------------------------------------------------------------------------
 
     def _end(self, status: int) -> None:
@@ -360,6 +392,7 @@ class SimProcess:
             return
         self._processes.running.pop(self._pid, None)
         self._files.revoke()
+        self._stop_calls()
         self._status.set_result(status)
         self._inbox.clear()
         responses, self._responses = self._responses, None

@@ -1,0 +1,136 @@
+"""Maps whose calls have a concurrency, a rate or a cap, and whose results may be remembered.
+
+Each user asks `provider.py` about new items and about those of earlier jobs. Users have no items in
+common, but may share the name of their results. `rules/calls.py` judges the calls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any
+
+from peerdisco.messages import Block
+from peerdisco.spec.call_limits import CallLimits
+from peerdisco_common.rest.jobs import JobState, JobView
+from peerdisco_sim.rules.calls import Job
+from peerdisco_sim.run.client import Client
+from peerdisco_sim.run.excuses import destroys_data
+from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.streams import Stream
+from peerdisco_sim.workloads.calls import Item
+from peerdisco_sim.workloads.items import ItemJob, ItemsWork
+from peerdisco_sim.workloads.provider import Provider, ask, draw_questions
+
+CONCURRENCIES = (0, 1, 3, 8, 40)
+RATES = (0.0, 0.0, 2.0, 10.0, 40.0)
+WORK_S = 6.0
+"""About how long the calls of a job take at most, beside its slow ones."""
+ITEMS_MAX = 120
+CAP_CHANCE, REMEMBER_CHANCE, KILL_CHANCE = 0.4, 0.75, 0.2
+CAPPED, RESULTS_LOST = "has reached max_calls", "are lost, and are asked again"
+
+
+class LimitedWork(ItemsWork):
+    """Users who run maps with limits, one after the other, and kill some."""
+
+    provider: Provider
+
+    def __init__(self, params: Mapping[str, Value]) -> None:
+        super().__init__("limited", params)
+        self._asked: dict[Client, list[Item]] = {}
+        self._has_lost_results = False
+
+    async def work(self) -> None:
+        self.provider = Provider(self.arena.world, self.wrong)
+        await super().work()
+
+    async def one(self, client: Client, draws: Stream, name: str) -> None:
+        job = _LimitedJob(self, client, draws, self._asked.setdefault(client, []))
+        if not await job.submit(name, is_open=False):
+            return
+        async with asyncio.TaskGroup() as group:
+            group.create_task(job.read())
+            if draws.random() < KILL_CHANCE:
+                await asyncio.sleep(draws.uniform(0.0, WORK_S))
+                await job.kill()
+        await job.finish()
+
+    def judge(self, job: Job, view: JobView, *, is_capped: bool) -> None:
+        """Check the calls of a job that has ended."""
+        job.has_lost |= view.state is not JobState.READY and not is_capped
+        if any(RESULTS_LOST in str(one) for one in view.warnings):
+            self._has_lost_results = destroys_data(self.arena.recorder.events)
+        self._check(job, is_capped=is_capped)
+        self.marks["calls.capped"] += is_capped
+        self.marks["calls.remembered"] += any(one.remembered for one in view.calls)
+        self.marks["calls.refused"] += any(one.refused for one in view.calls)
+
+    def verify(self) -> None:
+        """Check all jobs again, now that no call can be in flight any more."""
+        for job in self.jobs:
+            self._check(self.provider.jobs[job.name], is_capped=False)
+
+    def note_setbacks(self, job: Job) -> None:
+        notes = (event.data for event in self.arena.recorder.events if event.kind == "job")
+        job.has_lost |= any((one["job"], one["what"]) == (job.name, "setback") for one in notes)
+
+    def _check(self, job: Job, *, is_capped: bool) -> None:
+        self.note_setbacks(job)
+        self.provider.rules.job_ended(job, is_capped=is_capped)
+        if not self._has_lost_results:
+            self.marks["calls.repeated"] += self.provider.rules.check_bill(job)
+
+
+class _LimitedJob(ItemJob):
+    """One map, of a user who has `asked` about some items before."""
+
+    _work: LimitedWork
+
+    def __init__(self, work: LimitedWork, client: Client, draws: Stream, asked: list[Item]) -> None:
+        super().__init__(work, client, draws)
+        concurrency, rate = draws.choice(CONCURRENCIES), draws.choice(RATES)
+        count = int(min(ITEMS_MAX, WORK_S * min(rate or ITEMS_MAX, 3 * (concurrency or 1))))
+        old = draws.sample(asked, min(len(asked), draws.choice((0, count // 2, count))))
+        new = draw_questions(draws, work.tokens, draws.randint(1, count), min(concurrency, 3))
+        asked += new
+        items = self._drawn = old + new
+        items += draws.choices(items, k=draws.choice((0, 2, len(items))))
+        draws.shuffle(items)
+        most = draws.choice((len(new), len(items), draws.randint(1, 2 * len(items))))
+        spent, is_capped = draws.choice((0, 0, 1000)), draws.random() < CAP_CHANCE
+        name = draws.choice(("answers", "answers", "others"))
+        self.limits = CallLimits(
+            function="ask",
+            concurrency=concurrency,
+            rate=rate,
+            max_calls=(spent + most) * is_capped,
+            spent=spent * is_capped,
+            remember=name if draws.random() < REMEMBER_CHANCE else "",
+            code="ask",
+        )
+
+    def _pickle(self, *, is_open: bool) -> list[Block]:
+        """The next part of the items, which may be empty."""
+        assert self.limits is not None
+        assert not is_open
+        self._work.provider.jobs[self.name] = Job(self.name, self.limits)
+        items = self._drawn[len(self.items) :]
+        items = items[: self._draws.choice((len(items), 1 + len(items) // 2))]
+        self.items += items
+        return self._maker.of_items(ask, [tuple(item) for item in items]) if items else []
+
+    def _explains(self, item: Item, result: Any) -> bool:
+        provider = self._work.provider
+        job = provider.jobs[self.name]
+        if not provider.explains(job, item, result):
+            self._work.note_setbacks(job)
+        return provider.explains(job, item, result)
+
+    def _judge_end(self, view: JobView) -> None:
+        is_capped = view.error is not None and CAPPED in view.error.message
+        self._work.judge(self._work.provider.jobs[self.name], view, is_capped=is_capped)
+        if is_capped:
+            self.rules.ended(view.state, view.items, view.items_done)
+        else:
+            super()._judge_end(view)

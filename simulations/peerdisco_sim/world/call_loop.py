@@ -1,0 +1,102 @@
+"""`CallLoop`: the event loop of a simulated worker, on which it makes calls with limits.
+
+It is the worker's `CallHost`. As in a real process it is a loop of its own, so calls go on while
+the daemon is paused or the task's thread is busy, and stop for good with the process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from peerdisco.spec.call_limits import CallGrant, CallRequest, CallResponse
+from peerdisco.spec.running_task import RUNNING, TaskFacts
+from peerdisco.worker.messages import encode
+from peerdisco_common.codec import decode
+from peerdisco_sim.world.loop import NodeLoop
+
+if TYPE_CHECKING:
+    from peerdisco_sim.world.node import SimNode
+
+T = TypeVar("T")
+
+
+class CallLoop(NodeLoop):
+    """The loop of one worker process.
+
+    Args:
+        ask: Sends a frame to the node, and returns the response.
+        wait: Lets the task's thread wait for some seconds.
+
+    Attributes:
+        task: The task that has last begun to make calls.
+        on_grant: Called when that task gets a grant, with the request and the time of its making.
+        on_stop: Called when the process stops.
+    """
+
+    task: TaskFacts
+
+    def __init__(
+        self,
+        node: SimNode,
+        ask: Callable[[bytes], Awaitable[bytes]],
+        wait: Callable[[float], None],
+    ) -> None:
+        super().__init__(node)
+        self._ask, self._wait = ask, wait
+        self.on_grant: Callable[[CallRequest, float], None] | None = None
+        self.on_stop: Callable[[], None] | None = None
+
+    def start(self, work: Coroutine[Any, Any, None]) -> None:
+        assert RUNNING.facts is not None
+        self.task, self.on_grant, self.on_stop = RUNNING.facts, None, None
+        self.create_task(work, context=contextvars.Context())
+
+    def soon(self, callback: Callable[[], None]) -> None:
+        self.call_soon(callback)
+
+    def event(self) -> _Signal:
+        return _Signal(self._wait)
+
+    def wall_time(self) -> float:
+        return self.node.wall_time()
+
+    async def exchange(self, request: CallRequest) -> CallGrant | None:
+        asked_at = self.world.now
+        grant = decode(await self._ask(encode(request)), CallResponse).grant
+        if grant is not None and not grant.is_lost and self.on_grant is not None:
+            self.on_grant(request, asked_at)
+        return grant
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        return await self.run_in_executor(None, work)
+
+    async def enter(self, made: Any) -> None:
+        """Do nothing: no simulated job has a `per_process` object to enter."""
+
+    def bury(self) -> None:
+        """Run nothing any more, not even a `finally` block. Idempotent."""
+        if not self.dead:
+            self.world.graveyard.append((self, sorted(asyncio.all_tasks(self), key=hash)))
+            self.dead = True
+            if self.on_stop is not None:
+                self.on_stop()
+
+
+class _Signal:
+    """A `Signal` for a thread that cannot block: a wait takes all its time, unless it is set."""
+
+    def __init__(self, wait: Callable[[float], None]) -> None:
+        self._wait, self._is_set = wait, False
+
+    def set(self) -> None:
+        self._is_set = True
+
+    def clear(self) -> None:
+        self._is_set = False
+
+    def wait(self, timeout: float, /) -> None:
+        if not self._is_set:
+            self._wait(timeout)
