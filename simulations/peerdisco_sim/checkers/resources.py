@@ -49,8 +49,8 @@ class ResourceChecker:
 
 
 def _task_of(process: SimProcess) -> RunTask | None:
-    """The task that a process has begun and not completed."""
-    if not process.request:
+    """The task that a process has begun and not completed, unless it offers its slot."""
+    if not process.request or process.is_draining:
         return None
     is_done = process.response and isinstance(decode_response(process.response), Completed)
     return None if is_done else decode_request(process.request)

@@ -32,6 +32,7 @@ class CallLoop(NodeLoop):
 
     Attributes:
         task: The task that has last begun to make calls.
+        is_draining: Whether that task has offered its slot.
         on_grant: Called when that task gets a grant, with the request and the time of its making.
         on_stop: Called when the process stops.
     """
@@ -46,12 +47,14 @@ class CallLoop(NodeLoop):
     ) -> None:
         super().__init__(node)
         self._ask, self._wait = ask, wait
+        self.is_draining = False
         self.on_grant: Callable[[CallRequest, float], None] | None = None
         self.on_stop: Callable[[], None] | None = None
 
     def start(self, work: Coroutine[Any, Any, None]) -> None:
         assert RUNNING.facts is not None
         self.task, self.on_grant, self.on_stop = RUNNING.facts, None, None
+        self.is_draining = False
         self.create_task(work, context=contextvars.Context())
 
     def soon(self, callback: Callable[[], None]) -> None:
@@ -65,6 +68,7 @@ class CallLoop(NodeLoop):
 
     async def exchange(self, request: CallRequest) -> CallGrant | None:
         asked_at = self.world.now
+        self.is_draining |= request.is_draining
         grant = decode(await self._ask(encode(request)), CallResponse).grant
         if grant is not None and not grant.is_lost and self.on_grant is not None:
             self.on_grant(request, asked_at)

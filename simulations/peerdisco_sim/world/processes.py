@@ -366,6 +366,11 @@ class SimProcess:
 
     # -- calls with limits -------------------------------------------------------------------
 
+    @property
+    def is_draining(self) -> bool:
+        """Whether its task only waits for calls in flight, and has said so."""
+        return self._call_loop is not None and self._call_loop.is_draining
+
     def _call_host(self) -> CallLoop:
         self._call_loop = self._call_loop or CallLoop(self._processes.node, self._ask, self._idle)
         return self._call_loop
