@@ -38,7 +38,7 @@ class TagShelf:
         await self._tags.set_attribute(self._name, CODE, code, caller=self._caller)
 
     async def put(self, run: bytes) -> str:
-        return blob_url((await self._storage.blobs.put_bytes(run)).id)
+        return blob_url((await self._storage.blobs.put_bytes(run, owner=TAG_OWNER)).id)
 
     async def add(self, known: Listing, run: str, instead_of: Collection[str]) -> Listing | None:
         runs = (run, *(one for one in known.runs if one not in instead_of))
