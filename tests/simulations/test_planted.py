@@ -34,6 +34,9 @@ ASKED_FOR = (
     "shallow-purge",
     "summed-gpus",
     "two-promised-early",
+    "moments-given-twice",
+    "spent-calls-forgotten",
+    "results-stored-at-the-end",
 )
 
 

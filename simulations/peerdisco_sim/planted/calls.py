@@ -1,0 +1,72 @@
+"""Planted bugs of calls with limits."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from msgspec.structs import replace
+
+from peerdisco.coordination.limits.gate import Gate
+from peerdisco.messages import WIRE
+from peerdisco.spec.call_limits import CallCounts, CallGrant, CallLimits, CallRequest
+from peerdisco.worker.calls import dispatcher
+from peerdisco.worker.calls.call import Call
+from peerdisco.worker.calls.dispatcher import Dispatcher
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put
+from peerdisco_sim.run.schedule import Fault, Schedule
+
+DURATION_S, KILL_EVERY_S = 25, 5
+
+
+def _dying_coordinators(seed: int) -> Schedule:
+    faults = [
+        Fault(float(at), "kill", "coordinator", {"back_s": 1.0})
+        for at in range(KILL_EVERY_S - 1, DURATION_S, KILL_EVERY_S)
+    ]
+    return focused(
+        seed,
+        work={"limited": {"users": 4, "pause_s": 0.1}},
+        kinds=NO_FAULTS,
+        faults=faults,
+        knobs={"coordination.wire": WIRE, "execution.slots": 4},
+        nodes=3,
+        duration_s=DURATION_S,
+    )
+
+
+@bug("J17", schedule=_dying_coordinators)
+def moments_given_twice() -> None:
+    """A coordinator forgets which moments of the rate it has handed out."""
+    original = Gate.grant
+
+    def grant(self: Gate, attempt: int, request: CallRequest, ready: int, now: float) -> CallGrant:
+        self._next_at = now
+        return original(self, attempt, request, ready, now)
+
+    put(Gate, "grant", grant)
+
+
+@bug("J18 cap exceeded", schedule=_dying_coordinators)
+def spent_calls_forgotten() -> None:
+    """A new coordinator counts only the calls that tasks had reported, not those granted."""
+    original = Gate.__init__
+
+    def init(self: Gate, limits: CallLimits, counted: CallCounts, *args: Any, **more: Any) -> None:
+        reported = replace(counted, spent=limits.spent + counted.tally.made)
+        original(self, limits, reported, *args, **more)
+
+    put(Gate, "__init__", init)
+
+
+@bug("J19", schedule=_dying_coordinators)
+def results_stored_at_the_end() -> None:
+    """A task sends its results to be remembered only when it has made all its calls."""
+    original = Dispatcher._request
+
+    def request(self: Dispatcher, asked: list[Call], now: float) -> CallRequest:
+        made = original(self, asked, now)
+        return made if self._has_ended() else replace(made, results=())
+
+    put(Dispatcher, "_request", request)
+    put(dispatcher, "UNSTORED_S_MAX", math.inf)
