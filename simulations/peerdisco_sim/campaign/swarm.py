@@ -64,7 +64,7 @@ APPENDS_SHARE = 0.08
 """The share of the seeds left after that whose first workload becomes `appends`."""
 COMMIT_HIT_EVERY_S = 4.0
 """The mean interval of the extra faults that hit the commits of `appends`."""
-LIMITED_SHARE = 0.08
+LIMITED_SHARE = 0.12
 """The share of the seeds left after that whose first workload becomes `limited`."""
 TOMBSTONES_SHARE = 0.08
 """The share of the seeds left after that whose work is replaced by `tombstones`."""
