@@ -5,10 +5,10 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Iterable, Sequence
 
-from peerdisco_common.rest.jobs import JobState, JobSummary, JobView, Outcome
+from peerdisco_common.rest.jobs import CallsView, JobState, JobSummary, JobView, Outcome
 from peerdisco_common.rest.messages import ClusterFacts, MemberView
 from peerdisco_common.rest.tasks import SlowTaskView, StageTimes
-from peerdisco_common.units import UNKNOWN, brief_span, size
+from peerdisco_common.units import UNKNOWN, brief_span, size, span
 
 SKEWED_SHOWN_MAX = 5
 
@@ -130,6 +130,41 @@ def item_tally(job: JobSummary) -> str:
     words = f"{many(job.items_done)} of {many(job.items)} item{'s' * (job.items != 1)} done"
     failed = failed_items(job)
     return f"{words}, {many(failed)} of them failed" if failed else words
+
+
+def rate(per_s: float) -> str:
+    """A rate in the first unit in which it is 1 or more: `8.3/s`, `30/min`."""
+    units = (("s", per_s), ("min", per_s * 60), ("h", per_s * 3600))
+    unit, value = next((one for one in units if one[1] >= 1), units[-1 if per_s else 0])
+    return f"{value:,.{0 if value >= 10 else 1}f}/{unit}"
+
+
+def call_facts(calls: CallsView, job: JobSummary) -> dict[str, str]:
+    """What is shown of a function's calls with limits, by the words that follow each figure."""
+    facts = {"made": many(calls.made), "remembered": many(calls.remembered)}
+    facts |= {"failed": many(calls.failed)}
+    facts |= {"refused by the server": many(calls.refused)} if calls.refused else {}
+    if job.state.is_final:
+        return facts
+    facts["in flight"] = many(calls.in_flight)
+    facts["now, slowed by the server" if calls.slowed_to else "now"] = rate(calls.rate)
+    return facts if calls.left_s is None else facts | {"left": span(calls.left_s)}
+
+
+def call_tally(calls: CallsView, job: JobSummary) -> str:
+    """Such as `1,200 made, 30 remembered, 0 failed, 200 in flight, 8.3/s now, 3 min 2 s left`."""
+    return ", ".join(f"{figure} {words}" for words, figure in call_facts(calls, job).items())
+
+
+def call_limits(calls: CallsView) -> str:
+    """Such as `200 at once, 8.3/s, 50,000 in all, remembered in labels`."""
+    limits = (
+        calls.concurrency and f"{many(calls.concurrency)} at once",
+        calls.max_rate and rate(calls.max_rate),
+        calls.max_calls and f"{many(calls.max_calls)} in all",
+        calls.remember and f"remembered in {calls.remember}",
+    )
+    return ", ".join(one for one in limits if one)
 
 
 def many(count: int) -> str:

@@ -54,12 +54,16 @@ def tell(line: str) -> None:
 
 def show_insight(view: JobView, timeline: JobTimeline, output: Printer) -> None:
     """Print the descriptions of a job's stages, its counters, and where its time went."""
+    from peerdisco_common.display import call_limits, call_tally
     from peerdisco_common.rest.tasks import PHASES
 
     for stage in view.stages:
         lines = [*stage.description.splitlines(), *(f"decided: {one}" for one in stage.decided)]
         if lines:
             output.value(None, "\n  ".join([f"stage {stage.name}:", *map(escape_line, lines)]))
+    for calls in view.calls:
+        line = f"calls of {calls.function} ({call_limits(calls)}): {call_tally(calls, view)}"
+        output.value(None, escape_line(line))
     for name, count in view.counters.items():
         output.value(None, f"counter {name}: {count:{',' if output.fancy else ''}}")
     for line in filter(None, _sentences(view, timeline)):

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.provider import provider
+
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
 
@@ -126,3 +128,15 @@ def test_kmeans(run):
     assert 3000 == sum(int(size) for size, _, _ in groups)
     for place in parts_of("kmeans.py")["PLACES"]:
         assert any(dist(place, (float(x), float(y))) < 0.3 for _, x, y in groups)
+
+
+def test_labels(run, tmp_path):
+    pytest.importorskip("openai")
+    with provider() as server:
+        settings = f'base_url="{server.url}", api_key="none", max_retries'
+        source = (EXAMPLES / "labels.py").read_text().replace("max_retries", settings)
+        (tmp_path / "labels.py").write_text(source)
+        counts = "{'negative': 10, 'positive': 10}\n"
+        assert f"{counts}calls: 20, remembered: 0\n" == run("labels.py", "model")
+        assert f"{counts}calls: 0, remembered: 20\n" == run("labels.py", "model")
+        assert 20 == len(server.calls)

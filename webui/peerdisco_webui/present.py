@@ -10,6 +10,8 @@ from itertools import accumulate
 
 from peerdisco_common.display import (
     bad_record_tally,
+    call_facts,
+    call_limits,
     failed_items,
     few,
     gpus,
@@ -214,6 +216,8 @@ FILTERS: dict[str, Callable[..., object]] = {
     "tally": tally,
     "item_bar": item_bar,
     "item_tally": item_tally,
+    "call_facts": call_facts,
+    "call_limits": call_limits,
     "percent": percent,
     "place": place,
     "skew": skew,

@@ -153,8 +153,9 @@ class Lines(Display):
             sys.stderr.write(f"{job.name}\n")
         line = f"Status: {_items_status(job) if job.items else _tasks_status(job)}"
         line += f"; {escape_line(job.preparing)}" if job.preparing else ""
+        line += "".join(f"; {one}" for one in _calls_of(job))
         pace = self._pace.of(job)
-        if job.items:
+        if job.items or job.calls:
             if not job.state.is_final and time.monotonic() < self._items_due:
                 return
             self._items_due = time.monotonic() + ITEM_LINES_PAUSE_S
@@ -171,7 +172,7 @@ class Bars(Display):
     """One bar for each stage."""
 
     def __init__(self) -> None:
-        self._progress: Progress | None = None
+        self._progress: Any = None
         self._bars: dict[str, TaskID] = {}
         self._printed: list[str] = []
         """The lines above the bars: the job's name, and a hint."""
@@ -200,6 +201,7 @@ class Bars(Display):
                 completed=bar.done,
                 note=", ".join(notes),
             )
+        progress.notes = _calls_of(job)
         progress.start()
 
     def stop(self, *, erase: bool = False) -> None:
@@ -229,6 +231,7 @@ class Notebook(Display):
         title = linked(job.name, job.name, self._host)
         title += escape(f": {with_failures(job_state(job), job)}")
         rows = "".join(map(_row, _bars_of(job, self._pace)))
+        rows += "".join(f"<tr><td colspan=3>{escape(one)}</td></tr>" for one in _calls_of(job))
         content = {
             "text/plain": text,
             "text/html": f"<div>{title}<br>{escape(_hint(job))}<table>{rows}</table></div>",
@@ -251,26 +254,21 @@ class _Pace:
 
     def of(self, job: JobView) -> list[str]:
         """Format the rate and the time left; empty while unknown, or for a job without items."""
-        if not job.items:
-            return []
+        from peerdisco_common.display import rate
 
+        if not job.items or (job.calls and not job.state.is_final):  # these have their own line
+            return []
         if job.state.is_final:
             took_s = job.finished_at - job.submitted_at
-            return [_rate(job.items_done / took_s), span(took_s)] if took_s > 0 else []
+            return [rate(job.items_done / took_s), span(took_s)] if took_s > 0 else []
         now = time.monotonic()
         is_queued = job.items_done == self._done_then and not job.attempts
         if self._done_then is None or is_queued:
             self._since, self._done_then = now, job.items_done
         if job.items_done <= self._done_then or now <= self._since:
             return []
-        rate = (job.items_done - self._done_then) / (now - self._since)
-        return [_rate(rate), f"{span((job.items - job.items_done) / rate)} left"]
-
-
-def _rate(per_s: float) -> str:
-    units = (("s", per_s), ("min", per_s * 60), ("h", per_s * 3600))
-    unit, rate = next((one for one in units if one[1] >= 1), units[-1])
-    return f"{rate:,.{0 if rate >= 10 else 1}f}/{unit}"
+        per_s = (job.items_done - self._done_then) / (now - self._since)
+        return [rate(per_s), f"{span((job.items - job.items_done) / per_s)} left"]
 
 
 class _Bar(NamedTuple):
@@ -298,6 +296,12 @@ def _bars_of(job: JobView, pace: _Pace) -> list[_Bar]:
         for one in (*job.sampling, *job.stages)
     ]
     return bars + preparing
+
+
+def _calls_of(job: JobView) -> list[str]:
+    from peerdisco_common.display import call_tally
+
+    return [f"calls of {escape_line(one.function)}: {call_tally(one, job)}" for one in job.calls]
 
 
 def _nonzero(**counts: int) -> list[str]:
@@ -396,6 +400,7 @@ def _new_progress() -> Progress:
     # Importing rich takes 0.1 s, so it is imported only when bars are shown.
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
+    from rich.text import Text
 
     columns = (
         TextColumn("{task.description}", markup=False),
@@ -407,4 +412,12 @@ def _new_progress() -> Progress:
     is_shared = sys.stdout is not None and sys.stdout.isatty()
     # Bypass the EscapingStream: rich adds its own proxy while it draws, and unwraps only one.
     console = Console(file=getattr(sys.stderr, "rich_proxied_file", sys.stderr))
-    return Progress(*columns, console=console, redirect_stdout=is_shared)
+
+    class WithNotes(Progress):
+        notes: Iterable[str] = ()
+
+        def get_renderables(self) -> Iterable[Any]:
+            yield from super().get_renderables()
+            yield from (Text(one, style="dim") for one in self.notes)
+
+    return WithNotes(*columns, console=console, redirect_stdout=is_shared)

@@ -7,13 +7,14 @@ the garbage collector has no objects to walk through.
 from __future__ import annotations
 
 import struct
-from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
 from peerdisco.spec.remembered import ENTRY, HEAD, KEY_BYTES
 
 STEP_ENTRIES = 10_000
+BUCKETS = 1 << 14
+"""More would miss the processor's caches while they are filled; fewer take long to search."""
 _ENTRY = struct.Struct(f"<{KEY_BYTES}sIII")
 
 
@@ -33,7 +34,7 @@ class ResultIndex:
     """
 
     def __init__(self) -> None:
-        self._buckets: defaultdict[bytes, bytearray] = defaultdict(bytearray)
+        self._buckets = [bytearray() for _ in range(BUCKETS)]
         self._runs: dict[int, str] = {}
         self._added = 0
         self.sizes: dict[str, int] = {}
@@ -45,7 +46,7 @@ class ResultIndex:
         buckets, pack, offset = self._buckets, _ENTRY.pack, HEAD.size + len(index)
         for start in range(0, len(index), step := STEP_ENTRIES * ENTRY.size):
             for key, value_bytes, argument_bytes in ENTRY.iter_unpack(index[start : start + step]):
-                bucket = buckets[key[:2]]
+                bucket = buckets[(key[0] << 8 | key[1]) % BUCKETS]
                 if may_replace and (at := bucket.rfind(key)) >= 0:
                     _ENTRY.pack_into(bucket, at, key, number, offset, value_bytes)
                 else:
@@ -60,7 +61,7 @@ class ResultIndex:
         self._runs = {number: run for number, run in self._runs.items() if run in self.sizes}
 
     def find(self, key: bytes) -> Place | None:
-        bucket = self._buckets.get(key[:2], b"")
+        bucket = self._buckets[(key[0] << 8 | key[1]) % BUCKETS]
         end = len(bucket)
         while (end := bucket.rfind(key, 0, end)) >= 0:
             _, number, offset, size = _ENTRY.unpack_from(bucket, end)

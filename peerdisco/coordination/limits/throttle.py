@@ -12,6 +12,8 @@ from peerdisco.spec.call_limits import Tally
 
 PERIOD_S = 1.0
 GROWTH, SHRINKING_MAX, REFUSAL_WEIGHT = 1.05, 0.5, 4
+STEADY_PERIODS, GROWTH_MAX = 5, 2.0
+"""After this many periods without a refusal the rate grows ever faster: the trouble may be over."""
 RATE_MIN = 0.1
 HOPELESS_S, HOPELESS_CALLS = 600.0, 5
 """A job ends if a server has refused this many calls, and answered none for this long."""
@@ -29,6 +31,7 @@ class Throttle:
     def __init__(self, allowed: float, now: float) -> None:
         self._allowed = allowed
         self._period, self._began, self._last_rate = Tally(), now, 0.0
+        self._calm_periods = 0
         self._refused, self._refused_since = 0, now
         self.rate, self.paused_until, self.is_hopeless = math.inf, -math.inf, False
 
@@ -41,15 +44,22 @@ class Throttle:
         passed_s = now - self._began
         accepted = (period.made - period.refused) / max(passed_s, PERIOD_S)
         if news.refused and self.rate == math.inf:
-            self.rate = min(self._allowed, max(accepted, self._last_rate, 1.0))
-        if passed_s < PERIOD_S or not (ended := period.returned + period.refused):
+            least = SHRINKING_MAX * self._allowed if self._allowed < math.inf else 1.0
+            self.rate = min(self._allowed, max(accepted, self._last_rate, least))
+            self._calm_periods = 0
+        elif passed_s < PERIOD_S or not period.returned + period.refused:
             return
-        factor = max(SHRINKING_MAX, GROWTH - REFUSAL_WEIGHT * period.refused / ended)
-        if factor < 1 or is_binding:
+        elif (factor := self._factor(period)) < 1 or is_binding:
             self.rate = max(self.rate * factor, min(RATE_MIN, self._allowed))
-        if self.rate > self._allowed:
-            self.rate = math.inf
+            self.rate = math.inf if self.rate > self._allowed else self.rate
         self._period, self._began, self._last_rate = Tally(), now, accepted
+
+    def _factor(self, period: Tally) -> float:
+        self._calm_periods = 0 if period.refused else self._calm_periods + 1
+        steps = 1 + max(0, self._calm_periods - STEADY_PERIODS)
+        growth = min(GROWTH_MAX, 1 + (GROWTH - 1) * steps)
+        share = period.refused / (period.returned + period.refused)
+        return max(SHRINKING_MAX, growth - REFUSAL_WEIGHT * share)
 
     def _judge(self, news: Tally, now: float) -> None:
         if news.returned or not self._refused:

@@ -19,9 +19,8 @@ class Scaled:
         return self.factor * number
 
 
-class Awaited:
-    async def __call__(self):
-        pass
+async def awaited():
+    pass
 
 
 @pytest.fixture
@@ -36,7 +35,7 @@ def in_a_task():
     [
         (("model",), "takes a class and its arguments; got 'model'"),
         ((dict,), "give dict a method __call__"),
-        ((Awaited,), "async def"),
+        ((awaited,), "async def"),
         ((Scaled,), "missing a required argument: 'factor'"),
         ((Scaled(2),), "needs the class"),
     ],

@@ -1,0 +1,63 @@
+"""Label reviews with a language model: many calls at once, within a rate, and never paid twice.
+
+The program and the nodes need `pip install openai`. `OPENAI_BASE_URL` and `OPENAI_API_KEY` in the
+nodes' environment name the server, which may be llama.cpp's. Arguments: the model, and a file with
+one review in each line. Run it twice: the second run asks nothing.
+"""
+
+import sys
+from collections import Counter
+from pathlib import Path
+
+from openai import AsyncOpenAI
+
+import peerdisco
+
+PROMPT = "Is this review positive or negative? Answer with one word.\n\nReview: {}"
+REVIEWS = [
+    f"The {thing} {verdict}."
+    for thing in ("soup", "room", "film", "guide", "train")
+    for verdict in ("was wonderful", "was terrible", "made me happy", "was a waste of money")
+]
+
+
+class Labeller:
+    """Holds one client for all calls of a process."""
+
+    def __init__(self, model: str) -> None:
+        self.model = model
+        self.client = AsyncOpenAI(max_retries=0)  # the job retries, and counts that in its rate
+
+    async def __call__(self, review: str) -> str:
+        answer = await self.client.chat.completions.create(
+            model=self.model,
+            messages=[{"role": "user", "content": PROMPT.format(review)}],
+            max_tokens=8,
+            temperature=0,
+        )
+        text = (answer.choices[0].message.content or "").lower()
+        return next((word for word in ("positive", "negative") if word in text), "unclear")
+
+    async def aclose(self) -> None:
+        await self.client.close()
+
+
+def main() -> None:
+    if len(sys.argv) < 2:
+        sys.exit("usage: labels.py MODEL [FILE]")
+    lines = Path(sys.argv[2]).read_text(encoding="utf-8").splitlines() if sys.argv[2:] else REVIEWS
+    labels = peerdisco.map(
+        peerdisco.per_process(Labeller, sys.argv[1]),
+        [line for line in lines if line.strip()],
+        concurrency=8,
+        rate="500/min",
+        remember="review-labels",
+        max_calls=50_000,
+    )
+    print(dict(sorted(Counter(labels).items())))
+    (calls,) = labels.job.status().calls
+    print(f"calls: {calls.made}, remembered: {calls.remembered}")
+
+
+if __name__ == "__main__":
+    main()

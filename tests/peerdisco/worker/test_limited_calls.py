@@ -1,0 +1,130 @@
+"""The parts of calls with limits that need no node: options, refusals, keys and hashes of code."""
+
+import asyncio
+import datetime as dt
+import decimal
+import subprocess
+import sys
+import time
+import urllib.request
+from email.utils import formatdate
+
+import aiohttp
+import pytest
+
+from peerdisco import BadJob
+from peerdisco.client.call_limits import limits_of
+from peerdisco.client.items.item_job import checked_options
+from peerdisco.worker.calls.keys import key_of
+from peerdisco.worker.calls.refusals import pause_asked
+from tests.provider import provider
+
+
+@pytest.mark.parametrize(
+    ("rate", "per_s"),
+    [
+        ("500/min", 500 / 60),
+        ("2.5/s", 2.5),
+        (" 10 per Second ", 10),
+        ("90/15min", 0.1),
+        ("7200/hours", 2),
+        ("86_400/day", 1),
+    ],
+)
+def test_a_rate_is_read_as_people_write_it(rate, per_s):
+    assert pytest.approx(per_s) == limits_of(str, {"rate": rate}).rate
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        *({"rate": one} for one in (10, "10", "0/s", "1/0s", "-1/s", "1/ms", "1,000/s", "1/week")),
+        *({name: one} for name in ("concurrency", "max_calls") for one in (0, 1.5, "3", True)),
+        *({"remember": one} for one in ("", True, "../a", "my labels")),
+        {"accept_remembered": True},
+    ],
+)
+def test_a_bad_limit_is_refused_by_its_name(options):
+    with pytest.raises(BadJob, match=f"^{min(options)} "):
+        limits_of(str, options)
+
+
+def test_only_options_or_an_async_def_bring_limits():
+    assert limits_of(str, {"rate": None, "accept_remembered": False}) is None
+    assert 100 == limits_of(asyncio.sleep, {}).concurrency
+    with pytest.raises(TypeError, match=r"only for peerdisco\.map and datasets"):
+        checked_options({"rate": "1/s"})
+
+
+async def with_aiohttp(url):
+    async with aiohttp.ClientSession(raise_for_status=True) as session:
+        await session.get(f"{url}/a?s=0")
+
+
+def with_openai(url):
+    with pytest.importorskip("openai").OpenAI(base_url=url, api_key="k", max_retries=0) as client:
+        client.chat.completions.create(model="m", messages=[{"role": "user", "content": "a"}])
+
+
+CLIENTS = {
+    "aiohttp": lambda url: asyncio.run(with_aiohttp(url)),
+    "httpx": lambda url: pytest.importorskip("httpx").get(f"{url}/a?s=0").raise_for_status(),
+    "requests": lambda url: pytest.importorskip("requests").get(f"{url}/a?s=0").raise_for_status(),
+    "openai": with_openai,
+    "urllib": lambda url: urllib.request.urlopen(f"{url}/a?s=0"),
+}
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_the_refusals_of_real_clients_are_recognised(client):
+    in_a_minute = formatdate(time.time() + 60, usegmt=True)
+    cases = [
+        (429, {"Retry-After": "7"}, 7),
+        (503, {"retry-after": in_a_minute}, pytest.approx(60, abs=20)),
+        (429, {"Retry-After": "7", "Retry-After-Ms": "250"}, 0.25),
+        *((429, {"Retry-After": odd}, 0) for odd in ("soon", "-1", "inf")),
+        (503, {}, 0),
+        (500, {"Retry-After": "7"}, None),
+    ]
+    with provider() as server:
+        for status, headers, expected in cases:
+            server.refuse = lambda _, response=(status, headers): response
+            with pytest.raises(Exception, match=str(status)) as raised:
+                CLIENTS[client](server.url)
+            wrapped = RuntimeError()
+            wrapped.__cause__ = ExceptionGroup("", [raised.value])
+            assert expected == pause_asked(raised.value, 0.0) == pause_asked(wrapped, 0.0)
+            getattr(raised.value, "close", str)()
+
+
+def test_keys_stay_the_same_in_every_release():
+    """Else an upgrade would pay for everything again."""
+    plain = ("a", 1, 2.5, None, {"b": [b"c", (True,)]})
+    others = (dt.date(2026, 1, 2), decimal.Decimal("1.50"), {"x", "y"})
+    expected = ["357396104467ad0c5bb609f1588f93af", "d8ffe07be36ad0c725f8c9cba42f2586"]
+    assert expected == [key_of(one).hex() for one in (plain, others)]
+
+
+def test_arrays_and_functions_count_by_their_content():
+    np = pytest.importorskip("numpy")
+    zeros = np.zeros(4, "i4")
+    different = [zeros, zeros.view("f4"), zeros.reshape(2, 2), bytes(16), lambda: 1, lambda: 2]
+    assert len(different) == len({key_of((one,)) for one in different})
+    assert key_of((zeros,)) == key_of((zeros.copy(),))
+
+
+@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="this machine has another byte code")
+def test_the_hash_of_code_stays_the_same_in_every_release():
+    program = """
+import peerdisco
+from peerdisco import increment_counter
+from peerdisco.program.fingerprint import LastingFingerprint
+PROMPT = "Label: {}"
+class Ask:
+    async def __call__(self, text):
+        increment_counter("a"), peerdisco.Task
+        return PROMPT.format(text)
+print(LastingFingerprint((peerdisco.per_process(Ask), None)).digest[:16].hex())
+"""
+    expected = b"5e0d56d9e7ba67396f65592ef9f5121d\n"
+    assert expected == subprocess.check_output([sys.executable, "-c", program])
