@@ -33,6 +33,7 @@ PATIENCE_S = 280
             "--only tiny,submit,sweep --peers= --size 0.004 --rounds 1",
             ("sweep_x_local",),
         ),
+        ("calls", "--size 0.002 --rounds 1", ("async_x_loop", "rate_used", "lookup_growth")),
         ("reuse", "--size 0.0002 --rounds 1", ("first_x_plain", "resumed_x_first")),
         (
             "pages",

@@ -70,6 +70,11 @@ def test_the_recipes_of_map_print_what_their_page_shows(run):
     assert expected == run("-", stdin=blocks(section, "python"))
 
 
+def test_the_paid_calls_print_what_their_page_shows(run):
+    page = GUIDE.with_name("paid-calls.md").read_text(encoding="utf-8")
+    assert blocks(page, "text") == run("-", stdin=blocks(page, "python"))
+
+
 def test_the_recipe_of_the_executor_prints_what_its_page_shows(run):
     page = GUIDE.with_name("functions.md").read_text(encoding="utf-8")
     (section,) = (one for one in page.split("\n## ") if one.startswith("Executor\n"))
