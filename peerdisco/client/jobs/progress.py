@@ -396,7 +396,7 @@ def _warn_by_colour(progress: Progress) -> None:
             column.style = "yellow"
 
 
-def _new_progress() -> Progress:
+def _new_progress() -> Any:
     # Importing rich takes 0.1 s, so it is imported only when bars are shown.
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
