@@ -60,8 +60,8 @@ TRIAL_S = 0.2
 """The time limit of a trial batch, and how long other batches wait for its measurement."""
 OVERLAPPING_S = 5.0
 """`BATCH_S` for calls with a `concurrency`."""
-ROUNDS_MIN, FIRST_ROUNDS = 4, 16
-"""Their batches have this many items for each call that a task has in flight."""
+ROUNDS_MIN = 4
+"""Their batches have at least this many items for each call that a task has in flight."""
 ITEM_MIN_S = 1e-8
 IDLE_S = 30.0
 """An open job ends when it has had nothing to do for this long, since its client may be gone."""
@@ -215,7 +215,7 @@ class BatchCutter:
 
     def _overlapping_size(self, width: int) -> int:
         in_flight = -(-self._concurrency // width)
-        timed = self._batch_s / self._item_s if self._item_s else FIRST_ROUNDS * in_flight
+        timed = self._batch_s / self._item_s if self._item_s else 0
         wanted = max(ROUNDS_MIN * in_flight, min(timed, self._uncut / width))
         return max(1, min(int(wanted), -(-self._backlog // width)))
 

@@ -30,7 +30,9 @@ ASK_S_MIN = 0.02
 NEWS_S = 0.01
 """Results are handed to the task's thread this often at most."""
 DRAIN_S = 0.5
-"""A task that has only waited for its last calls for this long offers its slot."""
+"""A task offers its slot if its last calls take longer than this, or are likely to."""
+SLICE_CALLS = 20
+"""A slice takes at least this many times as long as a call."""
 ABANDONED_S_MAX = 30.0
 """How long a task that needs no more results waits for calls in flight, to remember them."""
 
@@ -49,10 +51,12 @@ class Dispatcher:
         self._offered: deque[Call | None] = deque()
         self._pausing: dict[Call, asyncio.TimerHandle] = {}
         self._unstored: deque[tuple[float, Result]] = deque()
-        self._in_flight = self._requests = 0
+        self._in_flight: dict[Call, float] = {}
+        """When each call has begun."""
+        self._requests = 0
         self._call_s = 0.0
         self._paused_until = self._store_at = -math.inf
-        self._cut_at = self._end_at = self._dispatch_at = self._drains_at = math.inf
+        self._began = self._end_at = self._dispatch_at = self._drains_at = math.inf
         self._is_offered = self._is_announced = self._is_spent = False
         self._is_short = asyncio.Event()
         self._spawn: Spawn | None = None
@@ -70,7 +74,7 @@ class Dispatcher:
 
     def cut(self) -> None:
         """End the slice now."""
-        self._cut_at = -math.inf
+        self._began = -math.inf
 
     def abandon(self) -> None:
         """Begin no further call, since the task needs no more results."""
@@ -112,12 +116,12 @@ class Dispatcher:
         self._dispatch()
         self._announce()
         is_served = self.window.ready and self.permits.next_at(_now()) < math.inf
-        if self._in_flight < max(1, self.permits.share) and not is_served:
+        if len(self._in_flight) < max(1, self.permits.share) and not is_served:
             self._is_short.set()
 
     def _dispatch(self) -> None:
         """Begin the calls that may begin now."""
-        while self.window.ready and self._in_flight < self.permits.share and self._spawn:
+        while self.window.ready and len(self._in_flight) < self.permits.share and self._spawn:
             now = _now()
             if self._unstored and now > self._unstored[0][0] + UNSTORED_S_MAX:
                 return
@@ -127,15 +131,15 @@ class Dispatcher:
                     asyncio.get_running_loop().call_at(at, self._dispatch_when_due)
                 return
             self.permits.use()
-            self._in_flight += 1
-            self._cut_at = min(self._cut_at, now + (self._slice_s or math.inf))
-            Context().run(self._spawn, self._try(self.window.begin(), now))
+            self._in_flight[call := self.window.begin()] = now
+            self._began = min(self._began, now)
+            Context().run(self._spawn, self._try(call))
 
     def _dispatch_when_due(self) -> None:
         self._dispatch_at = math.inf
         self._dispatch()
 
-    async def _try(self, call: Call, began: float) -> None:
+    async def _try(self, call: Call) -> None:
         stored, call.error = b"", None
         try:
             stored = await self._callee.run(call)
@@ -144,7 +148,7 @@ class Dispatcher:
                 raise
             call.error = error
         now = _now()
-        self._in_flight -= 1
+        began = self._in_flight.pop(call)
         self._call_s += (now - began - self._call_s) * (0.1 if self._call_s else 1.0)
         pause_s = None if call.error is None else self._pause_after(call, call.error, now)
         if pause_s is not None and self._end_at == math.inf:
@@ -190,8 +194,9 @@ class Dispatcher:
     async def _exchange_all(self) -> None:
         pause_s = ASK_S_MIN
         while _now() < self._end_at + ABANDONED_S_MAX:
-            if self._slice_s and (self._is_spent or _now() >= self._cut_at):
-                self.window.cut(may_call=not self._is_spent)
+            if self._slice_s and (self._is_spent or self.window.is_cut or self._is_slice_over()):
+                moments = self.permits.keep(len(self.window.ready), _now()) * self.permits.are_paced
+                self.window.cut(moments, may_call=not self._is_spent)
             asked = self.window.waiting_items() if self._callee.remembers else []
             asked_at = _now()
             request = self._request(asked, asked_at)
@@ -211,6 +216,13 @@ class Dispatcher:
                 store_s = self._store_at - _now() if self._unstored else math.inf
                 await set_within(self._is_short, min(pause_s - ASK_S_MIN, store_s))
 
+    def _is_slice_over(self) -> bool:
+        """The rest of a batch waits for the task's last calls, so these must be brief by now."""
+        now = _now()
+        last_s = max(self._call_s, now - next(iter(self._in_flight.values()), now))
+        least_s = SLICE_CALLS * last_s if self._limits.concurrency else 0.0
+        return now - self._began >= max(self._slice_s, least_s)
+
     def _has_ended(self) -> bool:
         is_idle = not (self._in_flight or self.window.waiting or self._pausing)
         return (is_idle and self.window.has_all) or _now() >= self._end_at
@@ -228,14 +240,15 @@ class Dispatcher:
             step, number = self._limits.step, self._requests
             return CallRequest(step, number, window.tally, results=tuple(results), is_last=True)
         if window.has_all:
-            self.permits.share = min(self.permits.share, self._in_flight + window.waiting)
+            self.permits.share = min(self.permits.share, len(self._in_flight) + window.waiting)
         if window.has_all and self._limits.concurrency and not window.waiting:
-            self._drains_at = min(self._drains_at, now + DRAIN_S)
+            is_brief = 0 < self._call_s < DRAIN_S
+            self._drains_at = min(self._drains_at, now + DRAIN_S * is_brief)
         return CallRequest(
             self._limits.step,
             self._requests,
             window.tally,
-            self._in_flight,
+            len(self._in_flight),
             self.permits.share,
             self.permits.keep(len(window.ready), now),
             window.waiting,

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Sequence
+from itertools import islice
 
 from peerdisco.dataflow.remembered import Pickled
 from peerdisco.spec.call_limits import CallGrant, Claim, Tally
@@ -124,14 +125,15 @@ class Window:
                 self.counts["failed" if call.has_failed else "remembered"] += 1
             self.done.append(call)
 
-    def cut(self, *, may_call: bool) -> None:
-        """Drop the items after the last one that is paid for, unless no result would be left."""
+    def cut(self, permits: int, *, may_call: bool) -> None:
+        """Drop the last items that are not paid for or permitted, unless none would be left."""
         self.hand_over()
         if not (self._has_result or any(one.tries for one in self._items)):
             return
         self.has_all = self.is_cut = True
         dropped: dict[Call, None] = {}
-        while self._items and not self._items[-1].tries:
+        permitted = dict.fromkeys(islice(self.ready, permits))
+        while self._items and not (self._items[-1].tries or self._items[-1] in permitted):
             dropped[self._items.pop()] = None
         self.ready = deque(one for one in self.ready if one not in dropped)
         self._unclaimed = deque(one for one in self._unclaimed if one not in dropped)
