@@ -50,6 +50,7 @@ class RememberedResults:
         self._pages: BoundedDict[tuple[str, int], bytes] = BoundedDict(PAGES_MAX)
         self._changing = asyncio.Lock()
         self._unwritten: dict[bytes, Result] = {}
+        self._missing: dict[str, None] = {}
         self._holders: dict[bytes, Hashable] = {}
         self._held: dict[Hashable, list[bytes]] = {}
         self.is_loaded = asyncio.Event()
@@ -96,7 +97,11 @@ class RememberedResults:
     async def refresh(self) -> None:
         """Learn what other jobs have stored, and merge small runs."""
         async with self._changing:
-            await self._list()
+            missing, self._missing = self._missing, {}
+            await self._list()  # a run that another job has merged is not lost
+            if any(run in self._index.sizes for run in missing):
+                self._index.keep(tuple(run for run in self._index.sizes if run not in missing))
+                self._warn_of_loss()
         self.is_loaded.set()
         tiers = defaultdict(list)
         for name, size in self._index.sizes.items():
@@ -105,7 +110,7 @@ class RememberedResults:
         if due := next(
             (one[:MERGED_RUNS] for one in tiers.values() if len(one) >= MERGED_RUNS), ()
         ):
-            run = remembered.merged([await self._shelf.read(name, 0, size) for name, size in due])
+            run = remembered.merged([await self._fetch(name, 0, size) for name, size in due])
             name = await self._shelf.put(run)
             async with self._changing:
                 await self._add(name, run, dict(due))
@@ -143,7 +148,7 @@ class RememberedResults:
             end = remembered.records_offset(await self._read(run, 0, HEAD.size))
             await self._index_run(run, await self._read(run, 0, end))
         except LookupError:
-            self._warn(f"some results in {self._limits.remember!r} are lost, and are asked again")
+            self._warn_of_loss()
         except ValueError as error:
             raise Unusable(f"the tag {self._limits.remember!r} has {run}, but {error}") from None
 
@@ -155,6 +160,16 @@ class RememberedResults:
         parts = []
         for start in range(offset - offset % PAGE_BYTES, offset + size, PAGE_BYTES):
             if (page := self._pages.use((run, start))) is None:
-                page = self._pages[run, start] = await self._shelf.read(run, start, PAGE_BYTES)
+                page = self._pages[run, start] = await self._fetch(run, start, PAGE_BYTES)
             parts.append(page[max(0, offset - start) : offset + size - start])
         return b"".join(parts)
+
+    async def _fetch(self, run: str, offset: int, size: int) -> bytes:
+        try:
+            return await self._shelf.read(run, offset, size)
+        except LookupError:
+            self._missing[run] = None
+            raise
+
+    def _warn_of_loss(self) -> None:
+        self._warn(f"some results in {self._limits.remember!r} are lost, and are asked again")

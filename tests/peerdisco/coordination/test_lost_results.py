@@ -1,0 +1,35 @@
+"""Remembered results whose run is destroyed while a job uses it."""
+
+import asyncio
+
+import pytest
+
+from peerdisco.coordination.limits.results import RememberedResults
+from peerdisco.host.storage.folder_shelf import FolderShelf
+from peerdisco.spec.call_limits import CallLimits, CallRequest, Claim, Result
+from peerdisco.spec.remembered import KEY_BYTES
+
+KEY = b"k" * KEY_BYTES
+
+
+class ForgetfulShelf(FolderShelf):
+    async def read(self, run, offset, size):
+        raise LookupError(run)
+
+
+def test_a_result_that_is_lost_amid_a_job_is_asked_again(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    warnings, request = [], CallRequest(0, 1, keys=(KEY,))
+
+    async def claims():
+        limits = CallLimits(remember="name", code="code")
+        results = RememberedResults(ForgetfulShelf("name"), limits, warnings.append)
+        await results.store([Result(KEY, b"value", b"")])
+        before, places = results.claim("task", request, may_call=True)
+        with pytest.raises(LookupError):
+            await results.values(places)
+        await results.refresh()
+        return before + results.claim("task", request, may_call=True)[0]
+
+    assert bytes([Claim.KNOWN, Claim.CALL]) == asyncio.run(claims())
+    assert ["some results in 'name' are lost, and are asked again"] == warnings
