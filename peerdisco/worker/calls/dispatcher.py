@@ -14,6 +14,7 @@ from contextvars import Context
 from peerdisco.spec.call_limits import (
     ASK_S,
     MESSAGE_BYTES_MAX,
+    STORE_S,
     UNSTORED_S_MAX,
     CallGrant,
     CallLimits,
@@ -269,8 +270,9 @@ class Dispatcher:
         now, self._is_spent = _now(), grant.is_spent
         for _ in request.results:
             self.window.forget(self._unstored.popleft()[1].key)
-        if asked_at >= self._store_at and not (self._unstored and self._unstored[0][0] < asked_at):
-            self._store_at = now + grant.store_in_s
+        oldest_at = self._unstored[0][0] if self._unstored else math.inf
+        if self._store_at <= asked_at <= oldest_at:  # a response may have taken long
+            self._store_at = min(now + grant.store_in_s, oldest_at + STORE_S)
         if asked:
             self.window.sort(asked, grant)
         if self.window.ready:  # a task whose results are all remembered builds nothing
