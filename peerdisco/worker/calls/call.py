@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import AsyncIterable, Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from sys import getsizeof
 from typing import Any
 
 from peerdisco.dataflow.remembered import Pickled
+from peerdisco.dataflow.snapshot_records import copied
 from peerdisco.program.per_process import built
 from peerdisco.spec.asynchrony import defined, is_async, is_per_process
 from peerdisco.spec.call_limits import RESULT_BYTES_MAX
@@ -29,10 +31,11 @@ ARGUMENT_BYTES_MAX = 1 << 20
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """An item. When it `is_done`, it has an `error`, or else a `value`, `pickled` or both.
+    """An item. When it `is_done`, it has an `error`, or else a `value` or `pickled`.
 
     Attributes:
-        arguments: Returns the arguments, anew for each try.
+        arguments: Returns the arguments, which a try may change.
+        renewed: Returns them for a retry, unless `arguments` makes them anew.
         context: Whatever its task needs with the result.
         function: Replaces the task's function, as when the arguments are a part of that.
         key: The hash of the arguments, if results are remembered.
@@ -44,6 +47,7 @@ class Call:
     arguments: Callable[[], tuple[Any, ...]]
     context: Any = None
     function: Callable[..., Any] | None = None
+    renewed: Callable[[], tuple[Any, ...]] | None = None
     size: int = CALL_BYTES
     key: bytes = b""
     stored_arguments: bytes = b""
@@ -53,7 +57,6 @@ class Call:
     is_done: bool = False
     error: BaseException | None = None
     is_failure: bool = False
-    has_value: bool = False
     value: Any = None
     value_bytes: int = 0
     pickled: Pickled | None = None
@@ -71,7 +74,7 @@ class Call:
         """The value. Raises the error, or what unpickling does."""
         if self.error is not None:
             raise self.error
-        return self.value if self.has_value or self.pickled is None else self.pickled.loaded()
+        return self.value if self.pickled is None else self.pickled.loaded()
 
 
 @dataclass(slots=True)
@@ -140,9 +143,10 @@ class Callee:
                 value = await self._value_in_time(call)
         finally:
             call.counters = tuple(counts.copy().items())
-        if not self.pickles:
-            call.value, call.has_value, call.value_bytes = value, True, weight(value)
         if not (self.remembers or self.pickles):
+            with suppress(Exception):  # the next call may change it; what has no copy is passed on
+                value = copied(value)
+            call.value, call.value_bytes = value, weight(value)
             return b""
         try:
             call.pickled = Pickled(*self._results.of(value), call.counters)
@@ -176,7 +180,8 @@ class Callee:
             raise late from error.__cause__  # which says where it was
 
     async def _value(self, call: Call) -> Any:
-        function, arguments = call.function or self._built, call.arguments()
+        function = call.function or self._built
+        arguments = call.renewed() if call.renewed and call.tries > 1 else call.arguments()
         if self._is_async:
             value = function(*arguments)
         else:

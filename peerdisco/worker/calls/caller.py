@@ -13,11 +13,10 @@ from peerdisco.functions.counters import increment_counter
 from peerdisco.spec.call_limits import ASK_S, CallLimits
 from peerdisco.worker.calls.call import Call, Callee
 from peerdisco.worker.calls.dispatcher import Dispatcher
+from peerdisco.worker.calls.window import HELD_BYTES_MAX
 
 AHEAD_MAX = 1024
 """How many items wait for their call, beside one for each call in flight."""
-HELD_BYTES_MAX = 64 << 20
-"""The size of the items and results that a task holds, beside those of calls in flight."""
 
 
 class Caller:
@@ -74,7 +73,7 @@ class Caller:
         held = self._added - self._taken
         if window.has_all or (self._wanted and held >= self._still_wanted()):
             return False
-        is_small = self._held_bytes + window.result_bytes < HELD_BYTES_MAX
+        is_small = self._held_bytes < HELD_BYTES_MAX
         return held <= share or (is_small and self._added - window.begun < AHEAD_MAX + share)
 
     def _still_wanted(self) -> int:
@@ -93,6 +92,7 @@ class Caller:
     def _take(self, call: Call) -> Call:
         self._taken += 1
         self._held_bytes -= call.size
+        self._dispatcher.window.taken_bytes += call.result_bytes
         for name, count in call.counters:
             increment_counter(name, count)
         return call

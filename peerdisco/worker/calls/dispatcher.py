@@ -122,7 +122,7 @@ class Dispatcher:
 
     def _dispatch(self) -> None:
         """Begin the calls that may begin now."""
-        while self.window.ready and len(self._in_flight) < self.permits.share and self._spawn:
+        while len(self._in_flight) < self.permits.share and self._spawn and self.window.may_begin():
             now = _now()
             if self._unstored and now > self._unstored[0][0] + UNSTORED_S_MAX:
                 return
@@ -198,7 +198,7 @@ class Dispatcher:
             if self._slice_s and (self._is_spent or self.window.is_cut or self._is_slice_over()):
                 moments = self.permits.keep(len(self.window.ready), _now()) * self.permits.are_paced
                 self.window.cut(moments, may_call=not self._is_spent)
-            asked = self.window.waiting_items() if self._callee.remembers else []
+            asked = self.window.wanting()
             asked_at = _now()
             request = self._request(asked, asked_at)
             self._is_short.clear()
@@ -251,11 +251,11 @@ class Dispatcher:
             window.tally,
             len(self._in_flight),
             self.permits.share,
-            self.permits.keep(len(window.ready), now),
-            window.waiting,
+            self.permits.keep(min(len(window.ready), len(asked)), now),
+            len(asked),
             self._call_s,
             max(0.0, self._paused_until - now),
-            tuple(one.key for one in asked),
+            tuple(one.key for one in asked) if self._callee.remembers else (),
             tuple(window.held),
             tuple(results),
             is_draining=now >= self._drains_at,
@@ -273,7 +273,7 @@ class Dispatcher:
         oldest_at = self._unstored[0][0] if self._unstored else math.inf
         if self._store_at <= asked_at <= oldest_at:  # a response may have taken long
             self._store_at = min(now + grant.store_in_s, oldest_at + STORE_S)
-        if asked:
+        if self._callee.remembers:
             self.window.sort(asked, grant)
         if self.window.ready:  # a task whose results are all remembered builds nothing
             await self._callee.build()

@@ -5,24 +5,31 @@ Stored results are found by it, so it must never change for the same arguments.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from types import FunctionType
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from blake3 import blake3
 
-from peerdisco.program.fingerprint import LastingFingerprint
+from peerdisco.program.fingerprint import LastingFingerprint, Unkeyable
 from peerdisco.program.value_hash import ATOMS, encoded
 from peerdisco.spec.remembered import KEY_BYTES
 
 PLAIN_DEPTH_MAX = 8
+
+_digests: WeakKeyDictionary[type, bytes] = WeakKeyDictionary()
+"""The hash of each class as it was when the process first met it; calls may change it later."""
 
 
 def key_of(arguments: tuple[Any, ...]) -> bytes:
     """Raises Unkeyable."""
     if _is_plain(arguments, PLAIN_DEPTH_MAX):
         return blake3(encoded(arguments)).digest(KEY_BYTES)
-    return _Arguments(arguments, with_code=False).digest[:KEY_BYTES]
+    try:
+        return _Tree(arguments, with_code=False).digest[:KEY_BYTES]
+    except Unkeyable:
+        return _Graph(arguments, with_code=False).digest[:KEY_BYTES]
 
 
 def _is_plain(value: Any, depth: int) -> bool:
@@ -33,8 +40,34 @@ def _is_plain(value: Any, depth: int) -> bool:
     return ATOMS.issuperset(map(type, parts)) or all(_is_plain(one, depth - 1) for one in parts)
 
 
-class _Arguments(LastingFingerprint):
-    """Classes count by their names, and functions by their code."""
+class _Graph(LastingFingerprint):
+    """Functions and classes count with their code: two may have one name."""
 
     def _function(self, function: FunctionType) -> Iterator[Any]:
         yield LastingFingerprint(function).digest
+
+    def _class(self, kind: type) -> Iterator[Any]:
+        if kind not in _digests:
+            _digests[kind] = LastingFingerprint(kind).digest
+        yield _digests[kind]
+
+
+class _Tree(_Graph):
+    """As for `==`, it does not count whether equal parts are one object. It refuses cycles."""
+
+    def __init__(self, value: object, *, with_code: bool) -> None:
+        self._entered: dict[int, None] = {}
+        super().__init__(value, with_code=with_code)
+
+    def _is_mutable(self, _value: Any) -> bool:
+        return False
+
+    def _parts(self, value: Any) -> Iterator[Any]:
+        if id(value) in self._entered:  # else its hash would be known by now
+            raise RecursionError("it is a part of itself")
+        self._entered[id(value)] = None
+        yield from super()._parts(value)
+
+    def _in_runs(self, items: Sequence[Any]) -> Iterator[Any]:
+        is_flat = ATOMS.issuperset(map(type, items))
+        yield from (True, encoded(items)) if is_flat else (False, *items)

@@ -15,6 +15,9 @@ from peerdisco.dataflow.remembered import Pickled
 from peerdisco.spec.call_limits import CallGrant, Claim, Tally
 from peerdisco.worker.calls.call import Call
 
+HELD_BYTES_MAX = 64 << 20
+"""With so many bytes of results that the task has not taken, only its first item goes on."""
+
 
 class Window:
     """The items of one task. Another thread may read the numbers, and take from `done`.
@@ -23,7 +26,7 @@ class Window:
         done: The items that have their outcome, as all before them have.
         held: The keys that are called for, until their results are stored.
         begun: How many items wait no longer for their first try.
-        result_bytes: The size of the results that wait for earlier ones.
+        taken_bytes: The size of the results that the other thread has taken, which counts it.
         has_all: Whether no further item is taken.
         is_cut: Whether the last items were dropped.
     """
@@ -37,7 +40,7 @@ class Window:
         self.done: deque[Call] = deque()
         self.held: dict[bytes, None] = {}
         self.counts: Counter[str] = Counter()
-        self.begun = self.result_bytes = 0
+        self.begun = self.taken_bytes = self._result_bytes = 0
         self.has_all = self.is_cut = False
 
     @property
@@ -48,8 +51,27 @@ class Window:
     def waiting(self) -> int:
         return len(self.ready) + len(self._unclaimed)
 
-    def waiting_items(self) -> list[Call]:
-        return [*self.ready, *self._unclaimed]
+    @property
+    def is_full(self) -> bool:
+        return self._result_bytes - self.taken_bytes >= HELD_BYTES_MAX
+
+    def wanting(self) -> list[Call]:
+        """The waiting items that may go on."""
+        items = [*self.ready, *self._unclaimed]
+        return [one for one in items if self._is_due(one)] if self.is_full else items
+
+    def may_begin(self) -> bool:
+        """Whether there is a first ready item that may."""
+        if not self.is_full:
+            return bool(self.ready)
+        if (due := next(filter(self._is_due, self.ready), None)) is not None:
+            self.ready.remove(due)
+            self.ready.appendleft(due)
+        return due is not None
+
+    def _is_due(self, call: Call) -> bool:
+        """Whether results that take up the room may be waiting for an item."""
+        return bool(call.tries) or (call is self._items[0] and not self.done)
 
     def add(self, call: Call) -> None:
         self._items.append(call)
@@ -59,7 +81,7 @@ class Window:
             return
         self.begun += 1
         if call.is_done:
-            self.result_bytes += call.result_bytes
+            self._result_bytes += call.result_bytes
             return
         first.equals.append(call)
         if first.is_done:
@@ -69,7 +91,7 @@ class Window:
         """Apply the coordinator's claims; some of the items may have begun since it was asked."""
         claims, values = dict(zip(asked, grant.claims, strict=True)), iter(grant.values)
         known = {call: next(values) for call, claim in claims.items() if claim == Claim.KNOWN}
-        waiting, self.ready, self._unclaimed = self.waiting_items(), deque(), deque()
+        waiting, self.ready, self._unclaimed = [*self.ready, *self._unclaimed], deque(), deque()
         for call in waiting:
             if call in known:
                 call.error, call.pickled = None, Pickled.decoded(known[call])
@@ -99,7 +121,7 @@ class Window:
     def finish(self, call: Call) -> None:
         """Note that an item has its outcome."""
         call.is_done = True
-        self.result_bytes += call.result_bytes
+        self._result_bytes += call.result_bytes
         if call.tries:
             self.counts["failed" if call.has_failed else "returned"] += 1
         self._share_outcome(call)
@@ -120,7 +142,6 @@ class Window:
         """Move the first items to `done`, as far as they are."""
         while self._items and self._items[0].is_done:
             call, self._has_result = self._items.popleft(), True
-            self.result_bytes -= call.result_bytes
             if call.key and not call.tries:  # counted only now, since it might have been dropped
                 self.counts["failed" if call.has_failed else "remembered"] += 1
             self.done.append(call)
@@ -134,7 +155,8 @@ class Window:
         dropped: dict[Call, None] = {}
         permitted = dict.fromkeys(islice(self.ready, permits))
         while self._items and not (self._items[-1].tries or self._items[-1] in permitted):
-            dropped[self._items.pop()] = None
+            dropped[last := self._items.pop()] = None
+            self._result_bytes -= last.result_bytes
         self.ready = deque(one for one in self.ready if one not in dropped)
         self._unclaimed = deque(one for one in self._unclaimed if one not in dropped)
         while self.ready and not may_call:

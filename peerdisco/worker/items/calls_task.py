@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import pickle
 from collections.abc import Generator, Iterator
 from functools import partial
@@ -24,6 +25,9 @@ SHARED_VARIABLES = (
     "the items hold functions or classes that need different values of one global, but calls with "
     "limits share their process at the same time: pass these values as arguments"
 )
+
+_loading = _thread.allocate_lock()
+"""The event loop loads an item again for a retry, while the task's thread loads the next ones."""
 
 
 class CallsTask(ItemsTask):
@@ -67,21 +71,32 @@ class CallsTask(ItemsTask):
             return Call(partial(pickle.loads, entry))
         if isinstance(entry, KeptResult):
             return Call(tuple, entry, is_done=True)
-        changes = self._job_functions.objects.changes
         try:
-            function, arguments, _ = self._loader.call_in(entry)
-        except InputError:
+            function, arguments = self._loaded(entry)
+        except (InputError, BadFunctions):
             raise
         except Exception as error:
             add_note(error, "The item cannot be unpickled on the node.")
             return Call(tuple, is_done=True, error=error)
-        finally:
-            self._loader.restore()
-            self._loader.saved.clear()  # calls are under way, so nothing can be undone
-        if self._job_functions.objects.changes != changes:
-            raise BadFunctions(SHARED_VARIABLES)
-        own = None if function is self._function else function
-        return Call(partial(tuple, arguments), function=own, size=len(entry))
+        call = Call(partial(tuple, arguments), size=len(entry))
+        if function is self._function:
+            call.renewed = lambda: self._loaded(entry)[1]
+        else:
+            call.function = function
+        return call
+
+    def _loaded(self, entry: bytes) -> tuple[Any, tuple[Any, ...]]:
+        objects = self._job_functions.objects
+        with _loading:
+            changes = objects.changes
+            try:
+                function, arguments, _ = self._loader.call_in(entry)
+            finally:
+                self._loader.restore()
+                self._loader.saved.clear()  # calls are under way, so nothing can be undone
+            if objects.changes != changes:
+                raise BadFunctions(SHARED_VARIABLES)
+        return function, arguments
 
     def _add_call(self, call: Call, results: ResultWriter) -> bool:
         if call.error is not None:

@@ -12,6 +12,7 @@ import urllib.request
 from collections import Counter
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import aiohttp
 import cloudpickle
@@ -138,6 +139,18 @@ def test_each_call_fails_is_retried_and_times_out_by_itself(cluster, tmp_path, i
     assert expected == [one if type(one) is str else type(one) for one in results]
     assert [(10, 0, 5)] == calls_of(results.job)
     assert dict.fromkeys({*hows} - {"hangs"}, 1) == results.job.counters()
+
+
+def test_a_retry_gets_its_arguments_as_they_were_sent(cluster, tmp_path):
+    def ask(chat):
+        chat.said.append("question")
+        if not (tmp_path / "tried").exists():
+            (tmp_path / "tried").touch()
+            raise ConnectionError
+        return chat.said
+
+    chats = [SimpleNamespace(said=[])]
+    assert [["question"]] == list(pd.map(ask, chats, retries=1, concurrency=2, peer=cluster))
 
 
 def test_a_refusal_pauses_the_job_and_is_retried(cluster, server):
@@ -302,6 +315,22 @@ class TestDatasets:
             answers.count()
         assert 20 == len(server.calls)
         assert 60 == rows.map(lambda row: ask(row["text"]), concurrency=10).count(runner="inline")
+
+    def test_a_function_may_return_one_object_again_and_again(self, rows):
+        def fill(row, same={}):  # noqa: B006
+            same.update(n=row["n"], m=0)
+            return same
+
+        assert [*range(60)] == [one["n"] for one in rows.map(fill, rate="9999/s").collect()]
+
+    def test_results_do_not_pile_up_behind_a_slow_call(self, rows, tmp_path):
+        async def large(row):
+            (tmp_path / f"{row['n']}.begun").touch()
+            await asyncio.sleep(1.5 if row["n"] == 0 else 0)
+            return "x" * (8 << 20) if row["n"] else "x" * len(os.listdir(tmp_path))
+
+        begun_meanwhile, *others = rows.map(large, concurrency=2).map(len).collect()
+        assert (begun_meanwhile < 15, len(others)) == (True, 59)
 
     def test_the_results_are_not_overwritten(self, rows, name):
         with pytest.raises(BadJob, match="would replace the remembered results"):

@@ -101,8 +101,27 @@ def test_keys_stay_the_same_in_every_release():
     """Else an upgrade would pay for everything again."""
     plain = ("a", 1, 2.5, None, {"b": [b"c", (True,)]})
     others = (dt.date(2026, 1, 2), decimal.Decimal("1.50"), {"x", "y"})
-    expected = ["357396104467ad0c5bb609f1588f93af", "d8ffe07be36ad0c725f8c9cba42f2586"]
+    expected = ["357396104467ad0c5bb609f1588f93af", "c2104141a6723616ad1dfa1c0a7367ae"]
     assert expected == [key_of(one).hex() for one in (plain, others)]
+
+
+def test_classes_of_one_name_differ_and_equal_parts_do_not():
+    def question(text):
+        class Question:
+            def prompt(self):
+                return text
+
+        return Question()
+
+    def cycle(text):
+        nodes = [dt.date(2026, 1, 2), text]
+        nodes.append(nodes)
+        return nodes
+
+    day = dt.date(2026, 1, 2)
+    for make in (question, cycle):
+        assert key_of((make("a"),)) == key_of((make("a"),)) != key_of((make("b"),))
+    assert key_of((day, [day])) == key_of((day, [dt.date(2026, 1, 2)]))
 
 
 def test_arrays_and_functions_count_by_their_content():
