@@ -5,6 +5,7 @@ Each is `Pickled` as the result of an item is, and compressed if that pays.
 
 from __future__ import annotations
 
+import dataclasses
 import pickle
 from collections.abc import Iterator
 from typing import Any, BinaryIO, NamedTuple
@@ -47,7 +48,11 @@ def read_run(
     file: BinaryIO, *, trusted: bool, placeholders: bool = False
 ) -> Iterator[tuple[Any, Any]]:
     """Yield (argument, result); several arguments are a tuple. Raises CorruptRecords."""
+    for arguments, result in _calls(file, trusted, placeholders):
+        yield arguments[0] if len(arguments) == 1 else arguments, result
 
+
+def _calls(file: BinaryIO, trusted: bool, placeholders: bool) -> Iterator[tuple[Any, Any]]:
     def read(size: int) -> bytes:
         if len(data := file.read(size)) < size:
             raise CorruptRecords("the remembered results are truncated")
@@ -62,12 +67,22 @@ def read_run(
     except ValueError as error:
         raise CorruptRecords(f"cannot read a file: {error}") from None
     for _, value_bytes, argument_bytes in ENTRY.iter_unpack(index):
-        result, arguments = load(value_bytes), load(argument_bytes) if argument_bytes else (None,)
-        yield arguments[0] if len(arguments) == 1 else arguments, result
+        result = load(value_bytes)
+        yield load(argument_bytes) if argument_bytes else (None,), result
 
 
 @reads(ReaderKind.STORED)
 def remembered_rows(file: BinaryIO, size: int, url: str) -> Iterator[dict[str, Any]]:
     """A reader with a row for each result."""
     del size, url
-    return ({"argument": one, "result": result} for one, result in read_run(file, trusted=True))
+    for (first, *others), result in _calls(file, trusted=True, placeholders=False):
+        later = {f"argument{number}": one for number, one in enumerate(others, 2)}
+        row = {"argument": first, **later, "result": result}
+        yield {name: _as_data(value) for name, value in row.items()}
+
+
+def _as_data(value: Any) -> Any:
+    """A column cannot hold the objects that answers are often parsed into."""
+    if hasattr(type(value), "model_dump"):  # pydantic
+        return value.model_dump()
+    return dataclasses.asdict(value) if dataclasses.is_dataclass(type(value)) else value

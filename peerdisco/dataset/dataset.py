@@ -43,7 +43,7 @@ from peerdisco.dataset.execution.running import Run, explained, with_sources
 from peerdisco.dataset.habits import DATASET_WAYS, GROUPS_WAYS, refuse_attribute, showing_ways
 from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.nodes import Node, has_unseen, walk
-from peerdisco.dataset.plan.order import check_sort_lasts, limited
+from peerdisco.dataset.plan.order import check_sort_lasts, limited, limited_early
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
     Draw,
@@ -75,7 +75,7 @@ from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, declared_schema
 from peerdisco.dataset.sources.files import files_of
 from peerdisco.dataset.sources.json_lines import is_json
-from peerdisco.dataset.sources.reading import kept_here, source_of
+from peerdisco.dataset.sources.reading import remembered_source, source_of
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.sources.statistics import ROW_BYTES, of_size
 from peerdisco.dataset.sql.engine import quoted
@@ -144,7 +144,8 @@ def read(
         raise TypeError(f"header is a list of the columns' names, or True; got {header!r:.100}")
     dialect = {"header": header, "delimiter": delimiter, "skip": skip, "quoting": quoting}
     given = {name: value for name, value in dialect.items() if value is not None}
-    found = source_of(LazyCluster(peer), kept_here(source, peer), format, schema, encoding, given)
+    found = None if format else remembered_source(source, peer)
+    found = found or source_of(LazyCluster(peer), source, format, schema, encoding, given)
     return _reading(found, peer, schema if found.schema is None else None)
 
 
@@ -405,7 +406,8 @@ class Dataset:
             return []
         check_sort_lasts(self._node, "take", Window)
         _note_draws(self._table)
-        root = _node(Limit(count), self._node)
+        may_skip = bool(options.get("max_bad_records"))
+        root = _node(Limit(count), self._node if may_skip else limited_early(self._node, count))
         if not root.is_typed:
             root = _tabulated(root, self._table.schema)
         run = Run(self._peer, options)

@@ -44,6 +44,7 @@ BAD_CONTENT = ("BadGzipFile", "UnidentifiedImageError")
 OUTAGES = (ConnectionError, TimeoutError, socket.gaierror, MemoryError, InputError)
 """No record is to blame for these, even if a library has wrapped them in an error of its own."""
 CAUSES_MAX = 20
+RETRIED = "The call has had its retries; its task is not repeated, since that would call again."
 RETRY_PAUSES_S = (0.0, 0.1, 0.5, 2.0, 5.0)
 """The pauses before the retries of a call; the last one repeats."""
 _OF_THE_TASK = frozenset({"PerProcess._build", "_check_new", "put", "report_finding"})
@@ -90,6 +91,7 @@ def explain(
     if isinstance(error, TooManyBadRecords) and not trace:  # a reader's, so no frame is the user's
         trace = "".join(f"{note}\n" for note in error.__notes__)
     retry_on = functions.options.retry_on if functions else ()
+    is_retried = RETRIED in str(vars(error).get("__notes__"))
     is_user_exception = kind is ErrorKind.USER and not _needs_no_type_name(error)
     if trace:
         trace = f"{trace[-TRACEBACK_CHARACTERS_MAX:]}  ({place})\n"
@@ -104,7 +106,7 @@ def explain(
         record,
         out_of_memory=out_of_memory,
         exception=as_data(error) if is_user_exception else b"",
-        is_transient=kind is ErrorKind.USER and is_transient(error, retry_on),
+        is_transient=kind is ErrorKind.USER and is_transient(error, retry_on) and not is_retried,
         is_unloadable=isinstance(error, MissingHere),
     )
 
@@ -275,7 +277,12 @@ def as_data(error: BaseException) -> bytes:
     except Exception:
         return b""
     attributes = next(iter(rest), None) or {}
-    contents: tuple[tuple[Any, Any], ...] = (arguments, attributes), (arguments, {}), (text, {})
+    plain = plain_attributes(attributes)
+    contents: tuple[tuple[Any, Any], ...] = (
+        (arguments, attributes),
+        (arguments, plain),
+        (text, {}),
+    )
     for content in contents:
         data = LimitedBuffer(EXCEPTION_BYTES_MAX)
         try:
@@ -284,6 +291,15 @@ def as_data(error: BaseException) -> bytes:
             continue
         return data.getvalue()
     return b""
+
+
+def plain_attributes(attributes: dict[str, Any]) -> dict[str, Any]:
+    """An exception's numbers and short texts, which its message may need, as of urllib's."""
+    return {
+        name: one
+        for name, one in attributes.items()
+        if type(one) in (int, float) or (type(one) is str and len(one) <= MESSAGE_CHARACTERS_MAX)
+    }
 
 
 class LimitedBuffer(io.BytesIO):

@@ -17,10 +17,13 @@ from peerdisco.dataset.sql.engine import BATCH_ROWS
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.calls.call import Call, Callee
 from peerdisco.worker.calls.caller import Caller
+from peerdisco.worker.failure import RETRIED, add_note, is_transient
 from peerdisco.worker.inputs.position import Place
 
 RETRIES = 5
 """How often a call is retried after a transient error, if the job's `retries` do not say."""
+PAUSES_S = (1.0, 3.0, 9.0, 27.0, 81.0)
+"""Before these retries, which take the place of the task's; the last one repeats."""
 
 
 class LimitedCalls:
@@ -82,6 +85,7 @@ class LimitedCalls:
             lists=step.method == "flat_map",
             retries=RETRIES if facts.retries is None else facts.retries,
             retry_on=facts.retry_on,
+            pause_s=lambda retry: PAUSES_S[min(retry, len(PAUSES_S) - 1)],
         )
         caller = Caller(callee, limits, wanted=self._wanted)
         self._ending.callback(lambda: deque(caller.closing(), 0))
@@ -91,6 +95,8 @@ class LimitedCalls:
             try:
                 value = call.result()
             except Exception as error:
+                if is_transient(error, facts.retry_on):
+                    add_note(error, RETRIED)
                 reject(error, row)
                 yield row, None, False
             else:

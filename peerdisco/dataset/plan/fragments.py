@@ -14,7 +14,7 @@ from typing import Any
 from peerdisco.dataset.plan.exchanges import Exchange, Ranges, Result, Sharing
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.joins import JoinPlanner
-from peerdisco.dataset.plan.nodes import Node, rewritten
+from peerdisco.dataset.plan.nodes import Node, rewritten, walk
 from peerdisco.dataset.plan.order import relying_on_order
 from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Function
@@ -112,6 +112,8 @@ class Fragments:
         if given.is_learning:
             division = step.whole.division if isinstance(step, PartialAggregate) else None
             return division is not None and division.is_plain
+        if node.limits is not None and _may_widen(given):  # its stage would run twice
+            return False
         if isinstance(step, Function):
             return self.of[given].resources in (None, node.resources)
         keys, held = step.shuffle_keys(side), self._partitioning[given]
@@ -178,3 +180,9 @@ class Fragments:
         self._partitioning[node] = held and tuple(
             frozenset(name for name in names if is_wanted(name, node.wanted)) for names in held
         )
+
+
+def _may_widen(node: Node) -> bool:
+    """Whether a node has rows of guessed types, which no function with limits has got before."""
+    settled = set(walk(*(one for one in walk(node) if one.limits is not None)))
+    return any(one.source and one.source.may_widen and one not in settled for one in walk(node))

@@ -11,12 +11,13 @@ from dataclasses import replace
 
 from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.nodes import Node, walk
-from peerdisco.dataset.plan.python_steps import Limit
+from peerdisco.dataset.plan.python_steps import Limit, RowFunction, Settle, Tabulate
 from peerdisco.dataset.plan.sql_steps import (
     BY_VALUES,
     Aggregate,
     Group,
     Keys,
+    Project,
     Sort,
     SqlStep,
     Step,
@@ -89,6 +90,20 @@ def limited(rows: Node, table: Node, count: int, offset: int) -> Node:
     ordered = without_ties(rows) if has_order(rows) else node_of(Sort([BY_VALUES]), table)
     first = node_of(Limit(count + offset), ordered)
     return node_of(Limit(count, offset, is_final=True), first)
+
+
+def limited_early(node: Node, count: int) -> Node:
+    """A node with the same first rows, whose last calls with limits are made only for these."""
+    step = node.step
+    is_map = isinstance(step, RowFunction) and step.method == "map"
+    is_plain = isinstance(step, Project) and not any(one.unnests for one in step.expressions)
+    if not (is_map or is_plain or isinstance(step, Tabulate | Settle)):
+        return node
+    (given,) = node.inputs
+    earlier = limited_early(given, count)
+    if earlier is given and node.limits is not None and has_order(given):
+        earlier = node_of(Limit(count, is_final=True), node_of(Limit(count), given))
+    return node.over(earlier)
 
 
 def relying_on_order(root: Node) -> set[Node]:

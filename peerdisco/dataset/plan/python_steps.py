@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass
 from itertools import chain, groupby, islice, pairwise
 from operator import itemgetter
+from types import CoroutineType
 from typing import Any, Protocol
 
 import pyarrow as pa
@@ -118,7 +119,7 @@ class RowFunction(Function):
             return _calls(function, rows, reject)
         if self.method == "filter":
             return chain.from_iterable(
-                _calls(lambda row: [row] * bool(function(row)), rows, reject)
+                _calls(lambda row: [row] * _verdict(function(row)), rows, reject)
             )
         return chain.from_iterable(_flat_calls(function, rows, reject))
 
@@ -131,7 +132,7 @@ class RowFunction(Function):
         def judged(rows: Iterator[Any]) -> Iterator[bool]:
             for row in rows:  # in a generator, since `map` would take StopIteration for the end
                 try:
-                    yield bool(function(row))
+                    yield _verdict(function(row))
                 except Exception as error:
                     reject(error, row)
                     yield False
@@ -141,6 +142,13 @@ class RowFunction(Function):
             while mask := list(islice(verdicts, count)):  # few at first, for `take`
                 yield table.slice(start, len(mask)).filter(mask)
                 start, count = start + len(mask), min(2 * count, BATCH_ROWS)
+
+
+def _verdict(value: object) -> bool:
+    if type(value) is CoroutineType:  # it would be true for every row
+        value.close()
+        raise BadQuery("the filter has returned a coroutine: pass concurrency= to have it awaited")
+    return bool(value)
 
 
 def _calls(function: Callable[[Any], Any], rows: Iterable[Any], reject: Reject) -> Iterator[Any]:

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 import pyarrow as pa
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import BadInput
+from peerdisco.client.errors import BadInput, NotFound, Refused
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.dataflow.remembered import remembered_rows
@@ -30,7 +30,7 @@ from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import VALUE
 from peerdisco.functions.readers import file_reader, json_reader
 from peerdisco.host.storage.folder_shelf import FolderShelf, folder_of
-from peerdisco.spec.remembered import EXTENSION
+from peerdisco.spec.remembered import CODE
 from peerdisco.spec.written_output import shown
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import TAG, WEB
@@ -45,13 +45,22 @@ FORMATS = {
 """The extensions of each format."""
 
 
-def kept_here(given: Input | Iterable[Input], peer: Peer) -> Input | Iterable[Input]:
-    """The files for a tag of remembered results, if there is no cluster; else what is given."""
-    if isinstance(given, str) and given.startswith(TAG):
-        name = given.removeprefix(TAG)
-        if (runs := FolderShelf(name).listing().runs) and connect(peer).ends_with_us:
-            return [folder_of(name) / run for run in runs]
-    return given
+def remembered_source(given: object, peer: Peer) -> Source | None:
+    """The results of `remember=`, if that is what a tag has; without a cluster, its folder.
+
+    Reading them runs code, so no other file is taken for such results, whatever its name.
+    """
+    if not (isinstance(given, str) and given.startswith(TAG)):
+        return None
+    name, cluster, read = given.removeprefix(TAG), connect(peer), Read(decoding.as_read, True)
+    try:
+        inputs: list[Input] = [given] if CODE in cluster.attributes(name) else []
+    except NotFound:
+        runs = FolderShelf(name).listing().runs if cluster.ends_with_us else ()
+        inputs = [folder_of(name) / run for run in runs]
+    except Refused:  # such as a tag with a token; reading it as files says more
+        return None
+    return Source(given, inputs, read, remembered_rows) if inputs else None
 
 
 def source_of(
@@ -70,8 +79,6 @@ def source_of(
     files = files_of(cluster, inputs, 1 if form in ("text", "jsonl", "files") else None)
     is_one = len(inputs) == 1 and isinstance(inputs[0], str | Path)
     name = shown(str(inputs[0])).partition("?")[0] if is_one else plural(len(inputs), "input")
-    if not form and files and all(one.name.endswith(f".{EXTENSION}") for one in files):
-        return Source(name, inputs, Read(decoding.as_read, True), remembered_rows)
     form = form or _format(name, files)
     if form not in FORMATS:
         raise BadInput(f"unknown format {form!r}: use one of {', '.join(FORMATS)}")

@@ -38,6 +38,7 @@ class Source:
         bounds: Comparisons that hold for all rows which the query uses.
         folders: The values that each file gets from its folders, by its name.
         skipped: Says which files `inputs` leaves out for these values.
+        may_widen: Whether some types are guessed from a part of its rows.
     """
 
     name: str
@@ -55,6 +56,7 @@ class Source:
     bounds: Sequence[tuple[str, str, Any]] = ()
     folders: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     skipped: str = ""
+    may_widen: bool = False
 
     def reader_for(self, wanted: Wanted) -> Callable[..., Any] | None:
         if not self.selects or self.reader is None:

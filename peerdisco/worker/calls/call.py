@@ -85,6 +85,7 @@ class Callee:
         pickles: Whether the task needs results as pickles, and not as objects.
         lists: Whether a generator that it returns is read to its end, as a part of the call.
         retries: How often a call is repeated after a transient error.
+        pause_s: The pause before each of these retries.
     """
 
     function: Callable[..., Any]
@@ -95,6 +96,7 @@ class Callee:
     timeout_s: float = 0.0
     retries: int = 0
     retry_on: tuple[type[Exception], ...] = ()
+    pause_s: Callable[[int], float] = retry_pause_s
     _built: Any = None
     _is_async: bool = False
     _results: ResultPickles = field(default_factory=ResultPickles)
@@ -167,7 +169,7 @@ class Callee:
         """None if the call is not retried after this error."""
         retry = call.tries - call.refusals - 1
         may_retry = retry < self.retries and is_transient(error, self.retry_on)
-        return retry_pause_s(retry) if may_retry else None
+        return self.pause_s(retry) if may_retry else None
 
     async def _value_in_time(self, call: Call) -> Any:
         try:

@@ -58,7 +58,7 @@ class Dispatcher:
         self._call_s = 0.0
         self._paused_until = self._store_at = -math.inf
         self._began = self._end_at = self._dispatch_at = self._drains_at = math.inf
-        self._is_offered = self._is_announced = self._is_spent = False
+        self._is_offered = self._is_beginning = self._is_announced = self._is_spent = False
         self._is_short = asyncio.Event()
         self._spawn: Spawn | None = None
         self.window, self.permits = Window(), Permits()
@@ -121,20 +121,26 @@ class Dispatcher:
             self._is_short.set()
 
     def _dispatch(self) -> None:
-        """Begin the calls that may begin now."""
-        while len(self._in_flight) < self.permits.share and self._spawn and self.window.may_begin():
-            now = _now()
-            if self._unstored and now > self._unstored[0][0] + UNSTORED_S_MAX:
-                return
-            if (at := self.permits.next_at(now)) > now:
-                if at < self._dispatch_at:
-                    self._dispatch_at = at
-                    asyncio.get_running_loop().call_at(at, self._dispatch_when_due)
-                return
+        """Begin the next call if it may: one at a time, since it might block the loop."""
+        is_free = len(self._in_flight) < self.permits.share and not self._is_beginning
+        if not (is_free and self._spawn and self.window.may_begin()):
+            return
+        now = _now()
+        if self._unstored and now > self._unstored[0][0] + UNSTORED_S_MAX:
+            return
+        if (at := self.permits.next_at(now)) <= now:
             self.permits.use()
             self._in_flight[call := self.window.begin()] = now
-            self._began = min(self._began, now)
+            self._began, self._is_beginning = min(self._began, now), True
             Context().run(self._spawn, self._try(call))
+            asyncio.get_running_loop().call_soon(self._dispatch_next)  # after its first step
+        elif at < self._dispatch_at:
+            self._dispatch_at = at
+            asyncio.get_running_loop().call_at(at, self._dispatch_when_due)
+
+    def _dispatch_next(self) -> None:
+        self._is_beginning = False
+        self._dispatch()
 
     def _dispatch_when_due(self) -> None:
         self._dispatch_at = math.inf

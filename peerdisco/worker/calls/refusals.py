@@ -30,7 +30,8 @@ def pause_asked(error: BaseException | None, wall: float) -> float | None:
                 status = getattr(holder, "status_code", None) or getattr(holder, "status", None)
                 if status in STATUSES:
                     return _retry_after(getattr(holder, "headers", None) or {}, wall)
-        error = error.exceptions[0] if isinstance(error, ExceptionGroup) else error.__cause__
+        cause = error.__cause__ if error.__suppress_context__ else error.__context__
+        error = error.exceptions[0] if isinstance(error, ExceptionGroup) else cause
     return None
 
 

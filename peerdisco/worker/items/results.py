@@ -29,7 +29,7 @@ from peerdisco.dataflow.values.program_values import find_loaded
 from peerdisco.items.kinds import SCALARS
 from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program.pickling import CallOnLoad
-from peerdisco.worker.failure import LimitedBuffer, as_data, last_line
+from peerdisco.worker.failure import LimitedBuffer, as_data, last_line, plain_attributes
 
 RESULT_BYTES_MAX = BATCH_BYTES_MAX - (16 << 20)
 """The largest pickled result; it shares its frame with a few others."""
@@ -110,10 +110,10 @@ class ResultWriter:
     def add_failure(self, error: BaseException, trace: str) -> bool:
         """Add as much of an exception as can be pickled; return whether the frame is full."""
         line, pickled = last_line(error), b""
-        arguments, _ = _content(error)
+        arguments, attributes = _content(error)
         for form in (
             error,
-            CallOnLoad(rebuilt, (type(error), arguments, {})),
+            CallOnLoad(rebuilt, (type(error), arguments, plain_attributes(attributes))),
             CallOnLoad(rebuilt, (type(error), (line.partition(": ")[2],), {})),
         ):
             with suppress(BaseException):

@@ -153,6 +153,16 @@ def test_a_retry_gets_its_arguments_as_they_were_sent(cluster, tmp_path):
     assert [["question"]] == list(pd.map(ask, chats, retries=1, concurrency=2, peer=cluster))
 
 
+@pytest.mark.slow
+def test_an_async_def_that_blocks_has_its_results_stored_meanwhile(cluster, name):
+    async def count_stored(number):
+        time.sleep(0.2)  # noqa: ASYNC251
+        return number == 14 and name in pd.connect().tags(prefix=name).names
+
+    options = {"concurrency": 20, "max_cores": 1, "remember": name}
+    assert pd.map(count_stored, range(15), peer=cluster, **options)[14]
+
+
 def test_a_refusal_pauses_the_job_and_is_retried(cluster, server):
     server.refuse = lambda _: (429, {"Retry-After": "2"}) if len(server.calls) == 3 else None
     results = pd.map(per_process(Asker, server.url), texts(12), rate="10/s", peer=cluster)
@@ -202,6 +212,7 @@ def test_nothing_is_asked_twice(cluster, server, name, peerdisco, three):
     assert 2 == server.asked["t0"]
 
 
+@pytest.mark.slow
 def test_a_backup_has_the_results(cluster, server, name, peerdisco, three, tmp_path):
     ask = partial(fetch, server.url, 0)
     list(pd.map(ask, texts(3), remember=name, peer=cluster))
@@ -235,6 +246,7 @@ def test_another_tag_is_left_alone(cluster, name):
         pd.map(str, [1], remember=name, accept_remembered=True, peer=cluster)
 
 
+@pytest.mark.slow
 def test_results_outlast_a_killed_program_without_a_cluster(server, tmp_path, until):
     program = (
         "import peerdisco, urllib.request\n"
@@ -309,7 +321,7 @@ class TestDatasets:
         ask = partial(fetch, server.url, 0)
         answers = rows.map(lambda row: ask(row["text"]), max_calls=20, concurrency=10)
         assert upper(texts(3)) == answers.take(3)
-        assert 3 <= len(server.calls) <= 4
+        assert 3 == len(server.calls)
         server.calls.clear()
         with pytest.raises(JobError, match="reached max_calls=20"):
             answers.count()
@@ -323,6 +335,7 @@ class TestDatasets:
 
         assert [*range(60)] == [one["n"] for one in rows.map(fill, rate="9999/s").collect()]
 
+    @pytest.mark.slow
     def test_results_do_not_pile_up_behind_a_slow_call(self, rows, tmp_path):
         async def large(row):
             (tmp_path / f"{row['n']}.begun").touch()
@@ -331,6 +344,38 @@ class TestDatasets:
 
         begun_meanwhile, *others = rows.map(large, concurrency=2).map(len).collect()
         assert (begun_meanwhile < 15, len(others)) == (True, 59)
+
+    @pytest.mark.slow
+    def test_a_csv_whose_types_widen_late_is_paid_once(self, cluster, tmp_path):
+        pytest.importorskip("duckdb")
+        lines = "".join(f"{n},{'x' * 50}\n" for n in range(40_000))
+        (tmp_path / "late.csv").write_text(f"n,text\n{lines}0.5,x\n")
+        rows = pd.read(tmp_path / "late.csv", peer=cluster).filter("n < 50")
+        assert "int64" == rows.schema.field("n").type
+        found = rows.map(lambda row: repr(row["n"]), max_calls=51).collect()
+        assert [*map(repr, map(float, range(50))), "0.5"] == list(found)
+
+    @pytest.mark.slow
+    def test_a_call_that_never_succeeds_does_not_repeat_the_others(self, rows, server):
+        server.refuse = lambda text: (500, {}) if text == "t59" else None
+        ask = partial(fetch, server.url, 0)
+        with pytest.raises(Exception, match="500"):
+            rows.map(lambda row: ask(row["text"]), concurrency=10).count(retries=1)
+        assert Counter([*texts(60), "t59"]) == server.asked
+
+    def test_a_filter_that_is_not_awaited_is_an_error(self, rows):
+        with pytest.raises(pd.BadQuery, match="pass concurrency="):
+            rows.filter(lambda _: asyncio.sleep(0, False)).count()
+        assert 0 == rows.filter(lambda _: asyncio.sleep(0, False), concurrency=9).count()
+
+    def test_only_the_tag_of_remember_is_read_as_results(self, rows, cluster, name, tmp_path):
+        answer = dataclasses.make_dataclass("Answer", ["text"])
+        list(pd.map(lambda n, text: answer(n * text), [2], ["a"], remember=name, peer=cluster))
+        row = {"argument": 2, "argument2": "a", "result": {"text": "aa"}}
+        assert [row] == list(pd.read(f"tag://{name}", peer=cluster).collect())
+        (tmp_path / "a.remembered").write_bytes(b"anything")
+        with pytest.raises(pd.BadInput, match="do not tell one format"):
+            pd.read(tmp_path / "a.remembered", peer=cluster)
 
     def test_the_results_are_not_overwritten(self, rows, name):
         with pytest.raises(BadJob, match="would replace the remembered results"):

@@ -107,6 +107,8 @@ def csv_source(
     guess = guessed(columns or dict.fromkeys(kinds, Sampled(())), delimiter, kinds, warn)
     read = Read(decoding.tables, False, guess.schema, guess)
     reader = partial(csv_tables, guess=guess, **{**options, "delimiter": delimiter, "skip": skip})
+    may_widen = any(not (one.is_whole or name in kinds) for name, one in columns.items())
+    source = replace(source, may_widen=may_widen)
     return replace(source, read=read, reader=reader, schema=guess.schema, selects=True)
 
 
