@@ -20,6 +20,7 @@ from types import SimpleNamespace
 import hypothesis
 import pytest
 
+from peerdisco.host import free_ports
 from peerdisco.program import modules
 
 # A noisy machine must not fail a property: how long an example takes is nobody's promise. Each run
@@ -43,6 +44,12 @@ THREADS_END_S = 20.0
 LASTING_THREADS = ("MainThread", "fsspecIO", "asyncio_", "peerdisco-relay", "pytest_timeout")
 """The names of threads that serve a whole process begin so; fsspec's loop keeps a pool."""
 _leaked = set()
+
+if _worker := os.environ.get("PYTEST_XDIST_WORKER"):
+    # Else one process may take a port that another has chosen, but not bound yet.
+    free_ports.PORTS = free_ports.PORTS[
+        int(_worker.removeprefix("gw")) :: int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
+    ]
 
 REQUIRED = os.environ.get("PEERDISCO_EXTRAS") == "required"
 
