@@ -16,17 +16,17 @@ from peerdisco.worker.calls.dispatcher import Dispatcher
 from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put
 from peerdisco_sim.run.schedule import Fault, Schedule
 
-DURATION_S, KILL_EVERY_S = 25, 5
+DURATION_S, KILL_EVERY_S = 20, 4
 
 
-def _dying_coordinators(seed: int) -> Schedule:
+def _dying_coordinators(seed: int, cap_chance: float = 0.0) -> Schedule:
     faults = [
         Fault(float(at), "kill", "coordinator", {"back_s": 1.0})
         for at in range(KILL_EVERY_S - 1, DURATION_S, KILL_EVERY_S)
     ]
     return focused(
         seed,
-        work={"limited": {"users": 4, "pause_s": 0.1}},
+        work={"limited": {"users": 4, "pause_s": 0.1, "cap_chance": cap_chance}},
         kinds=NO_FAULTS,
         faults=faults,
         knobs={"coordination.wire": WIRE, "execution.slots": 4},
@@ -47,7 +47,7 @@ def moments_given_twice() -> None:
     put(Gate, "grant", grant)
 
 
-@bug("J18 cap exceeded", schedule=_dying_coordinators)
+@bug("J18 cap exceeded", schedule=lambda seed: _dying_coordinators(seed, 1.0))
 def spent_calls_forgotten() -> None:
     """A new coordinator counts only the calls that tasks had reported, not those granted."""
     original = Gate.__init__

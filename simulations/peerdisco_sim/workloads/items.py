@@ -65,8 +65,8 @@ REPEAT_CHANCE = 0.2
 class ItemsWork(Work):
     """Users who run jobs over items, one after the other."""
 
-    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
-        super().__init__(name, params, DEFAULTS)
+    def __init__(self, name: str, params: Mapping[str, Value], **more: Value) -> None:
+        super().__init__(name, params, {**DEFAULTS, **more})
         self.marks: Counter[str] = Counter()
         self.tokens = (f"{name}{number}" for number in count())
         self.jobs: list[ItemJob] = []

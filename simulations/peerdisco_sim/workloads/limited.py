@@ -37,7 +37,7 @@ class LimitedWork(ItemsWork):
     provider: Provider
 
     def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("limited", params)
+        super().__init__("limited", params, cap_chance=CAP_CHANCE)
         self._asked: dict[Client, list[Item]] = {}
         self._has_lost_results = False
 
@@ -98,7 +98,8 @@ class _LimitedJob(ItemJob):
         items += draws.choices(items, k=draws.choice((0, 2, len(items))))
         draws.shuffle(items)
         most = draws.choice((len(new), len(items), draws.randint(1, 2 * len(items))))
-        spent, is_capped = draws.choice((0, 0, 1000)), draws.random() < CAP_CHANCE
+        spent = draws.choice((0, 0, 1000))
+        is_capped = draws.random() < float(work.params["cap_chance"])
         name = draws.choice(("answers", "answers", "others"))
         self.limits = CallLimits(
             function="ask",
