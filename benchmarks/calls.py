@@ -1,6 +1,6 @@
 """Calls with limits on three daemons with two slots each.
 
-    make bench NAME=calls                       all of it, about five minutes
+    make bench NAME=calls                       all of it, about four minutes
     make bench NAME=calls ARGS="--size 0.1"     a quick look
 
     async_x_loop      wall time of 100,000 calls of 100 ms with `concurrency=500`, over that of one

@@ -122,12 +122,14 @@ class Gate:
 
     def _permits(self, request: CallRequest, ready: int, share: int, first_s: float) -> int:
         wanted: float = min(ready - request.permits, self._left) if share else 0
-        if interval_s := self._interval_s:  # a moment that the task cannot use would be wasted
+        interval_s = self._interval_s
+        if interval_s or self.limits.max_calls:  # a permit that is not used soon may be wasted
             rounds = HORIZON_S // request.call_s if request.call_s else 0
-            usable = share * (1 + rounds) - request.in_flight - request.permits
+            wanted = min(wanted, share * (1 + rounds) - request.in_flight - request.permits)
+        if interval_s:
             asking = sum(one.demand > one.request.in_flight for one in self.accounts.values())
             within_s = min(HORIZON_S - first_s, HORIZON_S / max(1, asking))
-            wanted = min(wanted, usable, math.ceil(within_s / interval_s))
+            wanted = min(wanted, math.ceil(within_s / interval_s))
         return max(0, int(wanted))
 
     @property
