@@ -97,6 +97,9 @@ class Dispatcher:
                     self._spawn = None
         except BaseExceptionGroup as group:
             self.failure = group.exceptions[0]
+        except asyncio.CancelledError:  # else the task would take the results so far for all
+            self.failure = RuntimeError("a call has cancelled other tasks of the event loop")
+            raise
         finally:
             self.window.hand_over()
             self.is_over = True

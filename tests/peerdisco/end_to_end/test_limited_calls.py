@@ -363,6 +363,14 @@ class TestDatasets:
             rows.map(lambda row: ask(row["text"]), concurrency=10).count(retries=1)
         assert Counter([*texts(60), "t59"]) == server.asked
 
+    def test_a_call_that_cancels_all_tasks_fails_the_query(self, rows):
+        async def tidy_up(row):
+            for task in asyncio.all_tasks() - {asyncio.current_task()} if row["n"] == 30 else ():
+                task.cancel()
+
+        with pytest.raises(Exception, match="has cancelled other tasks"):
+            rows.map(tidy_up, concurrency=1).count()
+
     def test_a_filter_that_is_not_awaited_is_an_error(self, rows):
         with pytest.raises(pd.BadQuery, match="pass concurrency="):
             rows.filter(lambda _: asyncio.sleep(0, False)).count()
