@@ -12,7 +12,6 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound
 from peerdisco.client.items.function_names import function_name
 from peerdisco.client.jobs.packing import PICKLING
-from peerdisco.host.storage.folder_shelf import FolderShelf
 from peerdisco.program.modules import own_modules_by_value
 from peerdisco.spec.asynchrony import is_async
 from peerdisco.spec.call_limits import CallLimits
@@ -75,6 +74,8 @@ def spent_by(cluster: Cluster, job: str) -> dict[int, int]:
 
 def _stored(cluster: Cluster, name: str) -> Listing:
     if cluster.ends_with_us:
+        from peerdisco.host.storage.folder_shelf import FolderShelf  # it needs asyncio
+
         return FolderShelf(name).listing()
     with suppress(NotFound):
         tag = cluster.tag(name)
