@@ -91,7 +91,7 @@ class StageInput(Message, frozen=True, array_like=True):
 
     Attributes:
         within, beyond: The names of decisions that must all be within their limits, or beyond.
-        pool: If not empty, `max_failed_inputs` also holds among the stage's inputs of this pool.
+        pool: If not empty, the shares of what may fail also hold among the inputs of this pool.
     """
 
     name: str

@@ -14,6 +14,12 @@ def are_allowed() -> bool:
     return watcher is not None and watcher.skips
 
 
+def count_entry_as(records: int) -> None:
+    """Note that the last entry stands for so many records, of which bad ones are a share."""
+    if Task.unasked is not None and Task.unasked.watcher is not None:
+        Task.unasked.watcher.unread += records - 1
+
+
 def set_aside(
     error: Exception,
     record: object,

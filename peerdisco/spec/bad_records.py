@@ -6,10 +6,11 @@ replaced, cached and resumed with its outputs. Next: `worker/bad_records.py`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import asdict
 
+from peerdisco.messages import JobSpec, StageSpec
 from peerdisco.spec.counters import INTERNAL
 from peerdisco_common.codec import Message
 from peerdisco_common.rest.bad_records import BadRecordView
@@ -18,6 +19,9 @@ COUNTER = f"{INTERNAL}bad records"
 LISTED_MAX = 1000
 """How many bad records are listed, of a task and of a job."""
 TOO_MANY = "too many bad records"
+
+Tally = dict[str | None, tuple[int, int]]
+"""The bad and all records of a stage, by the name of the job's input; None for other records."""
 
 
 class TooManyBadRecords(Exception):
@@ -50,12 +54,36 @@ def over_count(limit: float, bad: int) -> str:
     return f"{TOO_MANY}: at least {bad:,}, and max_bad_records is {limit:,.0f}"
 
 
-def over_share(limit: float, stage: str, bad: int, read: int) -> str:
-    """The error for a complete stage that has read so many records; empty if the job may go on."""
-    share = bad / max(read, bad, 1)  # divide: in floating point, 0.29 * 100 is less than 29
-    if not 0 < limit < share:
-        return ""
-    return (
-        f"{TOO_MANY}: {bad:,} of {read:,} in stage {stage} are a share of {share:.3g}, and "
-        f"max_bad_records is {limit:g}"
-    )
+def over_share(spec: JobSpec, complete: Sequence[Tally]) -> str:
+    """The error for a job whose first stages are complete; empty if it may go on."""
+    limit = spec.options.max_bad_records
+    for scope, (bad, read) in _scopes(spec.stages, complete).items():
+        share = bad / max(read, bad, 1)  # divide: in floating point, 0.29 * 100 is less than 29
+        if 0 < limit < share:
+            return (
+                f"{TOO_MANY}: {bad:,} of {read:,} {scope} are a share of {share:.3g}, and "
+                f"max_bad_records is {limit:g}"
+            )
+    return ""
+
+
+def _scopes(stages: Sequence[StageSpec], complete: Sequence[Tally]) -> Tally:
+    """What has a share of its own: each stage, each pool, and the other inputs of all stages."""
+    scans = any(one.inputs for one in stages[1:])
+    is_all_read = not any(one.inputs for one in stages[len(complete) :])
+    scopes: Tally = {}
+    for stage, tally in zip(stages, complete, strict=False):
+        pools = {one.name: one.pool for one in stage.inputs if one.pool}
+        for name, (bad, read) in tally.items():
+            is_input = scans and name is not None
+            add_to(scopes, f"in stage {stage.name}", 0 if is_input else bad, read)
+            if is_input and is_all_read:
+                whose = f"small side {pools[name]}" if name in pools else "inputs"
+                add_to(scopes, f"of the {whose}", bad, read)
+    return scopes
+
+
+def add_to(tally: Tally, name: str | None, bad: int, read: int) -> None:
+    """Count bad and all records under a name."""
+    before = tally.get(name, (0, 0))
+    tally[name] = before[0] + bad, before[1] + read

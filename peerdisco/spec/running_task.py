@@ -24,6 +24,9 @@ CALL_COUNTS: ContextVar[dict[str, int] | None] = ContextVar("call_counts", defau
 class RowWatcher(Protocol):
     """A running task, as its readers see it."""
 
+    unread: int
+    """How many records it has read besides its entries."""
+
     @property
     def skips(self) -> bool:
         """Whether the job has `max_bad_records`."""

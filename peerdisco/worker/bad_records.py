@@ -43,7 +43,7 @@ class BadRecords:
     """The bad records of a task. `limit` is the job's `max_bad_records`.
 
     Attributes:
-        unread: How many of the `count` a reader has left out, so that they were no entries.
+        unread: The records that were no entries: bad ones that a reader left out, and items.
     """
 
     def __init__(

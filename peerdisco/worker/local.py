@@ -39,7 +39,10 @@ from peerdisco.program.pickling import shared_generators
 from peerdisco.spec.bad_records import (
     COUNTER,
     LISTED_MAX,
+    Tally,
     TooManyBadRecords,
+    add_to,
+    bad_records_in,
     over_count,
     over_share,
 )
@@ -119,6 +122,7 @@ class LocalRunner:
         self.records_in: dict[int, int] = {}
         self.records_out: dict[int, int] = {}
         self._bad_records: list[BadRecordView] = []
+        self._tallies: dict[int, Tally] = {}
         self.findings: Findings = ()
         self.repeated: set[int] = set()
         self.contributions: list[tuple[int, str, int, str]] = []
@@ -141,6 +145,7 @@ class LocalRunner:
         self.counters.clear()
         self.records_in.clear()
         self.records_out.clear()
+        self._tallies.clear()
 
     def repeats(self) -> bool:
         """Call after each stage. If it has to run again, this forgets its first round."""
@@ -154,7 +159,7 @@ class LocalRunner:
         self._bad_records = [one for one in self._bad_records if one.stage != name]
         self.contributions = [one for one in self.contributions if one[0] != stage]
         self.side_results = dict(self._put_before)
-        for sums in (self.counters, self.records_in, self.records_out):
+        for sums in (self.counters, self.records_in, self.records_out, self._tallies):
             del sums[stage]
         return True
 
@@ -241,10 +246,9 @@ class LocalRunner:
         """Raises TooManyBadRecords where a coordinator would end the job."""
         if self._reported:  # this round does not count
             return
-        limit, bad = self._spec.options.max_bad_records, self.counters[stage].get(COUNTER, 0)
-        problem = over_count(limit, self.bad_records.total)
+        problem = over_count(self._spec.options.max_bad_records, self.bad_records.total)
         if is_complete and not problem:
-            problem = over_share(limit, self._spec.stages[stage].name, bad, self.records_in[stage])
+            problem = over_share(self._spec, [self._tallies.get(n, {}) for n in range(stage + 1)])
         if problem:
             too_many = TooManyBadRecords(problem)
             too_many.add_note(listing(self._bad_records))
@@ -279,6 +283,9 @@ class LocalRunner:
         self.counters[stage] = summed([*self.counters.get(stage, {}).items(), *context.counters])
         self.records_in[stage] = self.records_in.get(stage, 0) + task.records_in
         self.records_out[stage] = self.records_out.get(stage, 0) + task.records_out
+        given = request.assignment.inputs if request.assignment.is_scan or not stage else ()
+        tally, source = self._tallies.setdefault(stage, {}), given[0].name if given else None
+        add_to(tally, source, bad_records_in(context.counters), task.records_in)
         listed = task.bad_records.listed[: LISTED_MAX - len(self._bad_records)]
         name, number = request.assignment.stage_name, request.assignment.task
         self._bad_records += (one.view(name, number) for one in listed)

@@ -28,6 +28,7 @@ from peerdisco.messages import (
     Output,
     SideResults,
 )
+from peerdisco.spec.bad_records import Tally
 from peerdisco.spec.bundle_messages import Sums
 from peerdisco.spec.counters import unpacked
 from peerdisco.spec.findings import Findings
@@ -286,6 +287,7 @@ class Totals:
         timing: The sum of the measured tasks' timings.
         contributed: The sums of the sizes of contributions, by name.
         scanned: The part of `records_in` that scan tasks have read.
+        tally: The bad records by input, once somebody has needed them.
     """
 
     tasks: int = 0
@@ -304,6 +306,7 @@ class Totals:
     timing: Timing = field(default_factory=Timing)
     contributed: dict[str, int] = field(default_factory=dict)
     scanned: int = 0
+    tally: Tally | None = field(default=None, compare=False)
 
     def count(self, number: int, task: JobTask) -> None:
         """Count a task's success, in place of its earlier one."""
@@ -314,6 +317,7 @@ class Totals:
             self.reopened[number] = task
 
     def _add(self, task: JobTask, times: int) -> None:
+        self.tally = None
         self.tasks += times
         self.records_in += times * task.records_in
         self.records_out += times * task.records_out

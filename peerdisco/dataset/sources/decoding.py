@@ -10,6 +10,7 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.dataflow.snapshot_records import copied
+from peerdisco.functions.bad_records import count_entry_as
 
 
 def as_read(entries: Iterator[Any]) -> Iterator[Any]:
@@ -42,4 +43,5 @@ def items(whole: Sequence[Any], entries: Iterator[str]) -> Iterator[Any]:
     """The part of a list or a table that a task's input names, as `START-END`."""
     for entry in entries:
         part = whole[slice(*map(int, entry.split("-")))]
+        count_entry_as(len(part))
         yield from [part] if isinstance(part, pa.Table) else map(copied, part)

@@ -188,6 +188,17 @@ def test_few_failed_inputs_must_not_be_all_of_a_small_side(cluster, facts):
     assert [{"k": 8}] == list(rows.collect(max_failed_inputs=0.1))
 
 
+@pytest.mark.parametrize("where", [{}, {"runner": "inline"}])
+def test_a_share_of_bad_records_is_of_all_sources_and_of_a_small_side(cluster, where):
+    many, few = table(cluster, k=range(100, 198)), table(cluster, 1, k=[7, 8]).filter(not_seven)
+    for rows in (many.distinct().union(few), few.distinct().union(many)):
+        assert 99 == rows.count(max_bad_records=0.01, **where)
+    with pytest.raises(Exception, match="1 of 100 of the inputs"):
+        many.distinct().union(few).count(max_bad_records=0.009, **where)
+    with pytest.raises(Exception, match="1 of 2 of the small side"):
+        many.join(few, "k", "anti").count(max_bad_records=0.1, **where)
+
+
 def test_a_side_with_large_files_fails_among_all_inputs_however_little_is_read(
     cluster, facts, tmp_path
 ):

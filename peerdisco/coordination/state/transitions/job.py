@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from itertools import takewhile
+
 from peerdisco.coordination.state.history import REUSED
 from peerdisco.coordination.state.log_events import (
     CacheOpened,
@@ -16,12 +19,14 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.messages import AttemptState
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.tasks import StageState
 from peerdisco.coordination.state.transitions.losses import close_reopened
 from peerdisco.messages import (
     ErrorKind,
     TaskError,
 )
-from peerdisco.spec.bad_records import COUNTER, over_count, over_share
+from peerdisco.spec.bad_records import COUNTER, Tally, add_to, over_count, over_share
+from peerdisco.spec.counters import unpacked
 from peerdisco.spec.wire_versions import Feature, supports
 
 COORDINATORS_MAX = 100
@@ -79,20 +84,30 @@ def check_bad_records(state: JobState) -> None:
     is_discarded = state.sampling.is_active or any(one.has_findings for one in state.stages)
     if state.fatal_error or is_discarded:
         return
-    total = 0
-    for number, stage in enumerate(state.stages):
-        if COUNTER not in stage.counter_names:
-            continue
-        totals = state.totals(number)
-        bad = totals.counts.get(stage.counter_names.index(COUNTER), 0)
-        total += bad
-        problem = over_count(limit, total)
-        if stage.complete and not problem:
-            problem = over_share(limit, state.stage_name(number), bad, totals.records_in)
-        if problem:
-            message = f"{problem}; `peerdisco job bad-records {state.spec.name}` lists them"
-            state.fatal_error = TaskError(ErrorKind.USER, message)
-            return
+    total = sum(_bad(stage, state.totals(n).counts) for n, stage in enumerate(state.stages))
+    problem = over_count(limit, total)
+    if total and limit < 1:
+        complete = takewhile(lambda number: state.stages[number].complete, range(len(state.stages)))
+        problem = over_share(state.spec, [_tally(state, number) for number in complete])
+    if problem:
+        message = f"{problem}; `peerdisco job bad-records {state.spec.name}` lists them"
+        state.fatal_error = TaskError(ErrorKind.USER, message)
+
+
+def _bad(stage: StageState, counts: Mapping[int, int]) -> int:
+    names = stage.counter_names
+    return counts.get(names.index(COUNTER), 0) if COUNTER in names else 0
+
+
+def _tally(state: JobState, number: int) -> Tally:
+    stage, totals = state.stages[number], state.totals(number)
+    if totals.tally is None:
+        totals.tally = {}
+        for task in (*(one for one in stage.tasks if one.done), *totals.reopened.values()):
+            given = task.input_numbers if task.is_scan or not number else ()
+            name = state.inputs[given[0]].name if given and state.inputs else None
+            add_to(totals.tally, name, _bad(stage, unpacked(task.counters)), task.records_in)
+    return totals.tally
 
 
 def offer_temporary_results(state: JobState, at: float) -> None:
