@@ -26,7 +26,7 @@ http {{
     limit_req_zone $server_port zone=all:1m rate={rate}r/s;
     limit_req_status 429;
     server {{
-        listen 127.0.0.1:{port};
+        listen {host}:{port};
         location / {{ limit_req zone=all burst={rate} nodelay; proxy_pass {behind}; }}
     }}
 }}
@@ -100,11 +100,13 @@ def provider():
 
 
 @contextmanager
-def nginx(root, behind, rate):
+def nginx(root, behind, rate, host="127.0.0.1"):
     """Yield its URL, and a function that reads (start, end, status, text) of each request."""
-    (port,) = free_ports("127.0.0.1", 1)
+    (port,) = free_ports(host, 1)
     root.mkdir()
-    (root / "conf").write_text(CONFIGURATION.format(root=root, port=port, rate=rate, behind=behind))
+    (root / "conf").write_text(
+        CONFIGURATION.format(root=root, host=host, port=port, rate=rate, behind=behind)
+    )
 
     def logged():
         rows = map(str.split, (root / "log").read_text().splitlines())
@@ -117,7 +119,7 @@ def nginx(root, behind, rate):
             while not (root / "pid").exists():
                 assert process.poll() is None, (root / "errors").read_text()
                 time.sleep(0.02)
-            yield f"http://127.0.0.1:{port}", logged
+            yield f"http://{host}:{port}", logged
         finally:
             process.kill()
 

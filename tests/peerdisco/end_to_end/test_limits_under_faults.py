@@ -6,16 +6,17 @@ import sys
 import time
 import urllib.request
 from collections import defaultdict
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import pairwise
-from pathlib import Path
 
 import cloudpickle
 import pytest
 
 import peerdisco
-from tests.peerdisco.end_to_end.conftest import forked_daemons
+from peerdisco_sim.real.abilities import Abilities, find_abilities
+from peerdisco_sim.real.cluster import open_cluster
+from peerdisco_sim.real.namespaces import run_inside
 from tests.provider import NGINX, most_within, nginx, provider
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
@@ -28,15 +29,6 @@ AWAY_S = 4
 def fetch(url, text):
     with urllib.request.urlopen(f"{url}/{text}?s={CALL_S}") as response:
         return response.read().decode()
-
-
-def tree(process):
-    """A process and its descendants."""
-    yield process
-    with suppress(OSError):
-        for children in list(Path(f"/proc/{process}/task").glob("*/children")):
-            for child in children.read_text().split():
-                yield from tree(int(child))
 
 
 @contextmanager
@@ -53,43 +45,24 @@ def stopped(processes):
         send(signal.SIGCONT)
 
 
+@contextmanager
+def cut_off(node, others):
+    """A packet filter parts it from the other nodes; it still reaches the server."""
+    node.host.block([one.host.address for one in others])
+    for one in others:
+        one.host.block([node.host.address])
+    yield
+    for one in (node, *others):
+        one.host.heal()
+
+
 @pytest.mark.timeout(300)
-def test_the_rate_the_cap_and_the_bill_hold(tmp_path, connect_to, until):
-    texts = [f"t{number}" for number in range(1000)]
-    with (
-        provider() as server,
-        nginx(tmp_path / "nginx", server.url, RATE) as (url, logged),
-        forked_daemons(tmp_path, 3, ("--slots", "2")) as nodes,
-    ):
-        options = {"concurrency": 30, "rate": f"{RATE}/s", "remember": "kept"}
-        cluster, faults = connect_to(nodes[0]), []
-        results = peerdisco.map(partial(fetch, url), texts, max_calls=700, peer=cluster, **options)
-
-        def next_fault():
-            """Once calls go on, return the coordinator's node and the others."""
-            count = len(server.calls)
-            until(lambda: len(server.calls) > count + 80, "calls go on")
-            name = results.job.status().coordinator
-            faults.append(time.time())
-            return sorted(nodes, key=lambda node: node.name != name)
-
-        leader, *others = next_fault()
-        with stopped([process for node in others for process in tree(node.pid)]):  # it is cut off
-            time.sleep(AWAY_S)
-            assert time.monotonic() - server.calls[-1][0] > 1, "it calls without its cluster"
-        with stopped([next_fault()[1].pid]):  # its tasks are cut off
-            time.sleep(AWAY_S)
-        with stopped(list(tree(next_fault()[0].pid))):
-            time.sleep(AWAY_S)
-        leader, other, _ = next_fault()
-        leader.kill()
-        error = peerdisco.Job(results.name, connect_to(other)).exception()
-        assert "reached max_calls=700" in str(error)
-        assert 500 < len(logged()) <= 700
-
-        again = peerdisco.map(partial(fetch, url), texts, peer=connect_to(other), **options)
-        assert [one.upper() for one in texts] == list(again)
-        calls = logged()
+@pytest.mark.needs_extra("ip", "nft")
+def test_the_rate_the_cap_and_the_bill_hold(tmp_path, until):
+    if why := find_abilities().no_network:
+        pytest.skip(f"this machine makes no network namespaces: {why}")
+    with open_cluster(Abilities("", "no power is cut")) as nodes:
+        calls, faults = run_inside(nodes.client_host, partial(play, nodes, tmp_path, until))
 
     assert {status for _, _, status, _ in calls} <= {200, 499}  # 499: the caller has died
     assert most_within([start for start, *_ in calls], 1.0) <= 2 * RATE
@@ -98,6 +71,49 @@ def test_the_rate_the_cap_and_the_bill_hold(tmp_path, connect_to, until):
         ends[text].append(end)
     for repeated, _ in (pair for some in ends.values() for pair in pairwise(some)):
         assert any(at - 2 < repeated < at + AWAY_S + 1 for at in faults), (repeated, faults)
+
+
+def play(nodes, tmp_path, until):
+    """Return what nginx has logged, and when the faults began."""
+    texts, faults = [f"t{number}" for number in range(1000)], []
+    options = {"concurrency": 30, "rate": f"{RATE}/s", "remember": "kept"}
+    nodes.start(3)
+    nodes.wait_settled()
+    cluster = nodes.rest()
+    with (
+        provider() as server,
+        nginx(tmp_path / "nginx", server.url, RATE, nodes.client_host.address) as (url, logged),
+        closing(cluster.session),
+    ):
+        results = peerdisco.map(partial(fetch, url), texts, max_calls=700, peer=cluster, **options)
+
+        def next_fault():
+            """Once calls go on, return the coordinator's node and the others."""
+            count = len(server.calls)
+            until(lambda: len(server.calls) > count + 80, "calls go on")
+            name = results.job.status().coordinator
+            faults.append(time.time())
+            return sorted(nodes.daemons.values(), key=lambda node: node.name != name)
+
+        leader, *others = next_fault()
+        with cut_off(leader, others):
+            time.sleep(AWAY_S)
+        leader, worker, other = next_fault()
+        with cut_off(worker, [leader, other]):
+            time.sleep(AWAY_S)
+        _, *others = next_fault()
+        with stopped([process for node in others for process in node.host.processes()]):
+            time.sleep(AWAY_S)
+            assert time.monotonic() - server.calls[-1][0] > 1, "it calls without its cluster"
+        with stopped(next_fault()[0].host.processes()):
+            time.sleep(AWAY_S)
+        next_fault()[0].kill()
+        assert "reached max_calls=700" in str(results.job.exception())
+        assert 500 < len(logged()) <= 700
+
+        again = peerdisco.map(partial(fetch, url), texts, peer=cluster, **options)
+        assert [one.upper() for one in texts] == list(again)
+        return logged(), faults
 
 
 def test_a_job_without_a_rate_finds_that_of_the_server(tmp_path, cluster):
