@@ -43,7 +43,7 @@ from peerdisco.dataset.execution.running import Run, explained, with_sources
 from peerdisco.dataset.habits import DATASET_WAYS, GROUPS_WAYS, refuse_attribute, showing_ways
 from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.nodes import Node, has_unseen, walk
-from peerdisco.dataset.plan.order import check_sort_lasts, limited, limited_early
+from peerdisco.dataset.plan.order import check_sort_lasts, limited
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
     Draw,
@@ -406,8 +406,7 @@ class Dataset:
             return []
         check_sort_lasts(self._node, "take", Window)
         _note_draws(self._table)
-        may_skip = bool(options.get("max_bad_records"))
-        root = _node(Limit(count), self._node if may_skip else limited_early(self._node, count))
+        root = _node(Limit(count), self._node)
         if not root.is_typed:
             root = _tabulated(root, self._table.schema)
         run = Run(self._peer, options)
@@ -444,6 +443,12 @@ class Dataset:
     def schema(self) -> pa.Schema:
         """The columns with their types. If these must be learnt from the rows, that runs a job."""
         if (known := self._table.schema) is None:
+            for paid in (node.limits for node in walk(self._node)):
+                if paid and not paid.remember:
+                    raise BadQuery(
+                        f"learning the columns would call {paid.function} for every row, and drop "
+                        "the results: give that step schema= or remember=, or persist() first"
+                    )
             return self.filter("false").collect().schema
         return visible(known) if names_of(known) else pa.schema([])
 

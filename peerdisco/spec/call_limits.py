@@ -41,6 +41,7 @@ class CallLimits(Message, frozen=True, array_like=True):
         remember: The tag with the results; empty if they are not remembered.
         code: A hash of the function, which the results in that tag must share.
         accepts_old: Whether results of other code will do.
+        rows: About how many rows a dataset's function gets, for display; 0 if that is unknown.
     """
 
     step: int = 0
@@ -52,6 +53,7 @@ class CallLimits(Message, frozen=True, array_like=True):
     remember: str = ""
     code: str = ""
     accepts_old: bool = False
+    rows: int = 0
 
 
 class Tally(Message, frozen=True, array_like=True):

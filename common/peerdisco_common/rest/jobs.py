@@ -198,7 +198,7 @@ class CallsView(View, frozen=True, kw_only=True):
         refused: Items for which a server has responded with 429 or 503 at least once.
         rate: Calls per second, over the last ten seconds.
         slowed_to: The rate to which refusals have lowered the job's; else 0.
-        left_s: The time that a map still needs; null while that is unknown.
+        left_s: The time that the calls still need; null while that is unknown.
         spent: How much of `max_calls` is used or reserved, also by jobs that this one resumes.
     """
 

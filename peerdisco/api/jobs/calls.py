@@ -15,7 +15,8 @@ def calls_of(job: JobStatus) -> Iterator[CallsView]:
     for limits, counts in job.calls:
         tally = counts.tally
         now = counts if job.status is JobPhase.ACTIVE else CallCounts(counts.step)
-        left = max(0, job.items - max(job.records, tally.finished))
+        total, done = (job.items, job.records) if job.items >= 0 else (limits.rows, 0)
+        left = max(0, total - max(done, tally.finished))
         yield CallsView(
             step=limits.step,
             function=limits.function,

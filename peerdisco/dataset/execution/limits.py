@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import dataclasses
+import math
 from collections.abc import Mapping
+from functools import partial
 
 from msgspec.structs import replace
 
 from peerdisco.client.call_limits import with_code
+from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.dataset.plan.nodes import Node, rewritten
-from peerdisco.dataset.plan.python_steps import RowFunction
+from peerdisco.dataset.plan.python_steps import Limit, Read, RowFunction, Tabulate, Union
+from peerdisco.dataset.plan.reshaping import Drop, Rename
+from peerdisco.dataset.plan.sql_steps import Project, Sort
 from peerdisco.spec.call_limits import CallLimits
 from peerdisco_common.urls import TAG
 
 
 def with_limits(
-    query: Node, peer: Peer, spent: Mapping[int, int], files: object, target: str
+    query: Node, peer: Peer, cluster: Cluster, spent: Mapping[int, int], files: object, target: str
 ) -> tuple[Node, dict[int, CallLimits]]:
     """Number these steps from 1; one that the query has twice shares its limits. Raises BadJob.
 
@@ -31,7 +36,8 @@ def with_limits(
             return node.over(*inputs)
         if (number := numbers.setdefault(id(step), len(numbers) + 1)) not in limits:
             own = with_code(own, step.function, connect(peer), files) if own.remember else own
-            limits[number] = replace(own, step=number, spent=spent.get(number, 0))
+            rows = round(_rows(node.inputs[0], cluster))
+            limits[number] = replace(own, step=number, spent=spent.get(number, 0), rows=rows)
         numbered = dataclasses.replace(step, number=number)
         return dataclasses.replace(node, step=numbered, inputs=inputs)
 
@@ -42,3 +48,19 @@ def with_limits(
         if one.remember and target == TAG + one.remember:
             raise BadJob(f"writing {target} would replace the remembered results: name another tag")
     return query, limits
+
+
+def _rows(node: Node, cluster: Cluster) -> float:
+    """About how many rows a node gives; 0 if that depends on their values."""
+    rows = partial(_rows, cluster=cluster)
+    match step := node.step:
+        case Read() if node.source:
+            return node.source.rows(cluster) * math.prod(one.share for one in step.draws)
+        case Limit(count=count) | Sort(count=int(count)):
+            return min(count, rows(node.inputs[0]) or count)
+        case Union():
+            parts = list(map(rows, node.inputs))
+            return sum(parts) if all(parts) else 0
+        case RowFunction(method="map") | Tabulate() | Project() | Rename() | Drop() | Sort():
+            return rows(node.inputs[0])
+    return 0

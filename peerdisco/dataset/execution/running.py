@@ -32,6 +32,7 @@ from peerdisco.dataset.plan.describing import Description
 from peerdisco.dataset.plan.exchanges import Exchange, Sharing
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, rewritten, walk
+from peerdisco.dataset.plan.order import limited_early
 from peerdisco.dataset.plan.partitions import skip_folders
 from peerdisco.dataset.plan.programs import NO_ROWS
 from peerdisco.dataset.plan.python_steps import Read, RowFunction
@@ -164,10 +165,12 @@ class Run:
     def _with_limits(self, query: Node, target: str) -> Node:
         if not any(node.limits for node in walk(query)):
             return query
+        if not self._options.get("max_bad_records"):  # else later rows stand in for bad ones
+            query = limited_early(query)
         before = getattr(self._before, "name", self._before)
         spent = spent_by(self.cluster, before) if isinstance(before, str) else {}
         files = files_sent(self._options.get("required_files"))
-        query, self._limits = with_limits(query, self._peer, spent, files, target)
+        query, self._limits = with_limits(query, self._peer, self.cluster, spent, files, target)
         return query
 
     def _arguments(self, plan: PhysicalPlan, target: str, layout: Layout | None) -> dict[str, Any]:

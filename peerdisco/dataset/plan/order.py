@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from peerdisco.dataset.plan.binding import node_of
-from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.nodes import Node, readers_in, walk
 from peerdisco.dataset.plan.python_steps import Limit, RowFunction, Settle, Tabulate
 from peerdisco.dataset.plan.sql_steps import (
     BY_VALUES,
@@ -92,18 +92,31 @@ def limited(rows: Node, table: Node, count: int, offset: int) -> Node:
     return node_of(Limit(count, offset, is_final=True), first)
 
 
-def limited_early(node: Node, count: int) -> Node:
-    """A node with the same first rows, whose last calls with limits are made only for these."""
-    step = node.step
-    is_map = isinstance(step, RowFunction) and step.method == "map"
-    is_plain = isinstance(step, Project) and not any(one.unnests for one in step.expressions)
-    if not (is_map or is_plain or isinstance(step, Tabulate | Settle)):
-        return node
-    (given,) = node.inputs
-    earlier = limited_early(given, count)
-    if earlier is given and node.limits is not None and has_order(given):
-        earlier = node_of(Limit(count, is_final=True), node_of(Limit(count), given))
-    return node.over(earlier)
+def limited_early(root: Node) -> Node:
+    """The same query, in which the calls with limits before a limit are made only for its rows."""
+    readers = readers_in(root)
+    made: dict[Node, Node] = {}
+
+    def first(node: Node, count: int) -> Node:
+        step = node.step
+        is_map = isinstance(step, RowFunction) and step.method == "map"
+        is_plain = isinstance(step, Project) and not any(one.unnests for one in step.expressions)
+        if len(readers[node]) > 1 or not (
+            is_map or is_plain or isinstance(step, Tabulate | Settle)
+        ):
+            return made[node]
+        (given,) = node.inputs
+        earlier = first(given, count)
+        if earlier is made[given] and node.limits is not None and has_order(earlier):
+            earlier = node_of(Limit(count, is_final=True), node_of(Limit(count), earlier))
+        return made[node].over(earlier)
+
+    for node in readers:
+        if isinstance(step := node.step, Limit) and not step.is_final:
+            made[node] = node.over(first(node.inputs[0], step.count))
+        else:
+            made[node] = node.over(*(made[one] for one in node.inputs))
+    return made[root]
 
 
 def relying_on_order(root: Node) -> set[Node]:

@@ -15,8 +15,9 @@ from peerdisco.client.jobs.inputs import Input
 from peerdisco.dataflow.formats import text_of
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataset.plan.python_steps import Read
+from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.files import File, files_of, pinned
-from peerdisco.dataset.sources.statistics import Statistics, of_files, of_footers
+from peerdisco.dataset.sources.statistics import Statistics, lines_of, of_files, of_footers
 from peerdisco.dataset.tables.schemas import Wanted, is_wanted, names_of
 
 LISTED_MAX = 4096
@@ -92,6 +93,14 @@ class Source:
         else:
             found = of_files(cluster, files)
         return replace(self, statistics=found)
+
+    def rows(self, cluster: Cluster) -> float:
+        """About how many rows it has, for display; 0 if that is unknown."""
+        if not self.is_files or self.stored is not None:
+            known = self.measured(cluster, ()).statistics if self.is_files else self.statistics
+            return known.rows if known and known.is_counted else 0
+        files = files_of(cluster, self.inputs)
+        return len(files) if self.read.decode is decoding.files else lines_of(cluster, files)
 
     def may_lack_tasks(self, cluster: Cluster) -> bool:
         """Whether a job may have no task for it: an empty local text is not uploaded."""

@@ -17,12 +17,15 @@ import pyarrow as pa
 from pyarrow import parquet
 
 from peerdisco.client.cluster import Cluster
+from peerdisco.dataflow.formats import text_of
 from peerdisco.dataset.sources.files import File, of_each
 
 T = TypeVar("T")
 
 FILES_MAX, ROW_GROUPS_MAX = 16, 4
 """How many files of a source are opened, and at how many row groups of each is looked."""
+HEAD_BYTES = 2 << 20
+"""How much of a text is read to estimate its lines."""
 ROW_BYTES = 100
 """The size of a row in a format that does not count its rows."""
 DISTINCT_BYTES_MIN = 4
@@ -80,6 +83,26 @@ def of_files(cluster: Cluster, files: Sequence[File]) -> Statistics:
     if isinstance(sizes, Exception):
         return Statistics()
     return of_size(sum(sizes) * len(files) / max(1, len(some)))
+
+
+def lines_of(cluster: Cluster, files: Sequence[File]) -> float:
+    """About how many lines texts have, by the beginnings of some; 0 if they cannot be read."""
+
+    def lines(content: Any, file: File) -> float:
+        size, _ = content.seek(0, io.SEEK_END), content.seek(0)
+        try:
+            text = text_of(content, file.name)
+            head = text.read(HEAD_BYTES)
+        except ValueError:  # the job will say what is wrong
+            return math.nan
+        is_whole = len(head) < HEAD_BYTES
+        return float(head.count(b"\n") * (1 if is_whole else size / max(1, content.tell())))
+
+    some = _spread(files, FILES_MAX)
+    found = of_each(cluster, some, lines)
+    if isinstance(found, Exception) or math.isnan(sum(found)):
+        return 0
+    return sum(found) * len(files) / max(1, len(some))
 
 
 def of_footers(

@@ -3,6 +3,7 @@
 import asyncio
 import dataclasses
 import datetime as dt
+import gzip
 import os
 import re
 import subprocess
@@ -10,6 +11,7 @@ import sys
 import time
 import urllib.request
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -323,10 +325,50 @@ class TestDatasets:
         assert upper(texts(3)) == answers.take(3)
         assert 3 == len(server.calls)
         server.calls.clear()
+        with pytest.raises(pd.BadQuery, match="for every row"):
+            _ = answers.columns
         with pytest.raises(JobError, match="reached max_calls=20"):
             answers.count()
         assert 20 == len(server.calls)
         assert 60 == rows.map(lambda row: ask(row["text"]), concurrency=10).count(runner="inline")
+
+    @pytest.mark.parametrize(
+        "form",
+        ["csv", *(pytest.param(one, marks=pytest.mark.slow) for one in ("gz", "parquet", "items"))],
+    )
+    def test_the_time_left_follows_from_the_source(self, rows, cluster, tmp_path, form, until):
+        if form == "gz":
+            (tmp_path / "a.csv.gz").write_bytes(gzip.compress((tmp_path / "a.csv").read_bytes()))
+            rows = pd.read(tmp_path / "a.csv.gz", peer=cluster)
+        elif form == "parquet":
+            rows.write(tmp_path / "a.parquet")
+            rows = pd.read(tmp_path / "a.parquet", peer=cluster)
+        elif form == "items":
+            rows = pd.from_items([{"n": n} for n in range(60)], peer=cluster)
+        seen = {}
+
+        def has_estimate():
+            for job in cluster.jobs(prefix=f"left-{form}@").jobs:
+                seen.update((job.name, one) for one in cluster.job(job.name).calls if one.left_s)
+            return seen
+
+        with ThreadPoolExecutor() as pool:
+            slow = rows.select("n").map(repr, rate="5/s")
+            pool.submit(slow.count, name=f"left-{form}")
+            until(has_estimate, "the time left is known")
+            job, calls = seen.popitem()
+            pd.Job(job, cluster).kill()
+        assert calls.left_s * calls.rate == pytest.approx(60 - calls.made, rel=0.5)
+
+    def test_a_limit_pays_for_its_rows_unless_all_are_needed(self, cluster, server):
+        ask = partial(fetch, server.url, 0)
+        items = pd.from_items([{"text": one} for one in texts(30)], tasks=3, peer=cluster)
+        answers = items.map(lambda row: {"said": ask(row["text"])}, concurrency=10).select("said")
+        assert [{"said": "T1"}, {"said": "T2"}] == list(answers.limit(2, 1).collect())
+        assert Counter(texts(3)) == server.asked
+        server.calls.clear()
+        assert 32 == answers.limit(2).union(answers).count()
+        assert Counter(texts(30)) == server.asked
 
     def test_a_function_may_return_one_object_again_and_again(self, rows):
         def fill(row, same={}):  # noqa: B006
