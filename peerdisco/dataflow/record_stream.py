@@ -305,10 +305,10 @@ def dumps_columns(batch: Batch) -> bytes:
     else:
         if not any(_named(module) in data for module in own_modules()):
             return data
-    import cloudpickle  # imported late: few jobs need it
+    from peerdisco.program import enums  # imported late: few jobs need cloudpickle
 
     try:
-        return bytes(cloudpickle.dumps(columns, 5))
+        return enums.dumps(columns)
     except Exception as error:
         raise _explained(batch, error) from error
 

@@ -250,10 +250,10 @@ def copy_object(part: Any, memo: Memo) -> Any:
         return deepcopy(part, memo)
     while len(memo) > known:
         memo.popitem()  # drop the unfinished copies
-    import cloudpickle  # most jobs never need it
+    from peerdisco.program import enums  # most jobs never need cloudpickle
 
     try:
-        return pickle.loads(cloudpickle.dumps(part, 5))  # noqa: S301 - it was written just now
+        return pickle.loads(enums.dumps(part))  # noqa: S301 - it was written just now
     except MemoryError:
         raise
     except Exception:

@@ -139,6 +139,8 @@ def _class(taken: set[int], make: Callable[..., type], *arguments: Any) -> Any:
 
 def _fill(taken: set[int], fill: Callable[..., type], kind: type, state: Any) -> type:
     """Fill a new class, but not one of this run, whose methods may have been fixed since."""
+    if issubclass(kind, Enum):  # earlier releases have aliases among the attributes
+        state = {k: v for k, v in state[0].items() if k not in kind.__members__}, *state[1:]
     return kind if id(kind) in taken else fill(kind, state)
 
 

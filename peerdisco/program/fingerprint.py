@@ -46,7 +46,13 @@ from peerdisco.program.modules import (
     installed_among,
     own_names,
 )
-from peerdisco.program.pickling import Contents, is_dispatcher, is_picklable, new_pickler
+from peerdisco.program.pickling import (
+    Contents,
+    is_dispatcher,
+    is_picklable,
+    member_attributes,
+    new_pickler,
+)
 from peerdisco.program.value_hash import Parts, ValueHash
 
 _REDUCERS_OF_SETS: tuple[object, ...] = (set.__reduce__, frozenset.__reduce__)
@@ -320,6 +326,7 @@ class Fingerprint(ValueHash):
         if kind in (holder if isinstance(holder, type) else type(holder)).__mro__:
             state = self._without_spare(state)
         yield from (type(kind), arguments, state, _annotations(kind))
+        yield from member_attributes(kind).items()
 
     def _without_spare(self, state: dict[str, Any]) -> dict[str, Any]:
         self._put_off += (item for item in state.items() if item[0] in self._spare.names)

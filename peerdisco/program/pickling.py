@@ -189,6 +189,8 @@ def new_pickler(
     """
     import cloudpickle  # only clients that submit need it
 
+    from peerdisco.program import enums
+
     internals.load()
     known = cloudpickle.CloudPickler.dispatch_table
     ours: dict[type, Callable[[Any], Any]] = {
@@ -200,7 +202,7 @@ def new_pickler(
     }
     class_names: BoundedDict[int, tuple[type, frozenset[str]]] = BoundedDict(CLASSES_MAX)
 
-    class ProgramPickler(cloudpickle.CloudPickler):  # type: ignore[misc]  # it has no types
+    class ProgramPickler(enums.Pickler):
         dispatch_table: ClassVar[Any] = ChainMap(ours, known)
 
         def reducer_override(self, value: Any) -> Any:
@@ -233,9 +235,7 @@ def new_pickler(
             ):
                 reduced = super().reducer_override(value)
             if _is_skeleton(value, reduced):
-                _add_dict_entry(value, reduced[1][3])
-                if found.updates_classes:
-                    _add_equal_overrides(value, *reduced[2])
+                _complete_class(value, reduced, updates=found.updates_classes)
             if kind is FunctionType and reduced is not NotImplemented:
                 found.namespaces.mark(value.__globals__, reduced[1][1])
                 submodules.drop_internal(reduced[2][1])
@@ -266,6 +266,14 @@ def _is_skeleton(value: object, reduced: Any) -> bool:
     return issubclass(type(value), type) and reduced is not NotImplemented and len(reduced) > 2
 
 
+def _complete_class(kind: type, reduced: tuple[Any, ...], *, updates: bool) -> None:
+    """Add what cloudpickle omits."""
+    _add_dict_entry(kind, reduced[1][3])
+    _add_member_attributes(kind, reduced[2][1])
+    if updates or issubclass(kind, Enum):
+        _add_equal_overrides(kind, *reduced[2])
+
+
 def _add_dict_entry(kind: type, namespace: dict[str, Any]) -> None:
     """Add a class's own `__dict__` to what it is made with, since it cannot be set later.
 
@@ -276,10 +284,32 @@ def _add_dict_entry(kind: type, namespace: dict[str, Any]) -> None:
         namespace["__dict__"] = entry
 
 
+def member_attributes(kind: type) -> dict[tuple[str, str], Any]:
+    """What the program has set on an Enum's members, by their names and those of the attributes."""
+    from peerdisco.program import enums
+
+    found = {}
+    for member in kind.__members__.values() if issubclass(kind, Enum) else ():
+        for key, value in vars(member).items():
+            if key != "__objclass__" and not _ENUM_INTERNAL.fullmatch(key):
+                with suppress(Exception):  # one that cannot be sent may never be used
+                    enums.dumps(value)
+                    found[member.name, key] = value
+    return found
+
+
+def _add_member_attributes(kind: type, unused: dict[str, Any]) -> None:
+    """Have them set on load, since an Enum is made without its constructor."""
+    for (name, key), value in member_attributes(kind).items():
+        own = CallOnLoad(vars, (CallOnLoad(operator.getitem, (kind, name)),))
+        unused[f"{name}.{key}"] = CallOnLoad(operator.setitem, (own, key, value))
+
+
 def _add_equal_overrides(kind: type, attributes: dict[str, Any], unused: dict[str, Any]) -> None:
     """Add the attributes that cloudpickle omits because a base has the same object.
 
-    Without them, a class that is already loaded would keep its earlier values.
+    Without them, a class that is already loaded would keep its earlier values, and an Enum
+    would get its metaclass's `__str__`.
     """
     added = {}
     for name, value in vars(kind).items():

@@ -28,6 +28,7 @@ from peerdisco.program.pickling import (
     Namespaces,
     home_of,
     is_dispatcher,
+    member_attributes,
     new_pickler,
 )
 from peerdisco_common.bounded import BoundedDict
@@ -228,6 +229,8 @@ class Survey:
                 self._want(label, vars(value), [WHOLE, *vars(value)])
                 if isinstance(value, type):
                     self._due.append((_ROOT, "bases", (type(value), *value.__bases__)))
+                    if of_members := member_attributes(value):
+                        self._due.append((_ROOT, "members", of_members))
         else:
             name, state = b"cached", value.__wrapped__
         return bytes, (name,), state

@@ -9,7 +9,6 @@ from contextlib import suppress
 from itertools import chain, compress, repeat
 from typing import Any
 
-import cloudpickle
 import numpy as np
 import pyarrow as pa
 
@@ -34,6 +33,7 @@ from peerdisco.dataset.tables.schemas import (
 )
 from peerdisco.errors import BadQuery
 from peerdisco.native import types_of
+from peerdisco.program import enums
 
 OBJECTS_MAX = 1 << 14
 """The most rows that are Python objects at a time, so that they stay in the processor's cache."""
@@ -219,7 +219,7 @@ def pickled(rows: Iterable[Any]) -> Iterator[pa.Table]:
 
 def packed(objects: list[Any], rows: int) -> pa.Table:
     """A table of the schema `PICKLES`, which counts as so many rows."""
-    return pa.table([[cloudpickle.dumps(objects), *repeat(None, rows - 1)]], schema=PICKLES)
+    return pa.table([[enums.dumps(objects), *repeat(None, rows - 1)]], schema=PICKLES)
 
 
 def unpickled(tables: Iterable[pa.Table]) -> Iterator[Any]:

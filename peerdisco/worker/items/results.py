@@ -28,6 +28,7 @@ from peerdisco.dataflow.values.item_results import Raised
 from peerdisco.dataflow.values.program_values import find_loaded
 from peerdisco.items.kinds import SCALARS
 from peerdisco.program import cloudpickle_internals as internals
+from peerdisco.program import enums
 from peerdisco.program.pickling import CallOnLoad
 from peerdisco.worker.failure import LimitedBuffer, as_data, last_line, plain_attributes
 
@@ -223,7 +224,7 @@ class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no ty
             name = f"<locals>.{kind.__name__}"  # a reader's class of that name is another one
         self._classes[key] = b""
         with suppress(Exception):  # only programs other than the submitting one need the class
-            cloudpickle.dump(kind, whole := LimitedBuffer(CLASS_BYTES_MAX), 5)
+            enums.Pickler(whole := LimitedBuffer(CLASS_BYTES_MAX), 5).dump(kind)
             self._classes[key] = whole.getvalue()
         make = internals.function(internals.MAKE_CLASS)
         return make, (None, name, (), {"__module__": kind.__module__}, key, None)
