@@ -16,7 +16,7 @@ import pickle
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from enum import Enum
+from enum import Enum, EnumType
 from functools import partial
 from operator import attrgetter
 from types import FunctionType
@@ -127,6 +127,8 @@ class RecordUnpickler(submodules.Unpickler):
 
 def _class(taken: set[int], make: Callable[..., type], *arguments: Any) -> Any:
     class_id = arguments[-2]
+    if isinstance(loaded := internals.classes().get(class_id), EnumType):
+        return loaded  # cloudpickle would first make its members again, which may fail
     kind = None if not class_id or class_id in internals.classes() else known_class(class_id)
     if kind is not None and issubclass(kind, Enum):  # members are pickled by their values
         members = {name: member.value for name, member in kind.__members__.items()}

@@ -9,7 +9,6 @@ import _thread
 import io
 import operator
 import pickle
-import re
 import sys
 from collections import ChainMap
 from collections.abc import Callable, Iterator
@@ -64,7 +63,6 @@ EQUAL_OVERRIDES = "equal_overrides"
 """In the unused part of a class's pickled state, the key of the names that cloudpickle omits."""
 
 _MODULE = "builtins.module"
-_ENUM_INTERNAL = re.compile(r"_[^_].*_")
 _VALUES = frozenset({type(None), bool, int, float, str, bytes})
 CachedFunction = type(lru_cache(len))
 _DISPATCHER = singledispatch(len).__code__  # type: ignore[attr-defined]  # it is a function
@@ -268,8 +266,14 @@ def _is_skeleton(value: object, reduced: Any) -> bool:
 
 def _complete_class(kind: type, reduced: tuple[Any, ...], *, updates: bool) -> None:
     """Add what cloudpickle omits."""
+    from peerdisco.program import enums
+
     _add_dict_entry(kind, reduced[1][3])
-    _add_member_attributes(kind, reduced[2][1])
+    if issubclass(kind, Enum):
+        enums.add_constructor(kind, reduced[1][3])
+        for (name, key), value in enums.member_attributes(kind).items():
+            own = CallOnLoad(vars, (CallOnLoad(operator.getitem, (kind, name)),))
+            reduced[2][1][f"{name}.{key}"] = CallOnLoad(operator.setitem, (own, key, value))
     if updates or issubclass(kind, Enum):
         _add_equal_overrides(kind, *reduced[2])
 
@@ -284,36 +288,17 @@ def _add_dict_entry(kind: type, namespace: dict[str, Any]) -> None:
         namespace["__dict__"] = entry
 
 
-def member_attributes(kind: type) -> dict[tuple[str, str], Any]:
-    """What the program has set on an Enum's members, by their names and those of the attributes."""
-    from peerdisco.program import enums
-
-    found = {}
-    for member in kind.__members__.values() if issubclass(kind, Enum) else ():
-        for key, value in vars(member).items():
-            if key != "__objclass__" and not _ENUM_INTERNAL.fullmatch(key):
-                with suppress(Exception):  # one that cannot be sent may never be used
-                    enums.dumps(value)
-                    found[member.name, key] = value
-    return found
-
-
-def _add_member_attributes(kind: type, unused: dict[str, Any]) -> None:
-    """Have them set on load, since an Enum is made without its constructor."""
-    for (name, key), value in member_attributes(kind).items():
-        own = CallOnLoad(vars, (CallOnLoad(operator.getitem, (kind, name)),))
-        unused[f"{name}.{key}"] = CallOnLoad(operator.setitem, (own, key, value))
-
-
 def _add_equal_overrides(kind: type, attributes: dict[str, Any], unused: dict[str, Any]) -> None:
     """Add the attributes that cloudpickle omits because a base has the same object.
 
     Without them, a class that is already loaded would keep its earlier values, and an Enum
     would get its metaclass's `__str__`.
     """
+    from peerdisco.program.enums import INTERNAL
+
     added = {}
     for name, value in vars(kind).items():
-        if name == "__dict__" or (issubclass(kind, Enum) and _ENUM_INTERNAL.fullmatch(name)):
+        if name == "__dict__" or (issubclass(kind, Enum) and INTERNAL.fullmatch(name)):
             continue
         owners = [one for one in kind.__mro__[1:] if name in vars(one) and vars(one)[name] is value]
         if owners and name not in attributes:

@@ -1,5 +1,6 @@
 """A program's Enums are on the nodes what they are in plain Python, and come back as themselves."""
 
+import dataclasses
 import enum
 
 import peerdisco
@@ -19,12 +20,24 @@ def test_members_keep_their_aliases_attributes_and_overrides(cluster):
         def __init__(self, radius, _moons):
             self.radius = radius
 
+    class Axis(bytes, enum.Enum):
+        Y = 3
+
+        def __new__(cls, value):
+            member = bytes.__new__(cls, [value])
+            member._value_ = value
+            return member
+
+    class Animal(dataclasses.make_dataclass("Body", ["size", "legs"]), enum.Enum):
+        BEE = "small", 6
+
     Planet.EARTH.neighbour = Planet.MARS
-    members = [Color.CRIMSON, Right.NONE, Right.BOTH, Planet.MARS]
+    members = [Color.CRIMSON, Right.NONE, Right.BOTH, Planet.MARS, Axis.Y, Animal.BEE]
 
     def seen():
         names = [*Color.__members__, *Right.__members__, (Right.READ | Right.WRITE).name]
-        return [*names, str(Color.RED), Planet.EARTH.neighbour.radius]
+        mixed_in = [str(Color.RED), Axis.Y.hex(), Axis.Y.value, Animal.BEE.legs]
+        return [*names, *mixed_in, Planet.EARTH.neighbour.radius]
 
     assert [(one, seen()) for one in members] == list(
         peerdisco.map(lambda one: (one, seen()), members, peer=cluster)
