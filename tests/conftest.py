@@ -13,6 +13,7 @@ import shutil
 import sys
 import threading
 import time
+from collections import deque
 from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
@@ -50,6 +51,7 @@ if _worker := os.environ.get("PYTEST_XDIST_WORKER"):
     free_ports.PORTS = free_ports.PORTS[
         int(_worker.removeprefix("gw")) :: int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
     ]
+free_ports._given = deque()  # never twice: clients remember which cluster was at an address
 
 REQUIRED = os.environ.get("PEERDISCO_EXTRAS") == "required"
 

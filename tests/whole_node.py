@@ -114,7 +114,8 @@ class WholeNode:
     @contextmanager
     def serving(self, app, port=0, **settings):
         """Open another listener of the node; yields its address."""
-        listener = serving(app, HOST, port, **settings)
+        # The kernel's choice would repeat ports.
+        listener = serving(app, HOST, port or free_ports(HOST, 1)[0], **settings)
         host, port = self.do(listener.__aenter__)
         try:
             yield f"{host}:{port}"
