@@ -447,7 +447,7 @@ class Dataset:
                 if paid and not paid.remember:
                     raise BadQuery(
                         f"learning the columns would call {paid.function} for every row, and drop "
-                        "the results: give that step schema= or remember=, or persist() first"
+                        "the results: give it remember=, or the last function schema=, or persist()"
                     )
             return self.filter("false").collect().schema
         return visible(known) if names_of(known) else pa.schema([])

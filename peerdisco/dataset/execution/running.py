@@ -101,7 +101,7 @@ def planned(query: Node, cluster: Cluster, *, allows_shares: bool = False) -> Ph
 
 def explained(query: Node, cluster: Cluster) -> str:
     """Describe the stages of a query. Raises BadQuery."""
-    return str(Description(planned(query, cluster)))
+    return str(Description(planned(limited_early(query), cluster)))
 
 
 def _with_statistics(query: Node, cluster: Cluster) -> Node:

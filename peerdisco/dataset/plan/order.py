@@ -12,6 +12,7 @@ from dataclasses import replace
 from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.nodes import Node, readers_in, walk
 from peerdisco.dataset.plan.python_steps import Limit, RowFunction, Settle, Tabulate
+from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import (
     BY_VALUES,
     Aggregate,
@@ -102,7 +103,7 @@ def limited_early(root: Node) -> Node:
         is_map = isinstance(step, RowFunction) and step.method == "map"
         is_plain = isinstance(step, Project) and not any(one.unnests for one in step.expressions)
         if len(readers[node]) > 1 or not (
-            is_map or is_plain or isinstance(step, Tabulate | Settle)
+            is_map or is_plain or isinstance(step, Tabulate | Settle | Rename | Drop)
         ):
             return made[node]
         (given,) = node.inputs

@@ -367,6 +367,11 @@ class TestDatasets:
         assert [{"said": "T1"}, {"said": "T2"}] == list(answers.limit(2, 1).collect())
         assert Counter(texts(3)) == server.asked
         server.calls.clear()
+        renamed = answers.with_columns(n="1").rename(word="said").drop("n").limit(1)
+        assert [{"word": "T0"}] == list(renamed.collect())
+        assert Counter(texts(1)) == server.asked
+        assert 2 == renamed.explain().count("limit 1")
+        server.calls.clear()
         assert 32 == answers.limit(2).union(answers).count()
         assert Counter(texts(30)) == server.asked
 
