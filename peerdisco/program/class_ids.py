@@ -128,10 +128,11 @@ class RecordUnpickler(submodules.Unpickler):
 def _class(taken: set[int], make: Callable[..., type], *arguments: Any) -> Any:
     class_id = arguments[-2]
     if isinstance(loaded := internals.classes().get(class_id), EnumType):
+        taken.add(id(loaded))
         return loaded  # cloudpickle would first make its members again, which may fail
     kind = None if not class_id or class_id in internals.classes() else known_class(class_id)
     if kind is not None and issubclass(kind, Enum):  # members are pickled by their values
-        members = {name: member.value for name, member in kind.__members__.items()}
+        members = {name: member._value_ for name, member in kind.__members__.items()}
         kind = kind if arguments[3].items() <= members.items() else None
     if kind is None:
         return make(*arguments)

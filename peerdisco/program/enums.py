@@ -6,11 +6,11 @@ constructor. Records get all members; programs get the rest too (`pickling.py`).
 
 from __future__ import annotations
 
-import _thread
 import io
 import re
-from contextlib import suppress
+from collections.abc import Callable
 from enum import Enum, EnumType
+from enum import member as as_member
 from typing import Any
 
 import cloudpickle
@@ -18,8 +18,6 @@ import cloudpickle
 INTERNAL = re.compile(r"_[^_].*_")
 """The names that the module `enum` reserves."""
 _MIXED_IN = (int, float, complex, str, bytes)
-_LOCKS = (_thread.LockType, type(_thread.RLock()))
-"""Only the pickler of programs sends these."""
 
 
 def add_members(kind: type[Enum], reduced: tuple[Any, ...]) -> None:
@@ -27,7 +25,8 @@ def add_members(kind: type[Enum], reduced: tuple[Any, ...]) -> None:
     members, attributes = reduced[1][3], reduced[2][0]
     members.clear()
     for name, member in kind.__members__.items():
-        members[name] = member.value
+        value = member._value_
+        members[name] = as_member(value) if hasattr(value, "__get__") else value
         attributes.pop(name, None)
 
 
@@ -35,30 +34,40 @@ def add_constructor(kind: Any, members: dict[str, Any]) -> None:
     """Have members made as they are, where their mixed-in type would make others of the values."""
     base = kind._member_type_
     is_plain = base.__new__ is object.__new__
-    differs = base in _MIXED_IN and any(base.__getnewargs__(one) != (one.value,) for one in kind)
-    if base is object or not (is_plain or differs):
+    differs = base in _MIXED_IN and any(base.__getnewargs__(one) != (one._value_,) for one in kind)
+    if base is object or not members or not (is_plain or differs):
         return
-
-    def new(cls: type, value: object, base: Any, arguments: tuple[Any, ...]) -> Any:
-        member = base.__new__(cls, *arguments)
-        member._value_ = value
-        return member
-
     for name, member in kind.__members__.items():
-        members[name] = member.value, base, () if is_plain else base.__getnewargs__(member)
-    members |= {"__new__": new, "__init__": lambda *_: None}
+        members[name] = member._value_, base, () if is_plain else base.__getnewargs__(member)
+    members |= {"__new__": _new, "__init__": _init}
 
 
-def member_attributes(kind: type) -> dict[tuple[str, str], Any]:
-    """What the program has set on an Enum's members, by their names and those of the attributes."""
-    found = {}
-    for member in kind.__members__.values() if issubclass(kind, Enum) else ():
-        for key, value in vars(member).items():
-            if key != "__objclass__" and not INTERNAL.fullmatch(key):
-                with suppress(Exception):  # one that cannot be sent may never be used
-                    dumps(None if isinstance(value, _LOCKS) else value)
-                    found[member.name, key] = value
-    return found
+def _by_value(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Hide a function's name, which nodes may lack.
+
+    A local function would be another one in each pickle, so the class would seem to have changed.
+    """
+    function.__qualname__ = f"<locals>.{function.__name__}"
+    return function
+
+
+@_by_value
+def _new(cls: type, value: object, base: Any, arguments: tuple[Any, ...]) -> Any:
+    member = base.__new__(cls, *arguments)
+    member._value_ = value
+    return member
+
+
+@_by_value
+def _init(*_: object) -> None:
+    pass
+
+
+@_by_value
+def set_attributes(kind: Any, attributes: dict[tuple[str, str], Any]) -> None:
+    """Give members their attributes, by their names and those of the attributes."""
+    for (name, key), value in attributes.items():
+        vars(kind._member_map_[name])[key] = value
 
 
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no types

@@ -36,7 +36,6 @@ from peerdisco.program.bytecode import (
     import_statements,
     variables,
 )
-from peerdisco.program.enums import member_attributes
 from peerdisco.program.extras import hinted_classes, own_subclasses
 from peerdisco.program.files import LOCATIONS, texts_of
 from peerdisco.program.fingerprint_models import SCHEMA, has_schema, without_addresses
@@ -51,6 +50,7 @@ from peerdisco.program.pickling import (
     Contents,
     is_dispatcher,
     is_picklable,
+    member_attributes,
     new_pickler,
 )
 from peerdisco.program.value_hash import Parts, ValueHash

@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import lru_cache, partial, singledispatch
-from types import CodeType, FunctionType, GetSetDescriptorType, ModuleType
+from types import CodeType, FunctionType, GetSetDescriptorType, ModuleType, SimpleNamespace
 from typing import Any, ClassVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
@@ -107,6 +107,7 @@ class Contents:
         named: The classes that are sent, by the names in their ids (`class_ids.py`).
         claims_classes: Whether the job may read records of an earlier run as its own.
         updates_classes: Whether a process may load the pickle over an earlier state of its classes.
+        is_trial: Whether the pickle is dropped, so that its classes need not be completed.
     """
 
     definitions: dict[int, Any] = field(default_factory=dict)
@@ -115,6 +116,7 @@ class Contents:
     named: dict[str, type] = field(default_factory=dict)
     claims_classes: bool = False
     updates_classes: bool = False
+    is_trial: bool = False
     namespaces: Namespaces = field(default_factory=Namespaces)
 
     def own_functions(self) -> list[FunctionType]:
@@ -228,6 +230,8 @@ def new_pickler(
                 if is_dispatcher(value):  # its cache may hold classes that cannot be pickled
                     vars(value)["_clear_cache"]()
             reduced = super().reducer_override(value)
+            if found.is_trial:
+                return reduced
             if _is_skeleton(value, reduced) and give_id(
                 value, reduced[1][-2], found.named, claims=found.claims_classes
             ):
@@ -271,11 +275,40 @@ def _complete_class(kind: type, reduced: tuple[Any, ...], *, updates: bool) -> N
     _add_dict_entry(kind, reduced[1][3])
     if issubclass(kind, Enum):
         enums.add_constructor(kind, reduced[1][3])
-        for (name, key), value in enums.member_attributes(kind).items():
-            own = CallOnLoad(vars, (CallOnLoad(operator.getitem, (kind, name)),))
-            reduced[2][1][f"{name}.{key}"] = CallOnLoad(operator.setitem, (own, key, value))
+        _add_member_attributes(kind, reduced[2][1])
     if updates or issubclass(kind, Enum):
         _add_equal_overrides(kind, *reduced[2])
+
+
+def _add_member_attributes(kind: type, unused: dict[str, Any]) -> None:
+    """Have them set on load: first plain values, by which the others may hash members."""
+    from peerdisco.program.enums import set_attributes
+
+    if found := member_attributes(kind):
+        plain = {at: value for at, value in found.items() if type(value) in _VALUES}
+        unused["members"] = [CallOnLoad(set_attributes, (kind, some)) for some in (plain, found)]
+
+
+def member_attributes(kind: type) -> dict[tuple[str, str], Any]:
+    """What the program has set on an Enum's members, by their names and those of the attributes."""
+    from peerdisco.program.enums import INTERNAL
+
+    found = {
+        (member._name_, key): value
+        for member in (kind.__members__.values() if issubclass(kind, Enum) else ())
+        for key, value in vars(member).items()
+        if key != "__objclass__" and not INTERNAL.fullmatch(key)
+    }
+    if objects := [at for at, value in found.items() if type(value) not in _VALUES]:
+        # One pickler, since each of them may lead to all members.
+        trial = new_pickler(SimpleNamespace(write=id), Contents(is_trial=True))
+        for at in objects:
+            try:
+                trial.dump(found[at])
+            except Exception:  # one that cannot be sent may never be used
+                del found[at]
+                trial.clear_memo()
+    return found
 
 
 def _add_dict_entry(kind: type, namespace: dict[str, Any]) -> None:

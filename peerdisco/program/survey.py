@@ -21,7 +21,6 @@ from blake3 import blake3
 
 from peerdisco.program.bytecode import codes, global_uses
 from peerdisco.program.class_ids import id_of
-from peerdisco.program.enums import member_attributes
 from peerdisco.program.per_process import PerProcess
 from peerdisco.program.pickling import (
     CachedFunction,
@@ -29,6 +28,7 @@ from peerdisco.program.pickling import (
     Namespaces,
     home_of,
     is_dispatcher,
+    member_attributes,
     new_pickler,
 )
 from peerdisco_common.bounded import BoundedDict

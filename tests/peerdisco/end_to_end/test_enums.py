@@ -2,6 +2,8 @@
 
 import dataclasses
 import enum
+import threading
+import time
 
 import peerdisco
 
@@ -61,3 +63,52 @@ def test_a_changed_attribute_of_a_member_reaches_calls_and_the_cache(cluster):
             assert [(0, planet.EARTH.moons)] == list(peerdisco.result_iterator(job.wait()))
             assert planet.EARTH.moons == executor.submit(lambda: planet.EARTH.moons).result()
             assert planet.EARTH.moons == executor.submit(getattr, planet.EARTH, "moons").result()
+
+
+def test_members_keep_values_and_attributes_that_only_programs_can_send(cluster):
+    lock = threading.Lock()
+
+    class Step(enum.Enum):
+        ADD = enum.member(lambda n: n + 1)
+
+        def guard(self):
+            return lock
+
+    class Cents(enum.Enum):
+        ONE = 1
+        value = property(lambda self: self._value_ * 100)
+
+    class Named(dataclasses.make_dataclass("Label", ["text"]), enum.Enum):
+        pass
+
+    Step.ADD.then, Step.ADD.thread = Step.ADD, threading.Thread()
+
+    def seen(_):
+        return Step.ADD.then.value(1), Cents.ONE.value, Named("Local", {"A": "a"}).A.text
+
+    assert [(2, 100, "a")] == list(peerdisco.map(seen, [0], peer=cluster))
+
+
+def test_reading_members_leaves_their_class_as_it_is(cluster):
+    class Planet(enum.Enum):
+        EARTH = 1
+
+        def moons(self):
+            return moons
+
+    moons = 1
+    job = peerdisco.Job("read", cluster).run(input=["raw://a"], map=lambda *_: [(0, Planet.EARTH)])
+    assert [(0, Planet.EARTH)] == list(peerdisco.result_iterator(job.wait(), trusted=True))
+    moons = 2
+    assert 2 == Planet.EARTH.moons()
+
+
+def test_many_members_with_attributes_do_not_slow_submitting(cluster):
+    land = enum.Enum("land", [f"L{n}" for n in range(250)])
+    for one in land:
+        one.code, one.size, one.neighbour = one.name, one.value, land.L1
+    with peerdisco.Executor(peer=cluster) as executor:
+        began = time.thread_time()
+        futures = [executor.submit(lambda: land.L7.neighbour.size) for _ in range(3)]
+        assert time.thread_time() - began < 5
+        assert [2, 2, 2] == [one.result() for one in futures]
