@@ -21,6 +21,7 @@ from functools import partial
 from operator import attrgetter
 from types import FunctionType
 from typing import Any
+from weakref import WeakSet
 
 from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program import submodules
@@ -34,6 +35,8 @@ CLAIM = "+"
 
 _BY_VALUE = internals.MODULE.encode()
 _FIELDS = ("_fields", "__match_args__", "__slots__")
+_sent: WeakSet[type] = WeakSet()
+"""The classes that this process has sent. A record's copy of one must not replace what it has."""
 
 
 def give_id(kind: type, pickled_id: str, named: dict[str, type], *, claims: bool) -> bool:
@@ -41,6 +44,7 @@ def give_id(kind: type, pickled_id: str, named: dict[str, type], *, claims: bool
 
     `named` has the job's classes so far; a second class of the same name keeps its id.
     """
+    _sent.add(kind)
     name = pickled_id[:NAME_CHARACTERS] if pickled_id.startswith(MARK) else name_of(kind)
     if named.setdefault(name, kind) is not kind:
         return False
@@ -127,9 +131,10 @@ class RecordUnpickler(submodules.Unpickler):
 
 def _class(taken: set[int], make: Callable[..., type], *arguments: Any) -> Any:
     class_id = arguments[-2]
-    if isinstance(loaded := internals.classes().get(class_id), EnumType):
+    # Of an Enum, cloudpickle would first make the members again, which may fail.
+    if isinstance(loaded := internals.classes().get(class_id), EnumType) or loaded in _sent:
         taken.add(id(loaded))
-        return loaded  # cloudpickle would first make its members again, which may fail
+        return loaded
     kind = None if not class_id or class_id in internals.classes() else known_class(class_id)
     if kind is not None and issubclass(kind, Enum):  # members are pickled by their values
         members = {name: member._value_ for name, member in kind.__members__.items()}

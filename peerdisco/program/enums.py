@@ -66,8 +66,12 @@ def _init(*_: object) -> None:
 @_by_value
 def set_attributes(kind: Any, attributes: dict[tuple[str, str], Any]) -> None:
     """Give members their attributes, by their names and those of the attributes."""
+    members = kind._member_map_
+    # An `__init__` can give two members one value. Here they are one, which gets nothing of either.
+    merged = {members[name]._name_ for name, _ in attributes if members[name]._name_ != name}
     for (name, key), value in attributes.items():
-        vars(kind._member_map_[name])[key] = value
+        if members[name]._name_ not in merged:
+            vars(members[name])[key] = value
 
 
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no types

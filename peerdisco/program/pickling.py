@@ -13,6 +13,7 @@ import sys
 from collections import ChainMap
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import lru_cache, partial, singledispatch
@@ -231,6 +232,8 @@ def new_pickler(
                     vars(value)["_clear_cache"]()
             reduced = super().reducer_override(value)
             if found.is_trial:
+                if isinstance(value, BaseException):
+                    copy(value)  # fails as loading would, if its constructor takes other arguments
                 return reduced
             if _is_skeleton(value, reduced) and give_id(
                 value, reduced[1][-2], found.named, claims=found.claims_classes

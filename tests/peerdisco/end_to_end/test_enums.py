@@ -2,8 +2,10 @@
 
 import dataclasses
 import enum
+import itertools
 import threading
-import time
+
+import pytest
 
 import peerdisco
 
@@ -103,12 +105,37 @@ def test_reading_members_leaves_their_class_as_it_is(cluster):
     assert 2 == Planet.EARTH.moons()
 
 
-def test_many_members_with_attributes_do_not_slow_submitting(cluster):
-    land = enum.Enum("land", [f"L{n}" for n in range(250)])
+def test_many_members_with_attributes_are_pickled_only_a_few_times(cluster):
+    land, pickled = enum.Enum("land", [f"L{n}" for n in range(250)]), itertools.count()
+
+    class Border:
+        def __reduce__(self):
+            next(pickled)
+            return str, ("border",)
+
+    land.border = Border()
     for one in land:
-        one.code, one.size, one.neighbour = one.name, one.value, land.L1
-    with peerdisco.Executor(peer=cluster) as executor:
-        began = time.thread_time()
-        futures = [executor.submit(lambda: land.L7.neighbour.size) for _ in range(3)]
-        assert time.thread_time() - began < 5
-        assert [2, 2, 2] == [one.result() for one in futures]
+        one.size, one.neighbour = one.value, land.L1
+    assert [2] == list(peerdisco.map(lambda _: land.L7.neighbour.size, [0], peer=cluster))
+    assert next(pickled) < 50
+
+
+def test_attributes_that_cannot_arrive_fail_only_the_calls_that_use_them(cluster):
+    class Refusal(Exception):
+        def __init__(self, status, text):
+            super().__init__(f"{status} {text}")
+
+    class Status(enum.Enum):
+        GONE = 410
+
+    class Twin(enum.Enum):
+        A, B = (1, "a"), (1, "b")
+
+        def __init__(self, value, text):
+            self._value_, self.text = value, text
+
+    Status.GONE.error = Refusal(410, "gone")
+    assert [410] == list(peerdisco.map(lambda one: one.value, [Status.GONE], peer=cluster))
+    if Twin.A is not Twin.B:  # later versions of Python make one an alias
+        with pytest.raises(AttributeError, match="text"):
+            list(peerdisco.map(lambda _: Twin.A.text, [0], peer=cluster))

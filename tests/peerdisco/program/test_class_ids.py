@@ -35,6 +35,14 @@ def test_a_record_gets_the_class_and_the_methods_of_this_run():
     assert (kind(3), 3) == (loads(data), loads(data).size())
 
 
+def test_a_record_leaves_the_class_of_the_program_that_sent_it_as_it_is():
+    rate = 1
+    kind = sent(point("Own", "x", price=lambda self: self.x * rate, made=0), claims=False)
+    data = cloudpickle.dumps(kind(3))
+    rate, kind.made = 2, 1
+    assert (6, 1) == (loads(data).price(), kind.made)
+
+
 def test_the_records_of_two_runs_are_equal_in_a_job_without_their_class():
     first, second = (of_another_run(point("Unknown", "x")(3), claims=one) for one in (False, True))
     assert loads(first) == loads(second)
