@@ -73,22 +73,25 @@ def measured(
     return wall_s, cpu_s
 
 
-def lookup_cpu_s(stored: int, asked: int, rounds: int) -> float:
-    name, draws = f"stored-{stored}", random.Random(1)
-    measured(answer, range(stored), remember=name)
-    times = []
-    for number in range(1, rounds + 1):
+def lookup_growth(asked: int, rounds: int) -> float:
+    """The two stores take turns, since a machine's speed changes within a minute."""
+    draws = random.Random(1)
+
+    def cpu_s(stored: int, number: int) -> float:
         new = range(stored + number * asked, stored + number * asked + asked // 2)
         numbers = [*draws.sample(range(stored), asked // 2), *new]
         draws.shuffle(numbers)
-        times.append(measured(answer, numbers, remember=name)[1])
-    return statistics.median(times)
+        return measured(answer, numbers, remember=f"stored-{stored}")[1]
+
+    for stored in (asked, 100 * asked):
+        measured(answer, range(stored), remember=f"stored-{stored}")
+    return statistics.median(cpu_s(100 * asked, one) / cpu_s(asked, one) for one in range(rounds))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--size", type=float, default=1.0)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=7)
     options = parser.parse_args()
     before, count, few = print_machine(), int(100_000 * options.size), int(10_000 * options.size)
     began = time.monotonic()
@@ -101,12 +104,12 @@ def main() -> None:
         wall_s, cpu_s = measured(wait, range(count))
         _, remembering_s = measured(wait, range(count), remember="new")
         paced_s, _ = measured(wait, range(few), rate=f"{RATE}/s")
-        small_s, large_s = (lookup_cpu_s(one, few, options.rounds) for one in (few, 100 * few))
+        growth = lookup_growth(few, options.rounds)
     figures = {
         "async_x_loop": round(wall_s / plain_s, 2),
         "rate_used": round(few / paced_s / RATE, 3),
         "remember_cpu_us": round((remembering_s - cpu_s) / count * 1e6),
-        "lookup_growth": round(large_s / small_s, 2),
+        "lookup_growth": round(growth, 2),
         "reference_s": [before, reference_s()],
     }
     print(json.dumps(figures))
