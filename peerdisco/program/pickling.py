@@ -232,8 +232,6 @@ def new_pickler(
                     vars(value)["_clear_cache"]()
             reduced = super().reducer_override(value)
             if found.is_trial:
-                if isinstance(value, BaseException):
-                    copy(value)  # fails as loading would, if its constructor takes other arguments
                 return reduced
             if _is_skeleton(value, reduced) and give_id(
                 value, reduced[1][-2], found.named, claims=found.claims_classes
@@ -304,7 +302,7 @@ def member_attributes(kind: type) -> dict[tuple[str, str], Any]:
     }
     if objects := [at for at, value in found.items() if type(value) not in _VALUES]:
         # One pickler, since each of them may lead to all members.
-        trial = new_pickler(SimpleNamespace(write=id), Contents(is_trial=True))
+        trial = new_pickler(SimpleNamespace(write=id), Contents(is_trial=True), reducer=_try_error)
         for at in objects:
             try:
                 trial.dump(found[at])
@@ -312,6 +310,12 @@ def member_attributes(kind: type) -> dict[tuple[str, str], Any]:
                 del found[at]
                 trial.clear_memo()
     return found
+
+
+def _try_error(value: object) -> None:
+    """Fail as loading would, for an exception whose constructor takes other arguments."""
+    if isinstance(value, BaseException):
+        copy(value)
 
 
 def _add_dict_entry(kind: type, namespace: dict[str, Any]) -> None:
