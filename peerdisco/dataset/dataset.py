@@ -447,7 +447,8 @@ class Dataset:
                 if paid and not paid.remember:
                     raise BadQuery(
                         f"learning the columns would call {paid.function} for every row, and drop "
-                        "the results: give it remember=, or the last function schema=, or persist()"
+                        "the results. Keep them with remember= or persist(), or name the columns "
+                        "with schema= in the last step that has a function"
                     )
             return self.filter("false").collect().schema
         return visible(known) if names_of(known) else pa.schema([])
