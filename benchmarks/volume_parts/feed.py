@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import runpy
 import shutil
-import subprocess
 from collections import Counter
 from collections.abc import Callable
-from pathlib import Path
 
+from common_parts.releases import check_out
 from common_parts.system import SystemFailed
 from volume_parts import lines, table
 from volume_parts.checks import Digest
 from volume_parts.run import Figures, Run, ratio
 
 BEFORE = "af11ff38"
-SOURCES = (".", "common", "gossip", "dht_storage", "election", "webui")
 
 
 def measure(run: Run) -> Figures:
@@ -23,7 +20,7 @@ def measure(run: Run) -> Figures:
     now: Counter[str] = Counter()
     before: Counter[str] = Counter()
     releases = [("", [], now)]
-    if paths := _check_out(run.folder / BEFORE):
+    if paths := check_out(BEFORE, run.folder):
         releases.append((" before", paths, before))
 
     def compare(label: str, store: str, work: str, is_right: Callable[[], bool]) -> None:
@@ -53,19 +50,3 @@ def measure(run: Run) -> Figures:
 
 def _cores_fed(used: Counter[str]) -> float | None:
     return ratio(used["cpu_s"] - used["daemon_cpu_s"] - used["client_cpu_s"], used["loop_cpu_s"])
-
-
-def _check_out(folder: Path) -> list[Path]:
-    """Build that release in a folder; return its Python paths, or none without git's history."""
-    try:
-        archive = subprocess.check_output(["git", "archive", BEFORE], cwd=Path(__file__).parents[2])
-    except (OSError, subprocess.CalledProcessError):
-        print(f"without {BEFORE}, which is not in this checkout", flush=True)
-        return []
-    folder.mkdir()
-    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
-    native = folder / "peerdisco/native"
-    build = runpy.run_path(str(native / "build.py"))
-    if failure := build["compile_loops"](native, native / build["LIBRARY"]):
-        print(f"{BEFORE} runs without its compiled module: {failure}", flush=True)
-    return [folder / one for one in SOURCES]

@@ -1,0 +1,26 @@
+"""Earlier releases, to run beside this one."""
+
+from __future__ import annotations
+
+import runpy
+import subprocess
+from pathlib import Path
+
+SOURCES = (".", "common", "gossip", "dht_storage", "election", "webui")
+
+
+def check_out(commit: str, parent: Path) -> list[Path]:
+    """Build a release below a folder; return its Python paths, or none without git's history."""
+    try:
+        archive = subprocess.check_output(["git", "archive", commit], cwd=Path(__file__).parents[2])
+    except (OSError, subprocess.CalledProcessError):
+        print(f"without {commit}, which is not in this checkout", flush=True)
+        return []
+    folder = parent / commit
+    folder.mkdir()
+    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    native = folder / "peerdisco/native"
+    build = runpy.run_path(str(native / "build.py"))
+    if failure := build["compile_loops"](native, native / build["LIBRARY"]):
+        print(f"{commit} runs without its compiled module: {failure}", flush=True)
+    return [folder / one for one in SOURCES]
