@@ -8,7 +8,9 @@ from collections import Counter
 from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
+from itertools import cycle
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -136,11 +138,37 @@ def test_a_peer_that_hangs_ends_or_errs_loses_only_that_figure(tmp_path, monkeyp
     works = {work: work for work in ("wordcount", "groupby", "sort", "join")}
     names = ("loop", "peerdisco", "dask")
     runs = jobs.compare("jobs_parts", tmp_path / "inputs", works, names, 2, 3.0)
-    assert [None, None, None, 2] == [jobs.ratio(runs, work, ["dask"]) for work in works]
+    figures = jobs.answers(runs, jobs.QUESTIONS)
+    assert [None, None, None, 2] == [figures[f"{work}_x_peer"] for work in works]
     assert [2] * 4 == [len(runs[work]["peerdisco"]) for work in works]
     assert 1 == capsys.readouterr().out.count("dask: no answer within 3 s")
     with suppress(FileNotFoundError):
         assert ") Z " in Path(f"/proc/{(tmp_path / 'child').read_text()}/stat").read_text()
+
+
+def test_systems_take_turns_until_a_ratio_is_known_and_the_beaten_drop_out(monkeypatch):
+    monkeypatch.syspath_prepend(BENCHMARKS)
+    comparison, turns = import_module("common_parts.comparison"), []
+    costs = {"peerdisco": cycle([1]), "ray": cycle([1.9, 2.1]), "spark": cycle([9, 11])}
+    costs["loop"] = cycle([0.5, 2])
+
+    def system(package, name, *_):
+        def do(work):
+            turns.append(name)
+            return {"cpu_s": next(costs[name]), "seconds": 1, "summary": [1]}
+
+        return SimpleNamespace(name=name, works=lambda: ["sort"], do=do, close=lambda: None)
+
+    monkeypatch.setattr(comparison, "System", system)
+    asked = {"peer": ["spark", "ray"], "loop": ["loop"]}
+    asked = {key: comparison.Question("sort", others) for key, others in asked.items()}
+    runs = comparison.compare("", Path(), {"sort": ""}, [*costs], 20, 1, asked.values())
+    assert [*costs, *reversed(costs)] == turns[:8]
+    assert {"peerdisco": 20, "ray": 9, "spark": 5, "loop": 20} == Counter(turns)
+    figures = comparison.answers(runs, asked)
+    assert 0.5 == figures["peer"]
+    assert {"low": 0.48, "high": 0.52, "rounds": 9, "known": True} == figures["peer_range"]
+    assert not figures["loop_range"]["known"]
 
 
 def test_the_checks_of_volume_notice_wrong_results(tmp_path, monkeypatch):

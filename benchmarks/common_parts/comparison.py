@@ -3,18 +3,58 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from itertools import product
 from math import isclose
 from pathlib import Path
 from statistics import median
 from typing import Any
 
+from common_parts.ratios import ROUNDS_MIN, Ratio, estimate, in_turn, report
 from common_parts.system import System, SystemFailed
 
 OURS = "peerdisco"
 Runs = dict[str, dict[str, list[dict[str, Any]]]]
-"""The response to each run, by workload and system."""
+"""The response to each run, by workload and system. Each has the number of its `round`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Question:
+    """Asks for our figure of a workload over that of the best of some other systems."""
+
+    work: str
+    others: Sequence[str]
+    figure: str = "cpu_s"
+
+    def answer(self, runs: Runs) -> Ratio | None:
+        """The ratio as far as it is known; None without runs of both sides."""
+        best = self._best(runs)
+        return self._ratio(runs, OURS, best) if best else None
+
+    def needs(self, runs: Runs) -> list[str]:
+        """The systems that must run again: none, or ours and those that may be the best."""
+        best, found = self._best(runs), self.answer(runs)
+        if best is None or found is None or found.known:
+            return []
+        return [OURS, *(name for name in self.others if not self._beaten(runs, name, best))]
+
+    def _best(self, runs: Runs) -> str | None:
+        found = {name: self._ratio(runs, OURS, name) for name in self.others}
+        values = {name: ratio.value for name, ratio in found.items() if ratio}
+        return max(values, key=values.__getitem__, default=None)
+
+    def _beaten(self, runs: Runs, name: str, best: str) -> bool:
+        found = self._ratio(runs, name, best)
+        return found is not None and found.range is not None and found.range[0] > 1
+
+    def _ratio(self, runs: Runs, *names: str) -> Ratio | None:
+        one, other = (
+            {run["round"]: run[self.figure] for run in runs.get(self.work, {}).get(name, [])}
+            for name in names
+        )
+        return estimate([(one[number], other[number]) for number in one if number in other])
 
 
 def compare(
@@ -24,39 +64,52 @@ def compare(
     names: Sequence[str],
     rounds: int,
     limit_s: float,
+    questions: Collection[Question] = (),
 ) -> Runs:
     """Run every workload on all systems in turn; the first one's results count as right.
 
-    `works` has for each the workload that systems without it do instead; empty for none. Raises
-    SystemFailed, unless it is a peer that fails: that one does not get that workload again.
+    `works` has for each the workload that systems without it do instead; empty for none. With
+    `questions`, `rounds` is a limit: after ROUNDS_MIN, only what these still need is repeated.
+    Raises SystemFailed, unless it is a peer that fails: that one does not get that workload again.
     """
     runs: Runs = defaultdict(lambda: defaultdict(list))
+    expected: dict[str, list[float]] = {}
     failed: set[tuple[str, str]] = set()
     with ExitStack() as stack:
-        systems = [
-            stack.enter_context(closing(System(package, name, folder, limit_s))) for name in names
-        ]
-        for work in [*works] * rounds:
-            expected: list[float] = []
-            for system in systems:
-                name = system.name
-                if (work, name) in failed:
-                    continue
+        systems = {
+            name: stack.enter_context(closing(System(package, name, folder, limit_s)))
+            for name in names
+        }
+        for number, work in product(range(rounds), works):
+            due = [name for name in names if (work, name) not in failed]
+            if questions and number >= ROUNDS_MIN:
+                needs = (set(one.needs(runs)) & set(due) for one in questions if one.work == work)
+                needed = {name for some in needs if some != {OURS} for name in some}
+                due = [name for name in due if name in needed]
+            for name in in_turn(due, number):
                 try:
-                    if not (known := work if work in system.works() else works[work]):
+                    if not (known := work if work in systems[name].works() else works[work]):
                         continue
-                    answer = checked(system, known, expected)
+                    answer = checked(systems[name], known, expected.get(work, []))
                 except SystemFailed as error:
                     if name in (names[0], OURS):
                         raise
                     failed.add((work, name))
                     print(f"{work:20}without {error}", flush=True)
                     continue
-                expected = expected or answer["summary"]
-                runs[work][name].append(answer)
+                expected.setdefault(work, answer["summary"])
+                runs[work][name].append(answer | {"round": number})
                 figures = f"{answer['cpu_s']:7.2f} CPU s{answer['seconds']:8.2f} s"
                 print(f"{work:20}{name:12}{figures}", flush=True)
     return runs
+
+
+def answers(runs: Runs, questions: Mapping[str, Question]) -> dict[str, Any]:
+    """Print the ratios that these keys ask for, and return them with their ranges."""
+    figures: dict[str, Any] = {}
+    for key, question in questions.items():
+        figures |= report(key, question.answer(runs))
+    return figures
 
 
 def ratio(runs: Runs, work: str, others: Sequence[str], figure: str = "cpu_s") -> float | None:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator
-from statistics import median
+from functools import partial
 from typing import Any
 
+from common_parts import ratios
 from common_parts.clusters import peerdisco_cluster
 from common_parts.process_tree import tree_cpu_s
 from common_parts.trial import usually
@@ -25,9 +26,8 @@ KINDS: dict[str, dict[str, Any]] = {
 }
 
 
-def measure(size: float, rounds: int) -> dict[str, float]:
+def measure(size: float, rounds_max: int) -> dict[str, ratios.Ratio | None]:
     """CPU time of all processes over that of plain jobs, by kind; empty without uv or an index."""
-    used: dict[str, list[float]] = {kind: [] for kind in KINDS}
     jobs = max(JOBS_MIN, round(JOBS * size))
     with peerdisco_cluster("--slots", "1") as nodes:
         cluster = peerdisco.connect(nodes[0].http)
@@ -38,12 +38,18 @@ def measure(size: float, rounds: int) -> dict[str, float]:
         except BadJob as error:
             print(f"{'environment':20}left out: {error}", flush=True)
             return {}
-        for kind in [*KINDS] * rounds:
+
+        def cost(kind: str) -> float:
             before = tree_cpu_s(os.getpid())
             _run(cluster, KINDS[kind], jobs)
-            used[kind].append((tree_cpu_s(os.getpid()) - before) / jobs)
-            print(f"{'environment':20}{kind:12}{1000 * used[kind][-1]:7.1f} CPU ms", flush=True)
-    return {kind: round(median(used[kind]) / median(used["plain"]), 2) for kind in KINDS}
+            used = (tree_cpu_s(os.getpid()) - before) / jobs
+            print(f"{'environment':20}{kind:12}{1000 * used:7.1f} CPU ms", flush=True)
+            return used
+
+        return {
+            kind: ratios.measure(partial(cost, kind), partial(cost, "plain"), rounds_max)
+            for kind in ("packages", "wheels")
+        }
 
 
 def _run(cluster: Any, options: dict[str, Any], jobs: int) -> None:

@@ -8,11 +8,13 @@ work.
 
 from __future__ import annotations
 
-import statistics
 from contextlib import closing
 from importlib.util import find_spec
 from pathlib import Path
+from typing import Any
 
+from common_parts import ratios
+from common_parts.comparison import checked
 from common_parts.system import System, SystemFailed
 from jobs_parts.data import make_once
 
@@ -26,7 +28,7 @@ JOBS = {"polars_jobs": "columns", "arrow_jobs": "columns_arrow"}
 KEYS = [f"{key}_{work}_x_polars" for key in JOBS.values() for work in WORKS]
 
 
-def measure(folder: Path, size: float, rounds: int, limit_s: float) -> dict[str, float | None]:
+def measure(folder: Path, size: float, rounds_max: int, limit_s: float) -> dict[str, Any]:
     """Our CPU time over that of polars; nothing where a library is missing or polars fails.
 
     Raises SystemFailed if a job fails or has a different result.
@@ -36,30 +38,29 @@ def measure(folder: Path, size: float, rounds: int, limit_s: float) -> dict[str,
         return {}
     tables = folder.with_name(f"tables-{size:g}")
     make_once(tables, make, size)
-    ratios: dict[str, float | None] = {}
+    figures: dict[str, Any] = {}
     with closing(System("jobs_parts", "polars", tables, limit_s)) as polars:
         for name, key in JOBS.items():
             with closing(System("jobs_parts", name, tables, limit_s)) as ours:
                 for work in WORKS:
-                    ratios[f"{key}_{work}_x_polars"] = _ratio(ours, polars, work, rounds)
-    return ratios
+                    found = _ratio(ours, polars, work, rounds_max)
+                    figures |= ratios.report(f"{key}_{work}_x_polars", found)
+    return figures
 
 
-def _ratio(ours: System, polars: System, work: str, rounds: int) -> float | None:
-    costs = []
-    for _ in range(rounds):
-        answer = ours.do(work)
-        try:
-            expected = polars.do(work)
-        except SystemFailed as error:
-            print(f"{work:20}without {error}", flush=True)
-            return None
-        if answer["summary"] != expected["summary"]:
-            raise SystemFailed(f"another result of {work} on tables than that of polars")
-        costs.append((answer["cpu_s"], expected["cpu_s"]))
-    cost, alone = map(statistics.median, zip(*costs, strict=True))
-    print(f"{work:20}{ours.name} {cost:.2f}, polars {alone:.2f} CPU s", flush=True)
-    return round(cost / alone, 2) if alone else None
+def _ratio(ours: System, polars: System, work: str, rounds_max: int) -> ratios.Ratio | None:
+    try:
+        expected = polars.do(work)["summary"]
+    except SystemFailed as error:
+        print(f"{work:20}without {error}", flush=True)
+        return None
+
+    def cost(system: System) -> float:
+        cpu_s: float = checked(system, work, expected)["cpu_s"]
+        print(f"{work:20}{system.name:12}{cpu_s:7.2f} CPU s", flush=True)
+        return cpu_s
+
+    return ratios.measure(lambda: cost(ours), lambda: cost(polars), rounds_max)
 
 
 def make(folder: Path, size: float) -> None:
