@@ -9,7 +9,7 @@
     save    3 GB of these lines as results, which the client saves to one Parquet file
     words   the README's program with automatic partitions, over 5 GB
     table   180 million rows of Parquet grouped by 60 million keys, and written; also on all peers
-    feed    the large sort and the group-by, written to tags; also on the release 0.3.0
+    feed    the large sort and the group-by, from storing the input to a tag; also on release 0.3.0
     sim     80,000 maps and 20,000 reduces on 200 simulated machines, one of which is killed
 
 Every system runs in its own process, one at a time; peerdisco has three daemons of one slot. CPU

@@ -16,9 +16,13 @@ BEFORE = "af11ff38"
 
 
 def measure(run: Run) -> Figures:
-    """The CPU time of event loops, and of daemons with their movers, in a sort and a group-by."""
+    """The CPU time of event loops, and of daemons with their movers, in a sort and a group-by.
+
+    Storing their inputs counts too, except for the cores that a daemon feeds.
+    """
     now: Counter[str] = Counter()
     before: Counter[str] = Counter()
+    fed: dict[str, Counter[str]] = {"": Counter(), " before": Counter()}
     releases = [("", [], now)]
     if paths := check_out(BEFORE, run.folder):
         releases.append((" before", paths, before))
@@ -26,9 +30,11 @@ def measure(run: Run) -> Figures:
     def compare(label: str, store: str, work: str, is_right: Callable[[], bool]) -> None:
         for suffix, paths, total in releases:
             with run.system(paths=paths) as system:
-                system.do(store)
+                total.update(run.measure(f"feed {store}{suffix}", system, store))
                 system.do("write_to_tag")
-                total.update(run.measure(f"feed {label}{suffix}", system, work))
+                used = run.measure(f"feed {label}{suffix}", system, work)
+                total.update(used)
+                fed[suffix].update(used)
                 run.output.mkdir()
                 system.do("download")
             if not is_right():
@@ -43,8 +49,8 @@ def measure(run: Run) -> Figures:
     return {
         "loop_cpu_x_before": ratio(now["loop_cpu_s"], before["loop_cpu_s"], digits=3),
         "daemon_cpu_x_before": ratio(now["daemon_cpu_s"], before["daemon_cpu_s"]),
-        "cores_fed": _cores_fed(now),
-        "cores_fed_before": _cores_fed(before),
+        "cores_fed": _cores_fed(fed[""]),
+        "cores_fed_before": _cores_fed(fed[" before"]),
     }
 
 
