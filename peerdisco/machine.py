@@ -10,6 +10,7 @@ This module holds the interfaces. Start reading the real side in `peerdisco/host
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import random
 import ssl
@@ -20,7 +21,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from peerdisco.messages import Environment, Library
-from peerdisco.spec.moves import FileRange, MoversConfig
+from peerdisco.spec.moves import FileRange, MoversConfig, Written
 from peerdisco.spec.remembered import Shelf
 from peerdisco.spec.resources import Variables
 from peerdisco_common.addresses import Address
@@ -53,6 +54,9 @@ class FileWriter(Protocol):
 
     async def write(self, chunks: Sequence[bytes]) -> None:
         """Append the chunks. Raises OSError and leaves the file unusable on failure."""
+
+    async def skip(self, size: int) -> None:
+        """Go on behind bytes that a mover has written. Raises OSError as `sync` does."""
 
     async def sync(self) -> None:
         """Make every byte written so far survive a power cut. Never retried after OSError."""
@@ -367,6 +371,9 @@ class Movers(Protocol):
     A mover decides nothing, and may stop anywhere: it has died or hangs, a file is gone or damaged,
     a node is silent. That is logged and not raised. The caller does the rest in the way that it has
     for small sizes, and so learns what is wrong, if anything is.
+
+    Only a client's connection cannot go on if its mover is lost, since nobody knows at which byte.
+    It is then aborted, as it is if the caller stops early, and ConnectionResetError is raised.
     """
 
     @property
@@ -376,14 +383,17 @@ class Movers(Protocol):
     def running(self) -> AbstractAsyncContextManager[None]:
         """Movers work while the block runs."""
 
+    def takes(self, client: asyncio.Transport) -> bool:
+        """Whether a mover can use this connection now. A TLS session cannot change its process."""
+
     def copy(
         self,
         node: str,
         ranges: Sequence[FileRange],
-        file: FileWriter | None,
+        target: FileWriter | asyncio.Transport | None,
         hashes: Sequence[bytes] = (),
     ) -> AsyncGenerator[int, None]:
-        """Append ranges of a node's files to `file`, if any; yield how many more bytes are done.
+        """Append ranges of a node's files to a file or a client, if any; yield each gain in bytes.
 
         With `hashes`, the BLAKE3 of each range must begin with its own before the last MiB of the
         range is written. A file may have more than was yielded, which its next writes replace.
@@ -392,6 +402,15 @@ class Movers(Protocol):
 
     async def hash(self, ranges: Sequence[FileRange]) -> bytes:
         """The BLAKE3 of each range of this node's files, joined; fewer if the mover stops."""
+
+    def receive(
+        self, client: asyncio.Transport, head: bytes, size: int, file: FileWriter
+    ) -> AsyncGenerator[Written | bytes, None]:
+        """Write `size` bytes to a file: `head`, and then those of a client whose reading is paused.
+
+        Yields what is written, which the caller must `skip`. If the mover stops, that ends with a
+        whole MiB, and the bytes that it has taken beyond it follow.
+        """
 
     def serve(self, peer: str, descriptor: int) -> None:
         """Take a copy of the socket on which a peer's mover has called. Raises OSError."""
@@ -405,19 +424,29 @@ class NoMovers:
     def running(self) -> AbstractAsyncContextManager[None]:
         return nullcontext()
 
+    def takes(self, client: asyncio.Transport) -> bool:
+        del client
+        return False
+
     async def copy(
         self,
         node: str,
         ranges: Sequence[FileRange],
-        file: FileWriter | None,
+        target: FileWriter | asyncio.Transport | None,
         hashes: Sequence[bytes] = (),
     ) -> AsyncGenerator[int, None]:
-        del node, ranges, file, hashes
+        del node, ranges, target, hashes
         yield 0
 
     async def hash(self, ranges: Sequence[FileRange]) -> bytes:
         del ranges
         return b""
+
+    async def receive(
+        self, client: asyncio.Transport, head: bytes, size: int, file: FileWriter
+    ) -> AsyncGenerator[Written | bytes, None]:
+        del client, size, file
+        yield head
 
     def serve(self, peer: str, descriptor: int) -> None:
         del peer, descriptor

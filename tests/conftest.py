@@ -176,12 +176,13 @@ class Puts:
 @pytest.fixture
 def puts(monkeypatch):
     from peerdisco.api.storage.blobs import BlobsApi
+    from peerdisco.api.storage.bodies import size_of
 
     put, seen = BlobsApi.put, Puts()
 
     async def counted(source):
         async for piece in source:
-            seen.received += len(piece)
+            seen.received += size_of(piece)
             yield piece
 
     async def watched(api, source, **asked):

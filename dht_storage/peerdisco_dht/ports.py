@@ -5,6 +5,7 @@ The composition root passes in the real ones, the simulator and the tests theirs
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
@@ -74,7 +75,7 @@ class Movers(Protocol):
         self,
         node: NodeId,
         ranges: Sequence[FileRange],
-        file: Writer | None,
+        target: Target,
         hashes: Sequence[bytes] = (),
     ) -> AsyncGenerator[int, None]:
         """Append ranges of a node's files that have these hashes; yield each gain in bytes."""
@@ -113,11 +114,18 @@ class Writer(Protocol):
     async def write(self, chunks: Sequence[bytes]) -> None:
         """Append the chunks."""
 
+    async def skip(self, size: int) -> None:
+        """Go on behind bytes that a mover has written."""
+
     async def sync(self) -> None:
         """Make every byte written so far survive a power cut."""
 
     async def close(self) -> None:
         """Release the file; does not imply `sync`."""
+
+
+Target = Writer | asyncio.Transport | None
+"""Where a mover copies to: a file, a client's connection, or nowhere, which only verifies."""
 
 
 class FileSystemSpace(Protocol):

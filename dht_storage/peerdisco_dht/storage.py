@@ -18,6 +18,7 @@ from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.blobs import Blobs
 from peerdisco_dht.blobs.disowning import Disowner
 from peerdisco_dht.blobs.leases import Leases
+from peerdisco_dht.blobs.moving import Piece
 from peerdisco_dht.blobs.pinning import Pinner
 from peerdisco_dht.blobs.pins import SEGMENT_OWNER, TAG_OWNER
 from peerdisco_dht.blobs.putting import BlobInfo, Putter
@@ -220,7 +221,7 @@ class Storage:
 
     async def put(
         self,
-        source: AsyncIterator[bytes],
+        source: AsyncIterator[Piece],
         *,
         tag: str = "",
         user: str = "",

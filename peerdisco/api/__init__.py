@@ -49,7 +49,7 @@ from peerdisco.execution import Runner
 from peerdisco.execution.config import ExportConfig
 from peerdisco.joining.identity import Identity
 from peerdisco.joining.layout_group import LayoutGroup
-from peerdisco.machine import Machine, with_overrides
+from peerdisco.machine import Machine, Movers, with_overrides
 from peerdisco.reuse.entries import EntryTags
 from peerdisco.status.feed import Feed
 from peerdisco.status.load import Loads
@@ -90,6 +90,7 @@ class Api:
         membership: Membership,
         raft: Inspector,
         storage: Storage,
+        movers: Movers,
         entries: EntryTags,
         layout_group: LayoutGroup,
         pauses: Pauses,
@@ -130,7 +131,7 @@ class Api:
         self.tokens = add(TokensApi(machine, access, invitations, membership.members))
         self.deployments = add(DeploymentsApi(machine, config, access, invitations))
         add(InstallerApi(machine, config, identity, access, invitations, self.tokens))
-        self.blobs = add(BlobsApi(storage))
+        self.blobs = add(BlobsApi(storage, movers))
         self.tags = add(TagsApi(storage, self.blobs))
         self.files = add(FilesApi(storage, self.tags, self.blobs, machine.wall_time))
         self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of))
@@ -141,16 +142,13 @@ class Api:
         self.bad_records = add(BadRecordsApi(jobs, storage.blobs))
         self.items = add(ItemsApi(coordination.items))
         self.outputs = add(OutputsApi(outputs, runner.read_segment, runner.check_segment))
-        limits = with_overrides(machine.setting, "exports", ExportConfig())
-        exporting = Exporting(
-            machine.start_exporter, limits, self.blobs, self.outputs, runner.read_segment
-        )
+        exporting = self._exporting(machine, runner)
         self.exports = add(ExportsApi(exporting, self.jobs, coordination, self.tags, self.blobs))
         self.rerun = add(RerunApi(storage, coordination, submissions.unique_name))
         self.cache = add(CacheApi(entries, coordination.details))
         self.raft = add(RaftApi(raft, name_of))
-        disco_jobs = DiscoJobs(jobs, self.jobs, outputs, storage, submissions, self.outputs)
-        self._add_disco(disco_jobs, machine, storage, access)
+        disco = DiscoJobs(jobs, self.jobs, outputs, storage, self.blobs, submissions, self.outputs)
+        self._add_disco(disco, machine, storage, access)
 
     def routes(self) -> tuple[Route, ...]:
         return tuple(self._routes)
@@ -158,6 +156,12 @@ class Api:
     def _add(self, subject: S) -> S:
         self._routes += subject.routes()
         return subject
+
+    def _exporting(self, machine: Machine, runner: Runner) -> Exporting:
+        limits = with_overrides(machine.setting, "exports", ExportConfig())
+        return Exporting(
+            machine.start_exporter, limits, self.blobs, self.outputs, runner.read_segment
+        )
 
     def _add_disco(
         self, jobs: DiscoJobs, machine: Machine, storage: Storage, access: ClientAccess

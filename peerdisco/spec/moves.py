@@ -10,6 +10,8 @@ from dataclasses import dataclass
 
 FileRange = tuple[str, int, int]
 """A path below a data directory, an offset and a size."""
+Written = tuple[int, bytes]
+"""How many bytes a mover has written to a file, and the BLAKE3 of each MiB of them, joined."""
 
 PIECE_BYTES = 1 << 20
 """What a mover holds in memory for one transfer."""

@@ -37,7 +37,7 @@ from peerdisco_webui.http.security import (
     is_discos,
     public_policy,
 )
-from peerdisco_webui.http.wire import problem_response
+from peerdisco_webui.http.wire import IS_LAST, problem_response
 from peerdisco_webui.logins import Logins
 from peerdisco_webui.pages import Pages
 from peerdisco_webui.pages.frame import Frame
@@ -101,7 +101,7 @@ def make_app(
     app.cleanup_ctx.append(pages.newest.serve)
     app.cleanup_ctx.extend(services)
     app.cleanup_ctx.append(pages.readings.serve)
-    app.on_response_prepare.extend((_isolate, _close_after_disco))
+    app.on_response_prepare.extend((_isolate, _close_after_last))
     for route in table:
         heads = (hdrs.METH_HEAD,) if route.method == hdrs.METH_GET else ()
         for method in (route.method, *heads):
@@ -153,9 +153,9 @@ async def _isolate(_: web.Request, response: web.StreamResponse) -> None:
     response.headers.update(ISOLATING_HEADERS)
 
 
-async def _close_after_disco(request: web.Request, response: web.StreamResponse) -> None:
-    """Close the connection after the response, as Disco did: some clients read until EOF."""
-    if is_discos(request.path):
+async def _close_after_last(request: web.Request, response: web.StreamResponse) -> None:
+    """Close the connection after the response; Disco always did, and some clients wait for it."""
+    if request.get(IS_LAST) or is_discos(request.path):
         response.headers[hdrs.CONNECTION] = "close"
         response.force_close()
 

@@ -77,18 +77,18 @@ class Spool:
         self._waiting += parts
         self._waiting_bytes += sum(map(len, parts))
         if self._waiting_bytes >= BATCH_BYTES:
-            await self._flush()
+            await self.flush()
 
     async def finish(self) -> None:
         """Sync and close the file."""
-        await self._flush()
+        await self.flush()
         await self.writer.sync()
         await self.writer.close()
 
     async def close(self) -> None:
         await self.writer.close()
 
-    async def _flush(self) -> None:
+    async def flush(self) -> None:
         batch, self._waiting, self._waiting_bytes = self._waiting, [], 0
         if batch:
             await self.writer.write(batch)

@@ -16,6 +16,7 @@ from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy
 from peerdisco_dht.blobs.disowning import Disowner
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, check_id, chunk_list_of, partition_of_blob
 from peerdisco_dht.blobs.messages import Held, Ids, Release
+from peerdisco_dht.blobs.moving import Piece
 from peerdisco_dht.blobs.pinning import Pinner
 from peerdisco_dht.blobs.putting import BlobInfo, PutOptions, Putter
 from peerdisco_dht.blobs.reading import BlobReader
@@ -56,7 +57,7 @@ class Blobs:
 
     async def put(
         self,
-        source: AsyncIterator[bytes],
+        source: AsyncIterator[Piece],
         *,
         replicas: int | None = None,
         durability: Durability = Durability.QUORUM,

@@ -104,6 +104,13 @@ class Chunker:
         if start < len(piece):
             self._add(piece[start:])
 
+    def skip(self, size: int, hashes: bytes) -> None:
+        """Add chunks that were hashed elsewhere."""
+        assert not self.size % CHUNK_BYTES, "they begin at a border"
+        assert len(hashes) == -(-size // CHUNK_BYTES) * HASH_BYTES
+        self.size += size
+        self._hashes.append(hashes)
+
     def finish(self) -> list[bytes]:
         """Return the parts of the last, shorter chunk; none if the data ended with a full chunk."""
         return self._take() if self._parts else []

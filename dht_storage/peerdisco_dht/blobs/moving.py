@@ -11,7 +11,7 @@ from contextlib import aclosing
 from dataclasses import dataclass
 
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, HASH_BYTES, ChunkList
-from peerdisco_dht.ports import FileRange, Movers, NodeId, Writer
+from peerdisco_dht.ports import FileRange, Movers, NodeId, Target, Writer
 
 STEP_BYTES_MAX = 1 << 30
 """The most that a mover is given at once, since its order lists each chunk."""
@@ -28,6 +28,28 @@ class Steps:
 UNPACED = Steps()
 
 
+@dataclass(slots=True)
+class FileWanted:
+    """The source of a put asks, between two chunks, for the file that a mover may write to.
+
+    If it gets none, it goes on with bytes.
+    """
+
+    file: Writer | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Moved:
+    """The next chunks of a put are in its file already. Only the blob's last one may be short."""
+
+    size: int
+    hashes: bytes
+
+
+Piece = bytes | FileWanted | Moved
+"""What the source of a put yields; only `bytes` if the blob is vital."""
+
+
 @dataclass(frozen=True, slots=True)
 class BlobFile:
     """The file of a large blob on some node."""
@@ -38,7 +60,7 @@ class BlobFile:
     chunks: ChunkList
 
     async def copy(
-        self, start: int, stop: int, file: Writer | None, steps: Steps = UNPACED
+        self, start: int, stop: int, target: Target, steps: Steps = UNPACED
     ) -> AsyncGenerator[int, None]:
         """Verify the chunks between two of their borders, and append them; see `Movers.copy`."""
         step = max(1, steps.size_bytes // CHUNK_BYTES) * CHUNK_BYTES
@@ -48,7 +70,7 @@ class BlobFile:
                 await steps.wait(end - start)
             ranges = _ranges(self.path, start, end)
             hashes = [self.chunks.hash_of(offset // CHUNK_BYTES) for _, offset, _ in ranges]
-            async with aclosing(self.movers.copy(self.node, ranges, file, hashes)) as sizes:
+            async with aclosing(self.movers.copy(self.node, ranges, target, hashes)) as sizes:
                 async for size in sizes:
                     start += size
                     yield size

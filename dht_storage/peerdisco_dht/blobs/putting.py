@@ -34,7 +34,7 @@ from peerdisco_dht.blobs.identity import (
     partition_of_blob,
 )
 from peerdisco_dht.blobs.messages import Copy, Keep, Role, Stored
-from peerdisco_dht.blobs.moving import hash_file
+from peerdisco_dht.blobs.moving import FileWanted, Moved, Piece, hash_file
 from peerdisco_dht.blobs.pins import Pins, pin
 from peerdisco_dht.blobs.sending import Sender
 from peerdisco_dht.errors import Limit, Unavailable
@@ -99,21 +99,23 @@ class Putter:
         self._uploads = asyncio.Semaphore(UPLOADS_MAX)
         self._writing = asyncio.Semaphore(site.config.transfers_max)
 
-    async def put(self, source: AsyncIterator[bytes], options: PutOptions) -> BlobInfo:
+    async def put(self, source: AsyncIterator[Piece], options: PutOptions) -> BlobInfo:
         self._check_layout()
         pieces: list[bytes] = []
         size = 0
         async for piece in source:
-            pieces.append(piece)
-            size += len(piece)
-            if size > INLINE_BYTES_MAX and not options.vital:
-                async with self._uploads:
-                    return await self._put_large(pieces, source, options)
+            if isinstance(piece, bytes):
+                size += len(piece)
+                if size <= INLINE_BYTES_MAX or options.vital:
+                    pieces.append(piece)
+                    continue
+            async with self._uploads:
+                return await self._put_large([*pieces, piece], source, options)
         data = b"".join(pieces)
         if size > INLINE_BYTES_MAX:
             try:
                 async with self._uploads:
-                    return await self._put_large(pieces, source, options)
+                    return await self._put_large([*pieces], source, options)
             except OSError as error:
                 logger.info(f"event=vital_blob_not_kept {size=} {error=}")
         return await self._put_whole(data, options)
@@ -153,7 +155,7 @@ class Putter:
         return await self._spread(whole.id, len(data), whole.pins, targets, whole)
 
     async def _put_large(
-        self, pieces: list[bytes], source: AsyncIterator[bytes], options: PutOptions
+        self, pieces: list[Piece], source: AsyncIterator[Piece], options: PutOptions
     ) -> BlobInfo:
         spool = await self._blob_store.spool()
         is_kept = False
@@ -191,12 +193,20 @@ class Putter:
     def _role(self, targets: Targets) -> Role:
         return Role.REPLICA if self._site.me in targets.now else Role.CACHE
 
-    async def _write(self, spool: Spool, chunker: Chunker, piece: bytes) -> None:
-        if chunker.size + len(piece) > BLOB_BYTES_MAX:
+    async def _write(self, spool: Spool, chunker: Chunker, piece: Piece) -> None:
+        match piece:
+            case FileWanted():
+                await spool.flush()
+                piece.file = spool.writer
+            case Moved():
+                chunker.skip(piece.size, piece.hashes)
+                await spool.writer.skip(piece.size)
+            case _:
+                for parts in chunker.push(piece):
+                    async with self._writing:
+                        await spool.write(parts)
+        if chunker.size > BLOB_BYTES_MAX:
             raise Limit(f"blob too large: at most {BLOB_BYTES_MAX} bytes are allowed")
-        for parts in chunker.push(piece):
-            async with self._writing:
-                await spool.write(parts)
 
     def _targets(self, blob: str, options: PutOptions) -> Targets:
         layout = self._site.layouts.layout

@@ -22,7 +22,7 @@ from peerdisco_dht.blobs.messages import Get, Header
 from peerdisco_dht.blobs.moving import BlobFile
 from peerdisco_dht.blobs.service import GET, LENGTH
 from peerdisco_dht.errors import NoSuchBlob, Unavailable
-from peerdisco_dht.ports import NodeId, Writer
+from peerdisco_dht.ports import NodeId, Target
 from peerdisco_dht.site import Site
 
 AHEAD_CHUNKS = 2
@@ -110,9 +110,7 @@ class BlobReader:
             self.file = self._blob_store.file_on(self._pump.node, self._pump.chunks)
         return self.size
 
-    async def move(
-        self, offset: int, size: int, target: Writer | None
-    ) -> AsyncGenerator[int, None]:
+    async def move(self, offset: int, size: int, target: Target) -> AsyncGenerator[int, None]:
         """Let a mover append as much of a range as it can; yield each gain. Works after `close`."""
         stop = offset + size
         stop = self.size if stop >= self.size else stop - stop % CHUNK_BYTES

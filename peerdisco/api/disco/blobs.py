@@ -30,7 +30,6 @@ from peerdisco_webui.http.wire import (
     json_response,
     query_durability,
     query_int,
-    stream_body,
 )
 from peerdisco_webui.verdict import READ_ONLY
 
@@ -99,13 +98,14 @@ class DiscoBlobs:
         name = request.match_info["name"]
         if _STAMPED.fullmatch(name) is None:
             raise Refused(403, "Invalid blob name")
-        blob = await self._blobs.put(
-            stream_body(request),
-            replicas=query_int(request, "replicas", 0, most=COUNT_MAX) or None,
-            durability=query_durability(request),
-            size=request.content_length or 0,
-            caller=self._who(request),
-        )
+        async with self._blobs.body(request) as body:
+            blob = await self._blobs.put(
+                body,
+                replicas=query_int(request, "replicas", 0, most=COUNT_MAX) or None,
+                durability=query_durability(request),
+                size=request.content_length or 0,
+                caller=self._who(request),
+            )
         return json_response(disco_blob_url(without_port(request.host), blob.id, name), status=201)
 
     async def get(self, request: web.Request) -> web.StreamResponse:

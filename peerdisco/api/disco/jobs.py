@@ -24,6 +24,7 @@ from peerdisco.api.jobs.jobs import STATES, JobsApi, translated_jobs
 from peerdisco.api.jobs.outputs import OutputsApi
 from peerdisco.api.jobs.submissions import Submissions
 from peerdisco.api.masking import mask_for
+from peerdisco.api.storage.blobs import BlobsApi
 from peerdisco.coordination import JobRefused, JobStatus, JobUnreachable, NoSuchJob
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.outputs import OutputReader
@@ -75,12 +76,13 @@ class DiscoJobs:
         views: JobsApi,
         outputs: OutputReader,
         storage: Storage,
+        blobs: BlobsApi,
         submissions: Submissions,
         segments: OutputsApi,
     ) -> None:
         self._jobs = jobs
         self._views = views
-        self._outputs = DiscoOutputs(jobs, outputs, storage, segments)
+        self._outputs = DiscoOutputs(jobs, outputs, storage, blobs, segments)
         self._storage = storage
         self._submissions = submissions
         self._settings: dict[str, int] = {}

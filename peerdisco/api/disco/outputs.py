@@ -87,12 +87,13 @@ class DiscoOutputs:
         jobs: Jobs,
         outputs: OutputReader,
         storage: Storage,
+        blobs: BlobsApi,
         segments: OutputsApi,
     ) -> None:
         self._jobs = jobs
         self._outputs = outputs
         self._storage = storage
-        self._blobs = BlobsApi(storage)
+        self._blobs = blobs
         self._segments = segments
 
     def routes(self) -> tuple[Route, ...]:

@@ -11,24 +11,28 @@ import io
 import logging
 import re
 from codecs import BOM_UTF8
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from contextlib import aclosing, asynccontextmanager
 from urllib.parse import quote
 
 from aiohttp import hdrs, web
 
 from peerdisco.api.failures import translated
+from peerdisco.api.storage.bodies import body_of
 from peerdisco.api.storage.packs import has_pack
 from peerdisco.api.storage.uploads import Uploads
 from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco.dataflow.texts.streams import blocks_of_lines
+from peerdisco.machine import Movers, NoMovers
 from peerdisco_common.rest import messages
 from peerdisco_common.rest.errors import ApiError, BadRequest, NotFound, RangeNotSatisfiable
 from peerdisco_common.rest.exports import TagCopies
 from peerdisco_common.rest.file_names import printable_name
 from peerdisco_common.rest.messages import UPLOAD_HEADER, BlobView, UploadView
 from peerdisco_dht import TAG_OWNER, Durability, Storage
+from peerdisco_dht.blobs.identity import CHUNK_BYTES
+from peerdisco_dht.blobs.moving import Piece
 from peerdisco_webui.http.conditions import byte_range, check_match, not_modified, range_holds
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access, may_write, refuse_read_only
@@ -40,7 +44,6 @@ from peerdisco_webui.http.wire import (
     query_durability,
     query_int,
     slices,
-    stream_body,
 )
 
 COUNT_MAX = 1 << 53
@@ -59,9 +62,10 @@ log = logging.getLogger(__name__)
 class BlobsApi:
     """The blobs of the cluster, wherever they are stored."""
 
-    def __init__(self, storage: Storage) -> None:
+    def __init__(self, storage: Storage, movers: Movers | None = None) -> None:
         self._storage = storage
-        self.uploads = Uploads()
+        self._movers = movers or NoMovers()
+        self.uploads = Uploads(self._movers)
 
     def routes(self) -> tuple[Route, ...]:
         upload = "/api/v1/uploads/{name}"
@@ -89,7 +93,7 @@ class BlobsApi:
             )
         durability, caller = query_durability(request), caller_of(request)
 
-        async def put(source: AsyncIterator[bytes]) -> BlobView:
+        async def put(source: AsyncIterator[Piece]) -> BlobView:
             return await self.put(
                 source,
                 replicas=replicas or None,
@@ -102,12 +106,13 @@ class BlobsApi:
 
         name = request.headers.get(UPLOAD_HEADER)
         if name is None:
-            return json_response(await put(stream_body(request)), status=201)
+            async with self.body(request) as body:
+                return json_response(await put(body), status=201)
         return json_response(await self.uploads.begin(name, request, put), status=201)
 
     async def _interrupt(self, request: web.Request) -> web.Response:
         """Tell a client that lost its connection how many bytes of its upload have arrived."""
-        size = self.uploads.interrupt(request.match_info["name"])
+        size = await self.uploads.interrupt(request.match_info["name"])
         return json_response(UploadView(size=size))
 
     async def _resume(self, request: web.Request) -> web.Response:
@@ -157,10 +162,7 @@ class BlobsApi:
         if request.method == hdrs.METH_HEAD or start == stop:
             return response
         try:
-            async with self.open(blob.id, offset=start, size=stop - start) as pieces:
-                await response.prepare(request)
-                async for piece in pieces:
-                    await write_piece(response, piece)
+            await self._send_range(request, response, blob.id, start, stop)
         except Exception as error:
             if not response.prepared:
                 raise
@@ -171,9 +173,35 @@ class BlobsApi:
                 request.transport.abort()
         return response
 
+    async def _send_range(
+        self, request: web.Request, response: web.StreamResponse, blob: str, start: int, stop: int
+    ) -> None:
+        """A mover sends whole chunks, but not the first: if that fails, the status can say so."""
+
+        async def stream(start: int, stop: int) -> None:
+            async with self.open(blob, offset=start, size=stop - start) as pieces:
+                await response.prepare(request)
+                async for piece in pieces:
+                    await write_piece(response, piece)
+
+        client, border = request.transport, start - start % CHUNK_BYTES + CHUNK_BYTES
+        if stop - border >= self._movers.bytes_min and client and self._movers.takes(client):
+            await stream(start, border)
+            await _flush(request, client)
+            with translated(f"the blob {blob}"):
+                async with self._storage.blobs.open(blob) as reader:
+                    moved = reader.move(border, stop - border, client)
+                    start = border + sum([size async for size in moved])
+        if start < stop:
+            await stream(start, stop)
+
+    def body(self, request: web.Request) -> aclosing[AsyncGenerator[Piece, None]]:
+        """The body of a request as the source of a `put`, for the duration of a block."""
+        return aclosing(body_of(request, self._movers))
+
     async def put(
         self,
-        source: AsyncIterator[bytes],
+        source: AsyncIterator[Piece],
         *,
         replicas: int | None,
         durability: messages.Durability | None = None,
@@ -280,6 +308,17 @@ async def write_piece(response: web.StreamResponse, piece: bytes) -> None:
     for part in slices(piece):
         async with asyncio.timeout(READER_TIMEOUT_S):
             await response.write(part)
+
+
+async def _flush(request: web.Request, client: asyncio.Transport) -> None:
+    """Wait until all that was written is in the socket; raises as `write_piece` does."""
+    low, high = client.get_write_buffer_limits()
+    client.set_write_buffer_limits(0)
+    async with asyncio.timeout(READER_TIMEOUT_S):
+        await request.writer.drain()
+    if client.is_closing() or client.get_write_buffer_size():
+        raise ConnectionResetError("the client is gone")
+    client.set_write_buffer_limits(high, low)
 
 
 def _headers(blob: BlobView, filename: str) -> dict[str, str]:

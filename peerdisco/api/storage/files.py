@@ -10,7 +10,7 @@ import enum
 import io
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from itertools import accumulate
 
 from aiohttp import hdrs, web
@@ -27,6 +27,7 @@ from peerdisco_common.rest.errors import ApiError, BadRequest, Conflict, NotFoun
 from peerdisco_common.rest.file_names import Part, chunk_url, file_name, file_url, printable_name
 from peerdisco_common.rest.messages import Append, BlobView, Replace, TagView
 from peerdisco_dht import Storage
+from peerdisco_dht.blobs.moving import Piece
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import (
@@ -35,7 +36,6 @@ from peerdisco_webui.http.wire import (
     json_response,
     offload,
     query_flag,
-    stream_body,
     tag_name,
 )
 
@@ -72,7 +72,7 @@ class FilesApi:
 
     async def _add(self, request: web.Request) -> web.Response:
         """Store the body as the file `name`; see the README for the options."""
-        async with aclosing(stream_body(request)) as body:
+        async with self._blobs.body(request) as body:
             try:
                 return await self._store(request, body)
             except ApiError as error:
@@ -82,7 +82,7 @@ class FilesApi:
                         pass
                 raise
 
-    async def _store(self, request: web.Request, body: AsyncIterator[bytes]) -> web.Response:
+    async def _store(self, request: web.Request, body: AsyncIterator[Piece]) -> web.Response:
         tag, name, caller = tag_name(request), _name(request), caller_of(request)
         existing = request.query.get("existing", Existing.REFUSE)
         if existing not in list(Existing):
@@ -97,7 +97,8 @@ class FilesApi:
             return web.Response(status=204)
         entries: Entries = ()
         if query_flag(request, "chunk"):
-            entries = await self._chunks(body, name, tag, caller)
+            text = (piece async for piece in body if isinstance(piece, bytes))
+            entries = await self._chunks(text, name, tag, caller)
         if not entries:  # an empty text has no chunks, and would not be listed
             blob = await self._put(body, request.content_length or 0, tag, caller)
             entries = ((blob.url, file_url(blob.id, name, self._wall_time())),)
@@ -137,7 +138,7 @@ class FilesApi:
         )
 
     async def _put(
-        self, source: AsyncIterator[bytes], size: int, tag: str, caller: Caller
+        self, source: AsyncIterator[Piece], size: int, tag: str, caller: Caller
     ) -> BlobView:
         return await self._blobs.put(source, replicas=None, tag=tag, size=size, caller=caller)
 

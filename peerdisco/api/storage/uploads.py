@@ -16,15 +16,19 @@ from dataclasses import dataclass, field
 
 from aiohttp import web
 
+from peerdisco.api.storage.bodies import body_of, size_of, stop_mover
+from peerdisco.machine import Movers
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound, TooSlow, Unavailable
 from peerdisco_common.rest.messages import UPLOAD_HEADER, BlobView
-from peerdisco_webui.http.wire import stream_body
+from peerdisco_dht.blobs.moving import Piece
 
 SUSPENDED_TIMEOUT_S = 180.0
 """How long an upload waits for its client after its connection broke."""
 SUSPENDED_MAX = 4
 """Maximum number of suspended uploads: each occupies a file and an upload slot."""
+MOVER_WAIT_S = 2.0
+"""How long an interrupted upload waits to learn what its mover has received."""
 STORED_MAX = 1000
 """How many results are kept for clients that did not receive the response."""
 
@@ -32,7 +36,7 @@ _NAME = re.compile(r"[A-Za-z0-9_\-]{16,64}")
 
 log = logging.getLogger(__name__)
 
-Put = Callable[[AsyncIterator[bytes]], Awaitable[BlobView]]
+Put = Callable[[AsyncIterator[Piece]], Awaitable[BlobView]]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -61,7 +65,8 @@ class _Upload:
 class Uploads:
     """The resumable uploads at this node."""
 
-    def __init__(self) -> None:
+    def __init__(self, movers: Movers) -> None:
+        self._movers = movers
         self._group: asyncio.TaskGroup | None = None
         self._running: dict[str, _Upload] = {}
         self._stored: BoundedDict[str, BlobView] = BoundedDict(STORED_MAX)
@@ -86,8 +91,15 @@ class Uploads:
         upload.task = self._group.create_task(self._run(name, upload, put))
         return await self._follow(upload, request)
 
-    def interrupt(self, name: str) -> int:
+    async def interrupt(self, name: str) -> int:
         """Cut off an upload's old connection, and return the number of bytes received."""
+        upload = self._running.get(name)
+        delivery = upload.delivery if upload and upload.size < upload.total else None
+        if delivery and stop_mover(delivery.request):
+            await asyncio.wait([delivery.response], timeout=MOVER_WAIT_S)
+        return self._cut_off(name)
+
+    def _cut_off(self, name: str) -> int:
         if name in self._stored:
             return self._stored[name].size
         upload = self._find(name)
@@ -105,7 +117,7 @@ class Uploads:
         if name in self._stored and offset == self._stored[name].size:
             return self._stored[name]
         upload = self._find(name)
-        if offset != self.interrupt(name) or request.content_length != upload.total - offset:
+        if offset != self._cut_off(name) or request.content_length != upload.total - offset:
             raise Conflict(f"the upload must resume at byte {upload.size} of {upload.total}")
         return await self._follow(upload, request)
 
@@ -146,7 +158,7 @@ class Uploads:
                 upload.delivery.fail(Unavailable("the node is stopping"))
             upload.delivery = upload.task = None
 
-    async def _pieces(self, name: str, upload: _Upload) -> AsyncGenerator[bytes, None]:
+    async def _pieces(self, name: str, upload: _Upload) -> AsyncGenerator[Piece, None]:
         """Yield an upload's bytes from its successive requests."""
         while upload.size < upload.total:
             try:
@@ -160,11 +172,11 @@ class Uploads:
             if delivery is None:
                 continue  # that request failed before this task woke up
             try:
-                async with aclosing(stream_body(delivery.request)) as pieces:
+                async with aclosing(body_of(delivery.request, self._movers, upload.size)) as pieces:
                     async for piece in pieces:
                         if upload.delivery is not delivery:
                             break  # the client was given a smaller offset, and resends these
-                        upload.size += len(piece)
+                        upload.size += size_of(piece)
                         yield piece
                         if upload.size == upload.total:
                             return

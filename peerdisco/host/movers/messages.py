@@ -3,6 +3,9 @@
 Their socket carries one `Setup`, and then single bytes, some with descriptors. Each `Order` has a
 socket of its own, on which the mover sends `Report`s; closing it cancels the order. A message is
 preceded by its length.
+
+An order that comes with a client's connection is sent only after a first, empty report: until then
+the daemon knows that the connection is untouched, whatever becomes of the mover.
 """
 
 from __future__ import annotations
@@ -16,6 +19,8 @@ LENGTH = struct.Struct(">I")
 
 ORDER = b"o"
 """Comes with the socket of an order, and with the file to write, if there is one."""
+LEND = b"l"
+"""As `ORDER`, with a client's connection after the order's socket."""
 SERVE = b"s"
 """Comes with a connection from another node's mover, and is sent back when that has ended."""
 PING = b"p"
@@ -45,8 +50,8 @@ class Source(Message, frozen=True, array_like=True):
     name: str
 
 
-class Order(Message, frozen=True, array_like=True):
-    """Read ranges of files, of this node unless there is a `source`.
+class Copy(Message, frozen=True, array_like=True, tag=0):
+    """Read ranges of files, of this node unless there is a `source`, for the file or the client.
 
     Attributes:
         hashes: How the hash of each range must begin; none if nothing is hashed.
@@ -59,13 +64,30 @@ class Order(Message, frozen=True, array_like=True):
     offset: int = 0
 
 
+class Receive(Message, frozen=True, array_like=True, tag=1):
+    """Write `size` bytes to the file, and hash each MiB: `head`, and then what the client sends."""
+
+    head: bytes
+    size: int
+    offset: int
+
+
+Order = Copy | Receive
+
+
 class Report(Message, frozen=True, array_like=True):
-    """The bytes that were done, and the hashes of the ranges that ended, since the last report."""
+    """The bytes that were done, and the hashes of the ranges that ended, since the last report.
+
+    Attributes:
+        is_last: The mover has stopped, and all that it has done is reported.
+        rest: With the last report of a `Receive`, what was taken but is not in the file.
+    """
 
     size: int = 0
     hashes: bytes = b""
     is_last: bool = False
     error: str = ""
+    rest: bytes = b""
 
 
 def framed(message: object) -> bytes:

@@ -14,15 +14,27 @@ import ssl
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, assert_never
 
 from blake3 import blake3
 
+from peerdisco.host.movers.clients import Client, ClientStopped
 from peerdisco.host.movers.connections import IDLE_S, Connections, fill, receive
-from peerdisco.host.movers.messages import PING, SERVE, Order, Report, Setup, framed
+from peerdisco.host.movers.messages import (
+    LEND,
+    PING,
+    SERVE,
+    Copy,
+    Order,
+    Receive,
+    Report,
+    Setup,
+    framed,
+)
 from peerdisco.host.tls_contexts import peer_context
 from peerdisco.spec.disk_space import check_space
 from peerdisco.spec.moves import PIECE_BYTES, FileRange, check_served
@@ -34,6 +46,8 @@ REPORT_S = 0.5
 
 Read = Callable[[str, int, memoryview], None]
 """Fills a buffer from a path and an offset."""
+Write = Callable[[memoryview], None]
+"""Takes the next piece of an order, and counts it as done."""
 
 
 class Mover:
@@ -43,6 +57,7 @@ class Mover:
         setup = receive(daemon, Setup)
         self._daemon = daemon
         self._root = Path(setup.root)
+        self._timeout_s = setup.timeout_s
         keys = setup.authority, setup.chain, self._root
         self._server = peer_context(ssl.PROTOCOL_TLS_SERVER, *keys)
         self._server.verify_mode = ssl.CERT_REQUIRED
@@ -52,14 +67,14 @@ class Mover:
     def run(self) -> None:
         """Work until the daemon is gone, or no descriptor is left. Raises ConnectionError."""
         while True:
-            kind, descriptors, flags, _ = socket.recv_fds(self._daemon, 1, 2)
+            kind, descriptors, flags, _ = socket.recv_fds(self._daemon, 1, 3)
             if not kind or flags & socket.MSG_CTRUNC:  # an order must not run without its file
                 return
             if kind == PING:
                 self._daemon.sendall(PING)
                 self._connections.close_idle()
             else:
-                work = self._serve if kind == SERVE else self._carry_out
+                work = self._serve if kind == SERVE else partial(self._carry_out, kind)
                 threading.Thread(target=work, args=descriptors, daemon=True).start()
 
     def _serve(self, descriptor: int) -> None:
@@ -80,47 +95,107 @@ class Mover:
                 for piece, _ in _pieces(one, files.read, buffer):
                     peer.sendall(piece)
 
-    def _carry_out(self, descriptor: int, file: int | None = None) -> None:
+    def _carry_out(self, kind: bytes, descriptor: int, *others: int) -> None:
         with suppress(ConnectionError), socket.socket(fileno=descriptor) as daemon:
+            reports, error = Reports(daemon), ""
             try:
-                last = self._obey(receive(daemon, Order), file, daemon)
-            except OSError as error:
-                last = Report(error=str(error) or type(error).__name__)
-            finally:
-                if file is not None:
-                    os.close(file)
-            daemon.sendall(framed(last))
+                with ExitStack() as stack:
+                    for other in others:
+                        stack.callback(os.close, other)
+                    if kind == LEND:
+                        reports.send()
+                    self._obey(receive(daemon, Order), kind, others, reports)  # type: ignore[arg-type]  # a union
+            except ClientStopped:
+                pass  # no failure of ours; the daemon has more patience, and its own limits
+            except OSError as failure:
+                error = str(failure) or type(failure).__name__
+            reports.send(is_last=True, error=error)
 
-    def _obey(self, order: Order, file: int | None, daemon: socket.socket) -> Report:
-        with ExitStack() as stack:
-            if order.source is None:
-                files = stack.enter_context(closing(_Files(self._root)))
-                return _copy(order, files.read, file, daemon)
-            peer = stack.enter_context(self._connections.to(order.source))
-            peer.sendall(framed(order.ranges))
-            return _copy(order, lambda _path, _offset, buffer: fill(peer, buffer), file, daemon)
+    def _obey(self, order: Order, kind: bytes, others: Sequence[int], reports: Reports) -> None:
+        """`others` are the client's connection if the order has one, and its file if it has one."""
+        match order:
+            case Copy() if kind == LEND:
+                self._copy(order, _sender(Client(others[0], self._timeout_s), reports), reports)
+            case Copy() if not others:
+                self._copy(order, lambda piece: reports.add(len(piece)), reports)
+            case Copy():
+                self._copy(order, _writer(others[0], order.offset, reports), reports)
+            case Receive():
+                client = Client(others[0], self._timeout_s)
+                _receive(order, client, _writer(others[1], order.offset, reports), reports)
+            case _:
+                assert_never(order)
+
+    def _copy(self, order: Copy, write: Write, reports: Reports) -> None:
+        if order.source is None:
+            with closing(_Files(self._root)) as files:
+                _copy(order, files.read, write, reports)
+        else:
+            with self._connections.to(order.source) as peer:
+                peer.sendall(framed(order.ranges))
+                _copy(order, lambda _path, _offset, buffer: fill(peer, buffer), write, reports)
 
 
-def _copy(order: Order, read: Read, file: int | None, daemon: socket.socket) -> Report:
-    """Read, check and write the ranges; send all reports but the last, which is returned."""
-    buffer, hashes = memoryview(bytearray(PIECE_BYTES)), bytearray()
-    done, reported, reported_at = 0, 0, time.monotonic()
+class Reports:
+    """Tells the daemon how far an order is.
+
+    Attributes:
+        hashes, rest: Those of the next `Report`.
+    """
+
+    def __init__(self, daemon: socket.socket) -> None:
+        self._daemon = daemon
+        self._size = 0
+        self._sent_at = time.monotonic()
+        self.hashes = bytearray()
+        self.rest = b""
+
+    def add(self, size: int) -> None:
+        self._size += size
+
+    def send_if_due(self) -> None:
+        """Call before a piece, so that the last one is reported only with the order's end."""
+        if self._size >= REPORT_BYTES or time.monotonic() - self._sent_at >= REPORT_S:
+            self.send()
+
+    def send(self, *, is_last: bool = False, error: str = "") -> None:
+        report = Report(self._size, bytes(self.hashes), is_last, error, self.rest)
+        self._daemon.sendall(framed(report))
+        self._size, self._sent_at, self.hashes = 0, time.monotonic(), bytearray()
+
+
+def _copy(order: Copy, read: Read, write: Write, reports: Reports) -> None:
+    """Read, check and write the ranges."""
+    buffer = memoryview(bytearray(PIECE_BYTES))
     for number, one in enumerate(order.ranges):
         hasher = blake3()
         for piece, is_last in _pieces(one, read, buffer):
+            reports.send_if_due()
             if order.hashes:
                 hasher.update(piece)
                 if is_last:
-                    hashes += (digest := hasher.digest())
-                    if not digest.startswith(order.hashes[number]):
+                    if not (digest := hasher.digest()).startswith(order.hashes[number]):
                         raise OSError(f"{one[0]} is damaged from byte {one[1]} on")
-            if done - reported >= REPORT_BYTES or time.monotonic() - reported_at >= REPORT_S:
-                daemon.sendall(framed(Report(done - reported, bytes(hashes))))
-                reported, reported_at, hashes = done, time.monotonic(), bytearray()
-            if file is not None:
-                _write(file, order.offset + done, piece)
-            done += len(piece)
-    return Report(done - reported, bytes(hashes), is_last=True)
+                    reports.hashes += digest
+            write(piece)
+
+
+def _receive(order: Receive, client: Client, write: Write, reports: Reports) -> None:
+    """Write and hash whole pieces. Whatever fails, no byte that was taken is lost."""
+    buffer, head = memoryview(bytearray(PIECE_BYTES)), memoryview(order.head)
+    for start in range(0, order.size, PIECE_BYTES):
+        reports.send_if_due()
+        piece = buffer[: order.size - start]
+        filled = min(len(head), len(piece))
+        piece[:filled], head = head[:filled], head[filled:]
+        try:
+            for count in client.receive(piece[filled:]):
+                filled += count
+            write(piece)
+        except (OSError, ClientStopped):
+            reports.rest = b"".join((piece[:filled], head))
+            raise
+        reports.hashes += blake3(piece).digest()
 
 
 def _pieces(one: FileRange, read: Read, buffer: memoryview) -> Iterator[tuple[memoryview, bool]]:
@@ -132,11 +207,29 @@ def _pieces(one: FileRange, read: Read, buffer: memoryview) -> Iterator[tuple[me
         yield piece, start + len(piece) == size
 
 
-def _write(file: int, offset: int, piece: memoryview) -> None:
-    check_space(file, len(piece))
-    while piece:
-        count = os.pwrite(file, piece, offset)
-        piece, offset = piece[count:], offset + count
+def _writer(file: int, offset: int, reports: Reports) -> Write:
+    """Writes pieces to a file from an offset on; each counts once all of it is there."""
+
+    def write(piece: memoryview) -> None:
+        nonlocal offset
+        check_space(file, len(piece))
+        done = 0
+        while done < len(piece):
+            done += os.pwrite(file, piece[done:], offset + done)
+        offset += done
+        reports.add(done)
+
+    return write
+
+
+def _sender(client: Client, reports: Reports) -> Write:
+    """Sends pieces to a client; each byte counts at once."""
+
+    def send(piece: memoryview) -> None:
+        for count in client.send(piece):
+            reports.add(count)
+
+    return send
 
 
 class _Files:

@@ -10,17 +10,21 @@ import socket
 import sys
 import zlib
 from collections import Counter
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from contextlib import aclosing, asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from contextlib import aclosing, asynccontextmanager, closing, suppress
+from functools import partial
 from pathlib import Path
 
 from peerdisco.host.hardware.allowance import allowed_cores
 from peerdisco.host.movers.messages import (
+    LEND,
     LENGTH,
     ORDER,
     PING,
     SERVE,
+    Copy,
     Order,
+    Receive,
     Report,
     Setup,
     Source,
@@ -31,7 +35,7 @@ from peerdisco.host.storage.disk import HostWriter
 from peerdisco.host.tls import MutualTls
 from peerdisco.machine import FileWriter, PeerPort
 from peerdisco.security.certificates import host_name
-from peerdisco.spec.moves import FileRange, MoversConfig
+from peerdisco.spec.moves import FileRange, MoversConfig, Written
 from peerdisco_common.background import Spawn, background
 from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage, decode
@@ -71,23 +75,43 @@ class HostMovers:
             finally:
                 self._spawn = None
 
+    def takes(self, client: asyncio.Transport) -> bool:
+        return client.get_extra_info("sslcontext") is None and not client.get_write_buffer_size()
+
     async def copy(
         self,
         node: str,
         ranges: Sequence[FileRange],
-        file: FileWriter | None,
+        target: FileWriter | asyncio.Transport | None,
         hashes: Sequence[bytes] = (),
     ) -> AsyncGenerator[int, None]:
-        assert isinstance(file, HostWriter | None)
-        async with aclosing(self._order(node, ranges, file, hashes)) as reports:
+        client, file = (target, None) if isinstance(target, asyncio.Transport) else (None, target)
+
+        def order(offset: int) -> Copy:
+            return Copy(tuple(ranges), tuple(hashes), self._source(node), offset)
+
+        async with aclosing(self._order(node, order, file, client)) as reports:
             async for report in reports:
                 if file is not None:
                     await file.skip(report.size)
                 yield report.size
 
     async def hash(self, ranges: Sequence[FileRange]) -> bytes:
-        async with aclosing(self._order(self._peers.me, ranges, None, [b""] * len(ranges))) as all_:
-            return b"".join([report.hashes async for report in all_])
+        order = Copy(tuple(ranges), (b"",) * len(ranges))
+        async with aclosing(self._order(self._peers.me, lambda _: order)) as reports:
+            return b"".join([report.hashes async for report in reports])
+
+    async def receive(
+        self, client: asyncio.Transport, head: bytes, size: int, file: FileWriter
+    ) -> AsyncGenerator[Written | bytes, None]:
+        rest, order = head, partial(Receive, head, size)
+        async with aclosing(self._order(self._peers.me, order, file, client)) as reports:
+            async for report in reports:
+                rest = report.rest
+                if report.size:
+                    yield report.size, report.hashes
+        if rest:
+            yield rest
 
     def serve(self, peer: str, descriptor: int) -> None:
         self._choose(SERVE, peer).send(SERVE, [descriptor])
@@ -95,20 +119,29 @@ class HostMovers:
     async def _order(
         self,
         node: str,
-        ranges: Sequence[FileRange],
-        file: HostWriter | None,
-        hashes: Sequence[bytes],
+        order_at: Callable[[int], Order],
+        file: FileWriter | None = None,
+        client: asyncio.Transport | None = None,
     ) -> AsyncGenerator[Report, None]:
-        """Yield the reports of an order; after a failure they just end."""
-        try:
-            descriptors, offset = ([file.fileno()], file.tell()) if file else ([], 0)
-            order = Order(tuple(ranges), tuple(hashes), self._source(node), offset)
-            async with aclosing(self._choose(ORDER, node).order(order, descriptors)) as reports:
-                async for report in reports:
-                    yield report
-            self._backoff.reset()
-        except (OSError, BadMessage) as error:
-            logger.info("event=move_failed source=%s error=%s", node, str(error) or "no progress")
+        """Yield the reports of the order for the file's offset; after a failure they just end.
+
+        Raises ConnectionResetError if it is unknown what has become of the client's connection.
+        """
+        assert isinstance(file, HostWriter | None)
+        with closing(_Loan(client)) as loan:
+            try:
+                descriptors, offset = ([file.fileno()], file.tell()) if file else ([], 0)
+                order = order_at(offset)
+                mover = self._choose(ORDER, node)
+                async with aclosing(mover.order(order, descriptors, loan)) as reports:
+                    async for report in reports:
+                        yield report
+                self._backoff.reset()
+            except (OSError, BadMessage) as error:
+                why = str(error) or "no progress"
+                logger.info("event=move_failed source=%s error=%s", node, why)
+            if loan.is_out:
+                raise ConnectionResetError("a mover was lost amid the transfer")
 
     def _source(self, node: str) -> Source | None:
         if node == self._peers.me:
@@ -212,31 +245,70 @@ class _Process:
     def send(self, kind: bytes, descriptors: Sequence[int]) -> None:
         """Hand over an order or a connection. Raises OSError, also if hundreds are waiting."""
         socket.send_fds(self._ours, [kind], descriptors)
-        self.load[kind] += 1
+        self.load[SERVE if kind == SERVE else ORDER] += 1
         self._used_at = self._loop.time()
 
-    async def order(self, order: Order, descriptors: Sequence[int]) -> AsyncGenerator[Report, None]:
+    async def order(
+        self, order: Order, descriptors: Sequence[int], loan: _Loan
+    ) -> AsyncGenerator[Report, None]:
         ours, theirs = socket.socketpair()
         with ours:
             ours.setblocking(False)
             with theirs:
-                self.send(ORDER, [theirs.fileno(), *descriptors])
+                lent = loan.descriptors()
+                self.send(LEND if lent else ORDER, [theirs.fileno(), *lent, *descriptors])
             try:
-                await self._loop.sock_sendall(ours, framed(order))
+                if lent:
+                    await self._report(ours)
+                    loan.is_out = True
+                async with asyncio.timeout(self._stuck_s):
+                    await self._loop.sock_sendall(ours, framed(order))
                 report = Report()
                 while not report.is_last:
-                    async with asyncio.timeout(self._stuck_s):
-                        (size,) = LENGTH.unpack(await _receive(ours, LENGTH.size))
-                        report = decode(await _receive(ours, size), Report)
-                    if report.error:
-                        raise OSError(report.error)
+                    report = await self._report(ours)
+                    loan.is_out &= not report.is_last
                     yield report
+                if report.error:
+                    raise OSError(report.error)
             finally:
                 self.load[ORDER] -= 1
+
+    async def _report(self, connection: socket.socket) -> Report:
+        async with asyncio.timeout(self._stuck_s):
+            (size,) = LENGTH.unpack(await _receive(connection, LENGTH.size))
+            return decode(await _receive(connection, size), Report)
 
     def close(self) -> None:
         self._ours.close()
         self._theirs.close()
+
+
+class _Loan:
+    """The connection of a client, if an order has one.
+
+    Attributes:
+        is_out: Whether a mover may have used it for more than it has reported.
+    """
+
+    def __init__(self, client: asyncio.Transport | None) -> None:
+        self.is_out = False
+        self._client = client
+        self._socket: socket.socket | None = None
+
+    def descriptors(self) -> list[int]:
+        """A descriptor that outlasts the transport's own, or none. Raises OSError."""
+        if self._client is None:
+            return []
+        self._socket = copy = self._client.get_extra_info("socket").dup()
+        return [copy.fileno()]
+
+    def close(self) -> None:
+        """End a connection that is still out; closing alone would leave it open in the mover."""
+        if self._client is not None and self._socket is not None:
+            with self._socket, suppress(OSError):
+                if self.is_out:
+                    self._client.abort()
+                    self._socket.shutdown(socket.SHUT_RDWR)
 
 
 async def _readable(connection: socket.socket) -> None:

@@ -276,6 +276,9 @@ class SimWriter:
         self._check()
         await self._disk.call(self._disk.append(self._inode, self._path, b"".join(chunks)))
 
+    async def skip(self, size: int) -> None:
+        raise AssertionError(f"simulated movers call `write`, so no {size} bytes are to be skipped")
+
     async def sync(self) -> None:
         """Sync the bytes. The name of a new file is durable only after `Disk.rename`."""
         self._check()

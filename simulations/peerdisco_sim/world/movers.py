@@ -60,16 +60,17 @@ class SimMovers(NoMovers):
         self,
         node: str,
         ranges: Sequence[FileRange],
-        file: FileWriter | None,
+        target: FileWriter | asyncio.Transport | None,
         hashes: Sequence[bytes] = (),
     ) -> AsyncGenerator[int, None]:
+        assert not isinstance(target, asyncio.Transport), "these movers take no client"
         with suppress(OSError):
             async with aclosing(self._pieces(node, ranges)) as pieces:
                 async for number, piece, digest in pieces:
                     if hashes and digest and not digest.startswith(hashes[number]):
                         return
-                    if file is not None:
-                        await file.write([piece])
+                    if target is not None:
+                        await target.write([piece])
                     yield len(piece)
             self.faults.marks["mover.copied"] += node != self._peers.me
 

@@ -1,47 +1,172 @@
-"""Large JSON bodies: refused early, or processed without blocking the node."""
+"""Large uploads and downloads, of which a real mover carries as much as it can."""
 
-import asyncio
+from __future__ import annotations
+
+import http.client
 import io
-import threading
+import json
+import random
+import socket
+import sys
+import time
+from contextlib import closing
 
+import psutil
 import pytest
+from blake3 import blake3
 
-from peerdisco.api.storage import tags
-from peerdisco_webui.http.wire import ITEMS_MAX, OFFLOAD_BYTES
+from peerdisco import DDFS
+from peerdisco.host.movers import pool
+from peerdisco_dht.blobs.blob_store import file_path
+from tests.whole_node import WholeNode
 
-JSON = {"Content-Type": "application/json"}
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="counts what processes write")
 
-
-@pytest.mark.parametrize("path", ["/api/v1/tags/a", "/ddfs/tag/a"])
-async def test_a_body_that_would_decode_to_gigabytes_is_refused(web, path):
-    lists = b"[" + b"[]," * (ITEMS_MAX // 2) + b"[]]"
-    body = lists if path.startswith("/ddfs") else b'{"urls":' + lists + b"}"
-    async with web.post(path, data=io.BytesIO(body), headers=JSON) as response:
-        assert response.status == 413
-        assert "several requests" in await response.text()
-    async with web.get("/api/v1/tags/a") as response:
-        assert response.status == 404
+MIB = 1 << 20
+TIMEOUT_S = 0.6
 
 
-async def test_a_long_list_of_blobs_does_not_block_other_requests(web, monkeypatch):
-    """The check continues only after another request was answered."""
-    served, check = threading.Event(), tags.stored_entries
+@pytest.fixture(scope="module")
+def node():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(pool, "RESTART_S", 0.001)
+        patch.setattr(pool, "allowed_cores", lambda: 1)
+        with closing(WholeNode(settings={"movers.timeout_s": TIMEOUT_S})) as running:
+            yield running
 
-    def patient(urls):
-        assert served.wait(30)
-        return check(urls)
 
-    monkeypatch.setattr(tags, "stored_entries", patient)
-    urls = [[f"raw://{number}"] for number in range(OFFLOAD_BYTES // 64)]
+@pytest.fixture
+def mover(node):
+    """The node's one mover, which has started."""
+    movers = node.node.peers.movers
+    until(lambda: node.do(movers.hash, [("/dev/zero", 0, 1)]))
+    (pid,) = movers._pids
+    return psutil.Process(pid)
 
-    async def append():
-        async with web.post("/api/v1/tags/long", json={"urls": urls}) as response:
-            assert response.status == 200
-            assert (await response.json())["entries"] == len(urls)
 
-    async def look():
-        async with web.get("/healthz") as response:
-            assert response.status == 200
-        served.set()
+@pytest.fixture
+def data(request):
+    return random.Random(request.node.name).randbytes(24 * MIB + 7)
 
-    await asyncio.gather(append(), look())
+
+def until(condition):
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+def written(mover):
+    return mover.io_counters().write_chars
+
+
+def id_of(data):
+    hashes = [blake3(data[at : at + MIB]).digest() for at in range(0, len(data), MIB)]
+    return "b3-" + blake3(b"".join(hashes) + len(data).to_bytes(8, "big")).hexdigest()
+
+
+def begin(node, line, size, *headers):
+    host, port = node.address.split(":")
+    client = socket.create_connection((host, int(port)), 30)
+    lines = [f"{line} HTTP/1.1", f"Host: {host}", "X-Peerdisco: 1", f"Content-Length: {size}"]
+    client.sendall("\r\n".join([*lines, *headers, "", ""]).encode())
+    return client
+
+
+def response_of(client):
+    response = http.client.HTTPResponse(client)
+    response.begin()
+    return response
+
+
+def get(node, blob, *headers):
+    with begin(node, f"GET /api/v1/blobs/{blob}", 0, *headers) as client:
+        return response_of(client)
+
+
+def check_stored(node, client, data):
+    assert id_of(data) == json.load(response_of(client))["id"]
+    assert data == get(node, id_of(data)).read()
+
+
+def test_a_mover_carries_a_blob_both_ways_and_nothing_behind_it(node, mover, data):
+    before = written(mover)
+    with begin(node, "POST /api/v1/blobs", len(data), "Expect: 100-continue") as client:
+        assert client.recv(100) == b"HTTP/1.1 100 Continue\r\n\r\n"
+        client.sendall(data + b"GET /healthz HTTP/1.1\r\n\r\n")
+        check_stored(node, client, data)
+        assert client.recv(1) == b""
+    assert written(mover) - before > 2 * len(data) - 3 * MIB
+    with closing(http.client.HTTPConnection(node.address)) as kept:
+        for start, stop in ((1, 5 * MIB - 1), (MIB, 4 * MIB), (20 * MIB - 1, len(data))):
+            wanted = {"Range": f"bytes={start}-{stop - 1}"}
+            kept.request("GET", f"/api/v1/blobs/{id_of(data)}", headers=wanted)
+            assert data[start:stop] == kept.getresponse().read()
+
+
+@pytest.mark.usefixtures("mover")
+def test_the_daemon_goes_on_for_a_client_that_stalls(node, data):
+    with begin(node, "POST /api/v1/blobs", len(data)) as client:
+        client.sendall(data[: 5 * MIB + 3])
+        time.sleep(1.5 * TIMEOUT_S)
+        client.sendall(data[5 * MIB + 3 :] + b"too much")
+        assert id_of(data) == json.load(response_of(client))["id"]
+    response = get(node, id_of(data))
+    time.sleep(1.5 * TIMEOUT_S)
+    assert data == response.read()
+
+
+def test_the_daemon_writes_what_a_mover_cannot(node, mover, data):
+    limits = mover.rlimit(psutil.RLIMIT_FSIZE)
+    mover.rlimit(psutil.RLIMIT_FSIZE, (3 * MIB + 5, limits[1]))
+    with begin(node, "POST /api/v1/blobs", len(data)) as client:
+        client.sendall(data)
+        check_stored(node, client, data)
+    mover.rlimit(psutil.RLIMIT_FSIZE, limits)
+
+
+@pytest.mark.usefixtures("mover")
+def test_a_short_body_is_no_blob_until_it_is_resumed(node, data):
+    name, cut = "a" * 16, 5 * MIB + 3
+    with begin(node, "POST /api/v1/blobs", len(data), f"X-Peerdisco-Upload: {name}") as client:
+        client.sendall(data[:cut])
+        client.shutdown(socket.SHUT_WR)
+        assert client.recv(1) == b""
+    assert get(node, id_of(data[:cut])).status == 404
+    with begin(node, f"POST /api/v1/uploads/{name}", 0) as client:
+        size = json.load(response_of(client))["size"]
+    assert size <= cut
+    with begin(node, f"PUT /api/v1/uploads/{name}?offset={size}", len(data) - size) as client:
+        client.sendall(data[size:])
+        check_stored(node, client, data)
+
+
+@pytest.mark.parametrize("fault", ["kill", "suspend"])
+def test_a_client_resumes_an_upload_whose_mover_is_lost(node, mover, data, fault):
+    before, faults = written(mover), [getattr(mover, fault)]
+
+    class File(io.BytesIO):
+        def read(self, size=-1, /):
+            if self.tell() > len(data) // 2 and faults:
+                until(lambda: written(mover) > before + MIB)
+                faults.pop()()
+            return super().read(size)
+
+    assert id_of(data) == DDFS(node.address).cluster.put_blob(lambda: File(data)).id
+    assert data == get(node, id_of(data)).read()
+
+
+@pytest.mark.parametrize("fault", ["killed mover", "damaged copy"])
+def test_a_download_that_fails_is_short_and_never_wrong(node, mover, data, fault):
+    blob = DDFS(node.address).cluster.put_blob(data).id
+    if fault == "damaged copy":
+        with (node.node.peers.movers._root / file_path(blob)).open("r+b") as file:
+            file.seek(20 * MIB)
+            file.write(bytes([data[20 * MIB] ^ 1]))
+    response = get(node, blob)
+    begun = response.read(2 * MIB)
+    if fault == "killed mover":
+        mover.kill()
+    with pytest.raises(http.client.IncompleteRead) as short:
+        response.read()
+    assert data.startswith(begun + short.value.partial)

@@ -55,6 +55,9 @@ _TAG_NAME = re.compile(r"[A-Za-z0-9_\-@:]{1,511}")
 _OPERATION = re.compile(r"([!-.0-~]{1,64})/([0-9]{1,15})")
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
+_HAS_CONTINUED: web.RequestKey[bool] = web.RequestKey("has_continued", bool)
+IS_LAST: web.RequestKey[bool] = web.RequestKey("is_last", bool)
+"""Set by a handler whose connection cannot carry another request."""
 
 BROWSER_CHALLENGE = 'Bearer realm="peerdisco"'
 CHALLENGES = f'{BROWSER_CHALLENGE}, Basic realm="peerdisco", charset="UTF-8"'
@@ -174,7 +177,7 @@ async def stream_body(request: web.Request) -> AsyncGenerator[bytes, None]:
 
     Raises if the client disconnects, so a truncated body never looks complete.
     """
-    async for piece in _pieces(request):
+    async for piece in arriving(request):
         for start in range(0, len(piece), PIECE_BYTES_MAX):
             yield piece[start : start + PIECE_BYTES_MAX]
 
@@ -184,11 +187,11 @@ def stream_text(request: web.Request) -> AsyncGenerator[bytes, None]:
     return decompressed(stream_body(request), request.headers.get(hdrs.CONTENT_ENCODING, ""))
 
 
-async def _pieces(request: web.Request) -> AsyncIterator[bytes]:
+async def arriving(request: web.Request) -> AsyncGenerator[bytes, None]:
     """Yield the body as it arrives. Raises TooSlow if it stalls or trickles."""
     content, clock = request.content, asyncio.get_running_loop().time
     waited_s, size = 0.0, 0
-    await _send_continue(request)
+    await send_continue(request)
     while not content.at_eof():
         # Buffered data, which is all of most small bodies, needs no timer.
         piece = content.read_nowait()
@@ -208,9 +211,11 @@ async def _pieces(request: web.Request) -> AsyncIterator[bytes]:
             yield piece
 
 
-async def _send_continue(request: web.Request) -> None:
+async def send_continue(request: web.Request) -> None:
+    """Ask a client that waits for it to send the body, once."""
     expects = request.headers.get(hdrs.EXPECT, "").lower() == "100-continue"
-    if expects and request.version == HttpVersion11:
+    if expects and request.version == HttpVersion11 and not request.get(_HAS_CONTINUED):
+        request[_HAS_CONTINUED] = True
         await request.writer.write(CONTINUE)
         request.writer.output_size = 0  # the response itself has not begun
 
