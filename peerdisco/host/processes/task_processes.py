@@ -26,6 +26,7 @@ from peerdisco.host.hardware.free_memory import memory_of_tree
 from peerdisco.machine import PrintSink
 from peerdisco.spec.resources import Variables
 from peerdisco.worker.foreign.user import WorkerUser
+from peerdisco.worker.process.allocators import allocator_variables
 from peerdisco.worker.process.handover import OWNER_VARIABLE, Descriptors, ProcessRequest, send
 from peerdisco.worker.process.stacks import ASK, INSIST, LISTENER, send_request
 
@@ -373,12 +374,7 @@ def worker_variables(environment: Path | None = None) -> dict[str, str]:
     paths = [packages, *(path for path in known.split(os.pathsep) if path and path != packages)]
     variables = {
         **dict.fromkeys(MATHS_THREADS, "1"),
-        # Arrow's allocator would reserve 1 GB at once, which counts against a job's `memory`.
-        "MIMALLOC_ARENA_RESERVE": "32M",
-        # DuckDB's would keep what it has freed, and map ever larger pieces.
-        "DUCKDB_JE_MALLOC_CONF": "retain:false",
-        # Transparent huge pages for `malloc`, for the reasons in `native/arenas.c`.
-        "GLIBC_TUNABLES": "glibc.malloc.hugetlb=1",
+        **allocator_variables(),
         **os.environ,
         "PYTHONPATH": os.pathsep.join(paths),
         # A partition function may call `hash`, which must agree for a string in every worker.

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from peerdisco import native
+from peerdisco.host.processes.task_processes import worker_variables
 
 pytestmark = pytest.mark.skipif(
     native.loops is None or not Path("/sys/kernel/mm/transparent_hugepage").exists(),
@@ -31,9 +32,14 @@ before = mapped_mib("wr")
 """
 
 
-def printed(program):
+def printed(program, variables=None):
     return list(
-        map(int, subprocess.check_output([sys.executable, "-c", PRELUDE + program]).split())
+        map(
+            int,
+            subprocess.check_output(
+                [sys.executable, "-c", PRELUDE + program], env=variables
+            ).split(),
+        )
     )
 
 
@@ -59,3 +65,13 @@ for mib in (60, 45):
         pass
 """
     assert [45] == printed(program)
+
+
+def test_polars_in_a_worker_has_its_tables_in_memory_for_huge_pages():
+    pytest.importorskip("polars")
+    program = """
+import polars
+huge, held = mapped_mib("hg"), polars.int_range(100 << 17, eager=True)
+print(mapped_mib("hg") - huge)
+"""
+    assert printed(program, worker_variables())[0] >= 90

@@ -1,0 +1,34 @@
+"""The variables that set up the memory allocators of a task's process.
+
+A task starts with no memory of its own, so it pays a page fault for all that it touches: huge pages
+need far fewer. Keeping freed memory would save more, but a task would then hold what it does not
+use. Next: `native/arenas.c`.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+HUGE_PAGE_SIZE = Path("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size")
+HUGE_PAGE_BYTES_MAX = 2 << 20
+"""Some kernels for ARM have larger ones, of which each thread of polars would fill one."""
+
+
+def allocator_variables() -> dict[str, str]:
+    """Our defaults, which the node's environment may replace."""
+    return {
+        # Arrow's allocator would reserve 1 GB at once, which counts against a job's `memory`.
+        "MIMALLOC_ARENA_RESERVE": "32M",
+        # DuckDB's would keep what it has freed, and map ever larger pieces.
+        "DUCKDB_JE_MALLOC_CONF": "retain:false",
+        # Huge pages for `malloc` and polars. Arrow asks for them by itself, and DuckDB cannot.
+        "GLIBC_TUNABLES": "glibc.malloc.hugetlb=1",
+        **({"POLARS_THP": "1"} if _has_huge_pages() else {}),
+    }
+
+
+def _has_huge_pages() -> bool:
+    with suppress(OSError):
+        return int(HUGE_PAGE_SIZE.read_text()) <= HUGE_PAGE_BYTES_MAX
+    return False
