@@ -21,7 +21,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from peerdisco.messages import Environment, Library
-from peerdisco.spec.moves import FileRange, MoversConfig, Written
+from peerdisco.spec.bundle_messages import Member
+from peerdisco.spec.moves import FileRange, MoversConfig, WebRange, Written
 from peerdisco.spec.remembered import Shelf
 from peerdisco.spec.resources import Variables
 from peerdisco_common.addresses import Address
@@ -412,6 +413,17 @@ class Movers(Protocol):
         whole MiB, and the bytes that it has taken beyond it follow.
         """
 
+    def fetch(self, wanted: WebRange, file: FileWriter) -> AsyncGenerator[int, None]:
+        """Append a range of a web server's document to a file; yields and raises as `copy`."""
+
+    async def merge(
+        self, members: Sequence[Member], starts: Sequence[int], file: FileWriter
+    ) -> bytes | None:
+        """Write a `Merge` to an empty file, and return its places: none if it is of no use.
+
+        None if the mover stops; the file's next writes then replace what it has.
+        """
+
     def serve(self, peer: str, descriptor: int) -> None:
         """Take a copy of the socket on which a peer's mover has called. Raises OSError."""
 
@@ -447,6 +459,16 @@ class NoMovers:
     ) -> AsyncGenerator[Written | bytes, None]:
         del client, size, file
         yield head
+
+    async def fetch(self, wanted: WebRange, file: FileWriter) -> AsyncGenerator[int, None]:
+        del wanted, file
+        yield 0
+
+    async def merge(
+        self, members: Sequence[Member], starts: Sequence[int], file: FileWriter
+    ) -> bytes | None:
+        del members, starts, file
+        return None
 
     def serve(self, peer: str, descriptor: int) -> None:
         del peer, descriptor

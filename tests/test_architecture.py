@@ -59,6 +59,7 @@ PURE = (
     "peerdisco/spec/library_notes.py",
     "peerdisco/spec/auto_labels.py",
     "peerdisco/spec/limits.py",
+    "peerdisco/spec/merges.py",
     "peerdisco/spec/moves.py",
     "peerdisco/spec/wire_versions.py",
     "peerdisco/reuse/names.py",

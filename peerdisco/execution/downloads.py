@@ -3,9 +3,8 @@
 Such an input is a *stream*. It is fetched into the spool in windows: the one that the worker reads
 and the next, while the one before is still kept. So a slow task slows its download, holds no
 connection meanwhile, and takes a bounded part of the disk whatever the size of its inputs. A worker
-that keeps jumping back gets a whole copy instead. A mover fills the windows of a large input from
-another node, and its source sends whatever that leaves. The worker's side is
-`worker/inputs/input_streams.py`.
+that keeps jumping back gets a whole copy instead. A mover fills the windows of a large input, and
+its source sends whatever that leaves. The worker's side is `worker/inputs/input_streams.py`.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A large document is read in ranges if its server has these and a validator; any other is copied.
 A body that ends before its length, its last chunk or the end of its compressed stream is an error.
+
+A mover asks for large ranges itself, where the redirects have ended. Proxies, compression and
+whatever goes wrong are handled only here.
 """
 
 from __future__ import annotations
@@ -18,19 +21,25 @@ from yarl import URL
 
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.downloads import OtherVersion
-from peerdisco.execution.spool import PIECE_BYTES, SpoolFile
+from peerdisco.execution.spool import PIECE_BYTES, Move, SpoolFile
+from peerdisco.machine import FileWriter, Movers
 from peerdisco.spec.input_versions import CHANGED, validator_of_headers, version_of_document
+from peerdisco.spec.moves import WebRange
 from peerdisco_common.addresses import format_address
 from peerdisco_common.connection_errors import reason_of
 from peerdisco_common.proxies import parsed, proxy_for, via_proxy
 from peerdisco_common.rest.errors import BadRequest
-from peerdisco_webui.http.wire import WINDOW_BITS, decompressed
+from peerdisco_webui.http.wire import PLAIN, WINDOW_BITS, decompressed
 
 WHOLE, PARTIAL = 200, 206
 ABOUT_RANGES = (PARTIAL, 400, 416, 501)
 """The HTTP statuses that send or refuse a range; a refused document may still exist."""
 SMALL_BYTES = 256 << 10
 """The size of the first range requested: a small document arrives whole with it."""
+MOVED_COPY_BYTES_MIN = 16 << 20
+"""A copy of this size is worth a mover's second request, although the first has been answered."""
+SAME_HEADERS = ("ETag", "Last-Modified", "Content-Encoding")
+"""A mover accepts a range only if these are as in the response that its daemon has got."""
 GZIP = {"Accept-Encoding": "gzip"}
 _CONTENT_RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
 
@@ -61,6 +70,33 @@ class NoDocument(BadResponse):
     """The URL has no document, so a retry is useless."""
 
 
+class _Direct:
+    """Has movers repeat the request of a response for other ranges, until one of them stops."""
+
+    def __init__(self, movers: Movers, response: aiohttp.ClientResponse, size: int) -> None:
+        asked = response.request_info
+        self._movers = movers
+        self._size = size
+        self._url = str(asked.url.with_user(None))
+        self._headers = {str(name): value for name, value in asked.headers.items()}
+        self._same = {name: response.headers.get(name, "").strip() for name in SAME_HEADERS}
+        self._works = proxy_for(asked.url) is None
+
+    async def move(self, offset: int, size: int, file: FileWriter) -> AsyncGenerator[int, None]:
+        """A `Move` of the document."""
+        if not self._works or size < self._movers.bytes_min:
+            return
+        span = f"{offset}-{offset + size - 1}"
+        headers = self._headers | {"Range": f"bytes={span}"}
+        expected = self._same | {"Content-Range": f"bytes {span}/{self._size}"}
+        wanted = WebRange(self._url, headers, expected, size)
+        async with aclosing(self._movers.fetch(wanted, file)) as sizes:
+            async for moved in sizes:
+                size -= moved
+                yield moved
+        self._works &= not size
+
+
 @dataclass(frozen=True, slots=True)
 class Document:
     """One version of a document whose server sends ranges."""
@@ -68,6 +104,7 @@ class Document:
     url: str
     size: int
     validator: str
+    move: Move
 
     async def pieces(
         self, config: ExecutionConfig, offset: int, size: int
@@ -86,7 +123,7 @@ class Document:
 
 
 async def open_http(
-    url: str, file: SpoolFile, config: ExecutionConfig, validator: str, note: Note
+    url: str, file: SpoolFile, config: ExecutionConfig, validator: str, note: Note, movers: Movers
 ) -> Document | None:
     """Return a large document that can be read in ranges; copy any other to `file` instead."""
     async with _response(url, _first_headers(validator, in_ranges=True), config) as response:
@@ -105,8 +142,8 @@ async def open_http(
             case (0, _, size) if found:
                 _check(found, validator)
                 note(_version(response, size))
-                return Document(url, size, found)
-    await fetch_http(url, file, config, validator, note)
+                return Document(url, size, found, _Direct(movers, response, size).move)
+    await fetch_http(url, file, config, validator, note, movers)
     return None
 
 
@@ -116,13 +153,18 @@ async def fetch_http(
     config: ExecutionConfig,
     validator: str = "",
     note: Note | None = None,
+    movers: Movers | None = None,
 ) -> None:
     """Copy the document at a URL, in the version with this validator if there is one.
 
     Raises OSError with a reason for the user.
     """
     async with _response(url, _first_headers(validator, in_ranges=False), config) as response:
-        await _copy(response, file, validator)
+        if movers is not None and (size := _size_in_ranges(response)) >= MOVED_COPY_BYTES_MIN:
+            _check(validator_of_headers(response.headers.get), validator)
+            await _copy_with_mover(response, size, file, movers)
+        else:
+            await _copy(response, file, validator)
         if note is not None:
             note(_version(response, file.size))
 
@@ -239,6 +281,25 @@ async def _copy(response: aiohttp.ClientResponse, file: SpoolFile, validator: st
         await file.write_all(pieces)
     if coding and not response.content.total_bytes and response.content_length is None:
         raise BadResponse(f"the {coding} body is truncated")
+
+
+def _size_in_ranges(response: aiohttp.ClientResponse) -> int:
+    """The size of a whole document of which a second request would get the same bytes, or 0."""
+    size = response.content_length or 0
+    has_ranges = response.headers.get("Accept-Ranges", "").strip().lower() == "bytes"
+    return size if has_ranges and _coding(response) in PLAIN and _version(response, size) else 0
+
+
+async def _copy_with_mover(
+    response: aiohttp.ClientResponse, size: int, file: SpoolFile, movers: Movers
+) -> None:
+    """The first response waits, and gives what the mover leaves: its URL may work only once."""
+    await file.move(_Direct(movers, response, size).move, 0, size)
+    if (unwanted := file.size) < size:
+        async for piece in response.content.iter_chunked(PIECE_BYTES):
+            if len(piece) > unwanted:
+                await file.write(piece[unwanted:])
+            unwanted = max(0, unwanted - len(piece))
 
 
 def _refusal(response: aiohttp.ClientResponse) -> BadResponse:

@@ -14,6 +14,7 @@ from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.downloads import Downloads
 from peerdisco.execution.http import Note, current_version, fetch_http, open_http
 from peerdisco.execution.spool import SpoolFile
+from peerdisco.machine import Movers
 from peerdisco.messages import Input
 from peerdisco.worker.messages import Stream
 from peerdisco_dht import Blobs
@@ -54,16 +55,23 @@ async def _copy(reader: BlobReader, file: SpoolFile) -> None:
 
 
 async def open_document(
-    url: str, one: Input, downloads: Downloads, name: str, config: ExecutionConfig, note: Note
+    url: str,
+    one: Input,
+    downloads: Downloads,
+    name: str,
+    config: ExecutionConfig,
+    note: Note,
+    movers: Movers,
 ) -> Stream | SpoolFile:
     """Open a web document as a stream, or copy it to `name`. Raises OSError."""
     validator = one.split.validator if one.split else ""
-    copy = partial(fetch_http, url, config=config, validator=validator, note=note)
+    copy = partial(fetch_http, url, config=config, validator=validator, note=note, movers=movers)
     async with downloads.spool.creating(name) as file:
         if not _may_stream(url, one):
             await copy(file)
-        elif document := await open_http(url, file, config, validator, note):
-            return downloads.add_file(document.size, partial(document.pieces, config), copy)
+        elif document := await open_http(url, file, config, validator, note, movers):
+            source = partial(document.pieces, config)
+            return downloads.add_file(document.size, source, copy, move=document.move)
     return file
 
 

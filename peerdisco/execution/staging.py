@@ -303,7 +303,9 @@ class Stager:
             return LocalInput(url, InputKind.RECORDS, path, size=one.size)
         if prefix in WEB:
             note = partial(staging.notes.versions.note, url)
-            opened = await open_document(url, one, staging.downloads, name, self._config, note)
+            opened = await open_document(
+                url, one, staging.downloads, name, self._config, note, self.shuffle.movers
+            )
             return _remote(url, one, opened, staging)
         if "://" in url:
             return LocalInput(url, InputKind.LINES, size=one.size)

@@ -45,6 +45,21 @@ class MoversConfig:
             raise ValueError("bytes_min, processes_max and timeout_s of movers must be above 0")
 
 
+@dataclass(frozen=True, slots=True)
+class WebRange:
+    """A GET that a mover sends directly, and the only response that it accepts.
+
+    Attributes:
+        url: Where the redirects have ended, without credentials.
+        expected: Headers of a response with status 206; empty values for those that it lacks.
+    """
+
+    url: str
+    headers: dict[str, str]
+    expected: dict[str, str]
+    size: int
+
+
 def check_served(path: str) -> None:
     """Raise PermissionError unless peers may read a file: a blob, or outputs of tasks."""
     if not _SERVED.fullmatch(path):

@@ -19,7 +19,7 @@ from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.paths import is_segment_path, merged_directory
 from peerdisco.execution.segments import LocalSegments, SegmentMissing
 from peerdisco.execution.shuffle import merging
-from peerdisco.execution.shuffle.merging import Indexed, Merge, MergedFile
+from peerdisco.execution.shuffle.merging import MergedFile, merge_outputs
 from peerdisco.execution.shuffle.messages import (
     DONE,
     INDEX_METHOD,
@@ -348,20 +348,22 @@ class ShuffleServer:
         self, directory: str, contents: BundleContents
     ) -> list[tuple[Sequence[Member], MergedFile | None]]:
         groups: list[tuple[Sequence[Member], MergedFile | None]] = []
-        tasks: list[Indexed] = []
+        members: list[Member] = []
+        indexes: list[bytes] = []
         held = 0
         for number, member in enumerate(contents.members, 1):
-            tasks.append(
-                Indexed(member, await self._segments.index(member.directory, member.digest))
-            )
-            held += len(tasks[-1].index)
-            is_full = held >= merging.INDEXES_BYTES_MAX or len(tasks) == merging.MEMBERS_MAX
+            members.append(member)
+            indexes.append(await self._segments.index(member.directory, member.digest))
+            held += len(indexes[-1])
+            is_full = held >= merging.INDEXES_BYTES_MAX or len(members) == merging.MEMBERS_MAX
             if is_full or number == len(contents.members):
                 self._merges += 1
                 path = f"{directory}/{self._merges}"
-                merged = await Merge(self._disk, tasks, contents.starts).write(path)
-                groups.append(([task.member for task in tasks], merged))
-                tasks, held = [], 0
+                merged = await merge_outputs(
+                    self._disk, self._movers, path, members, indexes, contents.starts
+                )
+                groups.append((members, merged))
+                members, indexes, held = [], [], 0
         return groups
 
 

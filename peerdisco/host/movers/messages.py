@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import struct
 
-from peerdisco.spec.moves import FileRange
+from peerdisco.spec.bundle_messages import Member
+from peerdisco.spec.moves import FileRange, WebRange
 from peerdisco_common.codec import Message, encode
 
 LENGTH = struct.Struct(">I")
@@ -72,7 +73,21 @@ class Receive(Message, frozen=True, array_like=True, tag=1):
     offset: int
 
 
-Order = Copy | Receive
+class Fetch(Message, frozen=True, array_like=True, tag=2):
+    """Write a range of a web server's document to the file."""
+
+    wanted: WebRange
+    offset: int
+
+
+class MergeOutputs(Message, frozen=True, array_like=True, tag=3):
+    """Write a `Merge` to the file."""
+
+    members: tuple[Member, ...]
+    starts: tuple[int, ...]
+
+
+Order = Copy | Receive | Fetch | MergeOutputs
 
 
 class Report(Message, frozen=True, array_like=True):
@@ -81,6 +96,7 @@ class Report(Message, frozen=True, array_like=True):
     Attributes:
         is_last: The mover has stopped, and all that it has done is reported.
         rest: With the last report of a `Receive`, what was taken but is not in the file.
+        places: With the last report of a merge, those of its readers.
     """
 
     size: int = 0
@@ -88,6 +104,7 @@ class Report(Message, frozen=True, array_like=True):
     is_last: bool = False
     error: str = ""
     rest: bytes = b""
+    places: bytes = b""
 
 
 def framed(message: object) -> bytes:

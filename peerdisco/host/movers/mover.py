@@ -29,6 +29,8 @@ from peerdisco.host.movers.messages import (
     PING,
     SERVE,
     Copy,
+    Fetch,
+    MergeOutputs,
     Order,
     Receive,
     Report,
@@ -43,6 +45,8 @@ from peerdisco_common.codec import BadMessage
 REPORT_BYTES = 32 << 20
 REPORT_S = 0.5
 """Progress is reported after that many bytes or that time: each report wakes the daemon."""
+SWITCH_S = 0.0002
+"""How long a merge keeps the GIL from a transfer, which needs it for each 16 KiB of TLS."""
 
 Read = Callable[[str, int, memoryview], None]
 """Fills a buffer from a path and an offset."""
@@ -123,6 +127,10 @@ class Mover:
             case Receive():
                 client = Client(others[0], self._timeout_s)
                 _receive(order, client, _writer(others[1], order.offset, reports), reports)
+            case Fetch():
+                _fetch(order, self._timeout_s, _writer(others[0], order.offset, reports), reports)
+            case MergeOutputs():
+                _merge(order, self._root, _writer(others[0], 0, reports), reports)
             case _:
                 assert_never(order)
 
@@ -140,7 +148,7 @@ class Reports:
     """Tells the daemon how far an order is.
 
     Attributes:
-        hashes, rest: Those of the next `Report`.
+        hashes, rest, places: Those of the next `Report`.
     """
 
     def __init__(self, daemon: socket.socket) -> None:
@@ -148,7 +156,7 @@ class Reports:
         self._size = 0
         self._sent_at = time.monotonic()
         self.hashes = bytearray()
-        self.rest = b""
+        self.rest = self.places = b""
 
     def add(self, size: int) -> None:
         self._size += size
@@ -159,7 +167,7 @@ class Reports:
             self.send()
 
     def send(self, *, is_last: bool = False, error: str = "") -> None:
-        report = Report(self._size, bytes(self.hashes), is_last, error, self.rest)
+        report = Report(self._size, bytes(self.hashes), is_last, error, self.rest, self.places)
         self._daemon.sendall(framed(report))
         self._size, self._sent_at, self.hashes = 0, time.monotonic(), bytearray()
 
@@ -196,6 +204,40 @@ def _receive(order: Receive, client: Client, write: Write, reports: Reports) -> 
             reports.rest = b"".join((piece[:filled], head))
             raise
         reports.hashes += blake3(piece).digest()
+
+
+def _fetch(order: Fetch, timeout_s: float, write: Write, reports: Reports) -> None:
+    from peerdisco.host.movers.web import pieces_of  # most movers never need it
+
+    with closing(pieces_of(order.wanted, timeout_s)) as pieces:
+        for piece in pieces:
+            reports.send_if_due()
+            write(piece)
+
+
+def _merge(order: MergeOutputs, root: Path, write: Write, reports: Reports) -> None:
+    from peerdisco.spec.merges import Merge  # these would add a third to the start of each mover
+    from peerdisco.spec.output_index import INDEX, digest_of
+
+    merge = Merge(order.members, order.starts)
+    for member in order.members:
+        reports.send_if_due()
+        if digest_of(index := (root / member.directory / INDEX).read_bytes()) != member.digest:
+            raise OSError(f"the index in {member.directory} is damaged")
+        merge.cut(index)
+    if not merge.is_of_use():
+        return
+    with closing(_Files(root)) as files:
+        for readers in merge.passes():
+            read = {}
+            for number, (path, offset, size) in merge.ranges(readers).items():
+                reports.send_if_due()
+                files.read(path, offset, data := memoryview(bytearray(size)))
+                read[number] = offset, bytes(data)
+            for pieces in merge.steps(readers, read):
+                reports.send_if_due()
+                write(memoryview(b"".join(pieces)))
+    reports.places = bytes(merge.places)
 
 
 def _pieces(one: FileRange, read: Read, buffer: memoryview) -> Iterator[tuple[memoryview, bool]]:
@@ -254,6 +296,7 @@ class _Files:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the daemon
+    sys.setswitchinterval(SWITCH_S)
     status, daemon = 0, socket.socket(fileno=int(sys.argv[1]))
     try:
         Mover(daemon).run()

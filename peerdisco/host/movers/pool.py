@@ -23,6 +23,8 @@ from peerdisco.host.movers.messages import (
     PING,
     SERVE,
     Copy,
+    Fetch,
+    MergeOutputs,
     Order,
     Receive,
     Report,
@@ -35,7 +37,8 @@ from peerdisco.host.storage.disk import HostWriter
 from peerdisco.host.tls import MutualTls
 from peerdisco.machine import FileWriter, PeerPort
 from peerdisco.security.certificates import host_name
-from peerdisco.spec.moves import FileRange, MoversConfig, Written
+from peerdisco.spec.bundle_messages import Member
+from peerdisco.spec.moves import FileRange, MoversConfig, WebRange, Written
 from peerdisco_common.background import Spawn, background
 from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage, decode
@@ -112,6 +115,21 @@ class HostMovers:
                     yield report.size, report.hashes
         if rest:
             yield rest
+
+    async def fetch(self, wanted: WebRange, file: FileWriter) -> AsyncGenerator[int, None]:
+        async with aclosing(self._order(self._peers.me, partial(Fetch, wanted), file)) as reports:
+            async for report in reports:
+                await file.skip(report.size)
+                yield report.size
+
+    async def merge(
+        self, members: Sequence[Member], starts: Sequence[int], file: FileWriter
+    ) -> bytes | None:
+        order, last = MergeOutputs(tuple(members), tuple(starts)), Report()
+        async with aclosing(self._order(self._peers.me, lambda _: order, file)) as reports:
+            async for report in reports:
+                last = report
+        return last.places if last.is_last and not last.error else None
 
     def serve(self, peer: str, descriptor: int) -> None:
         self._choose(SERVE, peer).send(SERVE, [descriptor])

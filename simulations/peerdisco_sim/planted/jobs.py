@@ -17,9 +17,9 @@ from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Attempt, JobTask, TaskKey
 from peerdisco.coordination.state.transitions import attempts, revising
-from peerdisco.execution.shuffle.merging import Merge
 from peerdisco.messages import GPU, WIRE, Finished
 from peerdisco.peers.service import Peers
+from peerdisco.spec.merges import Merge
 from peerdisco.worker import service
 from peerdisco.worker.inputs.input_streams import InputStreams
 from peerdisco.worker.messages import LocalInput, Stream
@@ -259,12 +259,12 @@ def unchecked_outputs() -> None:
 @bug("J1 wrong result", "J2", schedule=lambda seed: _lost_outputs(seed, "scatter"))
 def short_merge() -> None:
     """A node leaves a task out when it merges tiny outputs, and no reader counts its records."""
-    original = Merge._cut
+    original = Merge.cut
 
-    def cut(self: Merge, number: int, index: bytes) -> None:
-        original(self, number, index if number else b"")
+    def cut(self: Merge, index: bytes) -> None:
+        original(self, index if self._indexes else b"")
 
-    put(Merge, "_cut", cut)
+    put(Merge, "cut", cut)
     put(service, "_check_bundles", lambda *_: None)
 
 

@@ -7,6 +7,7 @@ from peerdisco.execution.shuffle import merging
 from peerdisco.execution.shuffle.client import decode_summed
 from peerdisco.execution.shuffle.messages import READ_METHOD, OutputSelection
 from peerdisco.messages import Finished, Input, InputsLost
+from peerdisco.spec import merges
 from peerdisco.spec.bundle_messages import Bundle, BundleContents, Bundled, Member
 from peerdisco.worker.inputs import input_streams
 from peerdisco_common.codec import encode
@@ -128,7 +129,7 @@ async def test_a_task_writes_two_files_however_many_outputs_it_has(shuffle):
 @pytest.mark.parametrize("limits", [{}, {"MEMBERS_MAX": 8}, {"PASS_BYTES": 1900}])
 async def test_tiny_outputs_are_read_from_a_merged_file(world, shuffle, monkeypatch, limits):
     for name, value in limits.items():
-        monkeypatch.setattr(merging, name, value)
+        monkeypatch.setattr(merging if hasattr(merging, name) else merges, name, value)
     job = await shuffle()
     await job.reduce(0)
     if not limits:

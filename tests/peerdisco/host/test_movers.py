@@ -4,27 +4,35 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import os
 import random
 import signal
+import sys
 from functools import partial
 
 import aiohttp
 import psutil
 import pytest
 from aiohttp import web
+from aiohttp.test_utils import TestServer
 from blake3 import blake3
+from yarl import URL
 
-from peerdisco.execution import paths
+from peerdisco.execution import ExecutionConfig, http, paths
+from peerdisco.execution.shuffle.merging import merge_outputs
+from peerdisco.execution.spool import Spool
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.hardware.meter import ProcessTree
 from peerdisco.host.movers import pool
 from peerdisco.host.storage.disk import HostDisk
 from peerdisco.host.tls import MutualTls
+from peerdisco.machine import NoMovers
 from peerdisco.peers import Peers
 from peerdisco.security.secrets import node_id_of_private
+from peerdisco.spec.bundle_messages import Member
 from peerdisco.spec.moves import MoversConfig, check_served
-from peerdisco.spec.output_index import DATA
+from peerdisco.spec.output_index import DATA, digest_of, encode_index
 from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_sim.world.movers import MoverFaults, SimMovers
 
@@ -149,6 +157,73 @@ async def test_a_mover_stops_at_a_file_that_is_missing_short_or_not_served(start
 def test_only_blobs_and_outputs_are_served(path):
     with pytest.raises(PermissionError):
         check_served(path)
+
+
+@pytest.mark.parametrize("fault", ["", "refused", "short", "changed", "other range", "gzip"])
+async def test_a_web_document_is_right_whatever_the_movers_request_gets(start, fault, monkeypatch):
+    monkeypatch.setattr(http, "MOVED_COPY_BYTES_MIN", MIB)
+    node, data, asked = await start(), FILES[BLOB], []
+
+    async def document(request):
+        asked.append((request.raw_path, request.headers["Authorization"]))
+        headers = {"ETag": '"1"', "Accept-Ranges": "bytes"}
+        if "Range" not in request.headers:
+            return web.Response(body=data, headers=headers)
+        start, stop, _ = request.http_range.indices(len(data))
+        headers["Content-Range"] = f"bytes {start}-{stop - 1}/{len(data)}"
+        if not start and stop < MIB:
+            return web.Response(status=206, body=data[:stop], headers=headers)
+        headers |= {
+            "changed": {"ETag": '"2"'},
+            "other range": {"Content-Range": f"bytes 1-{stop}/{len(data)}"},
+            "gzip": {"Content-Encoding": "gzip"},
+        }.get(fault, {})
+        body = {"": data[start:stop], "short": data[start:][: MIB + 9]}.get(fault, bytes(stop))
+        return web.Response(status=403 if fault == "refused" else 206, body=body, headers=headers)
+
+    async def redirect(request):
+        raise web.HTTPFound(URL(f"http://me:pass@{request.host}/d?sig=%2F", encoded=True))
+
+    app, spool = web.Application(), Spool(node.disk, "spool", 1 << 30)
+    app.add_routes([web.get("/", redirect), web.get("/d", document)])
+    async with TestServer(app) as server:
+        url, config = str(server.make_url("/")), ExecutionConfig()
+        async with spool.creating("whole") as whole, spool.creating("window") as window:
+            await http.fetch_http(url, whole, config, movers=node.movers)
+            opened = await http.open_http(url, window, config, "", len, node.movers)
+            await window.move(opened.move, 7, 2 * MIB)
+    assert data == await node.disk.read(whole.path)
+    moved = {"": 2 * MIB, "short": MIB + 9}.get(fault, 0)
+    assert data[7:][:moved] == await node.disk.read(window.path)
+    assert asked == [("/d?sig=%2F", "Basic bWU6cGFzcw==")] * 4
+
+
+async def test_a_mover_merges_what_its_daemon_would(start):
+    node, members, indexes, draws = await start(), [], [], random.Random(1)
+    for task in range(9):
+        labels = sorted([*draws.sample(range(-5, 300), 100), 1 << 100])
+        outputs = [draws.randbytes(draws.randrange(4000)) for _ in labels]
+        offsets = itertools.accumulate(map(len, outputs), initial=0)
+        entries = zip(labels, offsets, outputs, strict=False)
+        index = encode_index(
+            (label, at, len(one), 1, bytes(8), False) for label, at, one in entries
+        )
+        await node.disk.write(f"{task}/data", b"".join(outputs))
+        await node.disk.write(f"{task}/index", index)
+        members.append(Member(task, task, str(task), digest_of(index)))
+        indexes.append(index)
+
+    async def merged(movers):
+        starts = [*range(-5, 300, 2), 1 << 99]
+        file = await merge_outputs(node.disk, movers, "merged", members, indexes, starts)
+        return file.places, await node.disk.read(file.path)
+
+    places, data = await merged(NoMovers())
+    assert (places, data) == await merged(node.movers)
+    if sys.platform == "linux":
+        assert psutil.Process(*node.pids).io_counters().write_chars >= len(data)
+    await node.disk.write("8/index", indexes[0])  # the daemon still has the right one in memory
+    assert (places, data) == await merged(node.movers)
 
 
 async def test_only_a_node_of_the_cluster_reaches_a_mover(start):
