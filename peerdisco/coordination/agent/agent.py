@@ -535,7 +535,8 @@ class Agent:
             if one.assignment.job != job.name:
                 others += not one.is_waiting
             elif one.counters or one.timing:
-                live.append(LiveAttempt(one.assignment.attempt, one.counters, one.timing))
+                number = one.assignment.attempt
+                live.append(LiveAttempt(number, one.counters, one.timing, one.records_in))
         return tuple(live), others
 
     def _holders(self, job: _Job, slots: int) -> str:

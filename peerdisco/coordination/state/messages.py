@@ -553,6 +553,7 @@ class LiveAttempt(Message, frozen=True, array_like=True, gc=False):
     attempt: int
     counters: Counters
     timing: Timing | None
+    records_in: int = 0
 
 
 class Heartbeat(JobRequest, frozen=True, array_like=True):
