@@ -528,16 +528,19 @@ class CoordinatorCore:
         """Process a node's reports, and record as lost the attempts that it does not know."""
         request = pull.request
         self._take_lines(request.printed, now)
+        self._scheduler.progressed(pull.node, {one.attempt: one.records_in for one in request.live})
         draft = self._draft
         for report in request.reports:
             number, outcome = report.attempt, report.outcome
             attempt = draft.attempts.get(number) or draft.lost_attempts.get(number)
-            stage = size = None
+            stage, size, records = None, None, 0
             batch = self._unfinished_batch(attempt)
             if batch is not None and isinstance(outcome, Finished):
                 outcome = checked_batch(outcome, draft.item_range(batch)[1])
             if attempt is not None and isinstance(outcome, Finished):
                 stage, size = attempt.stage, None if outcome.made_by else outcome.bytes_in
+                if draft.reads_job_inputs((stage, attempt.task)):
+                    records = outcome.records_in
                 self._compare(attempt)
                 self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
                 if not (draft.ended or draft.sampling.is_active or draft.items):
@@ -554,7 +557,7 @@ class CoordinatorCore:
                 self._disks.ended(attempt.stage, outcome)
             if batch is not None and self._cutter is not None and draft.task((0, batch)).done:
                 self._cutter.done(batch, outcome, self._able)
-            self._scheduler.ended(number, stage, now, size)
+            self._scheduler.ended(number, stage, now, size, records)
         known = dict.fromkeys(request.running)
         for number in list(draft.attempts_on.get(pull.node, ())):
             if number not in known:

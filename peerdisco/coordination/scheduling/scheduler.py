@@ -36,7 +36,7 @@ from __future__ import annotations
 import math
 from bisect import insort
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import islice, takewhile
@@ -79,6 +79,8 @@ class SchedulerConfig:
         backup_after_s: Minimum age at which an attempt gets a backup.
         backup_factor: Minimum age for a backup in median durations of the stage, for inputs of
             median size; proportionally more for larger ones.
+        backup_lag_s: Is added to that for a task that reads the job's inputs. Its size is known
+            only by the records that it has read so far, which heartbeats report this much later.
         backup_blind_s: Minimum age for a backup while the median is unknown, because no attempt of
             the stage has succeeded since this leader was elected.
         hung_factor: Once a task runs on every node, an attempt that takes this many median
@@ -99,6 +101,7 @@ class SchedulerConfig:
     made_again_pause_max_s: float = 60.0
     backup_after_s: float = 2.0
     backup_factor: float = 2.0
+    backup_lag_s: float = 2.5
     backup_blind_s: float = 30.0
     hung_factor: float = 100.0
     copies_max: int = 4
@@ -197,6 +200,10 @@ class Scheduler:
         """The durations of each stage's successful attempts."""
         self._sizes: dict[int, _Median] = {}
         """How many bytes each stage's successful attempts have read."""
+        self._records: dict[int, _Median] = {}
+        """How many records each stage's successful attempts have read of the job's inputs."""
+        self._progress: dict[str, Mapping[int, int]] = {}
+        """For each node, how many records its running attempts have read so far."""
         self._held: dict[int, dict[int, dict[str, int]]] = {}
         """For a stage and a label: how many bytes of its outputs each node holds."""
         self._probe: TaskKey | None = None
@@ -206,15 +213,24 @@ class Scheduler:
         """Start the clock of an attempt that has all its inputs, or that a new leader found."""
         self._started[attempt] = now
 
-    def ended(self, attempt: int, stage: int | None, now: float, size: int | None = 0) -> None:
+    def progressed(self, node: str, records: Mapping[int, int]) -> None:
+        """Note how many records each running attempt of a node has read."""
+        self._progress[node] = records
+
+    def ended(
+        self, attempt: int, stage: int | None, now: float, size: int | None = 0, records: int = 0
+    ) -> None:
         """Note an attempt's end; `stage` is given for a success, which counts for the medians.
 
         `size` is the bytes that it read; None if it only restored outputs, which does not count.
+        `records` is how many it read of the job's inputs.
         """
         began = self._started.pop(attempt, None)
         if began is not None and stage is not None and size is not None:
             self._durations.setdefault(stage, _Median()).add(now - began)
             self._sizes.setdefault(stage, _Median()).add(size)
+            if records:
+                self._records.setdefault(stage, _Median()).add(records)
         if stage is not None:
             self._held.pop(stage, None)
             self._probe = None
@@ -544,18 +560,23 @@ class Scheduler:
             return math.inf
         if not state.ready((attempt.stage, attempt.task)):
             return math.inf  # outputs were lost meanwhile, and a copy would read only the rest
-        scale = self._relative_size(state, (attempt.stage, attempt.task))
-        age = self._backup_age(attempt.stage, everywhere=node in holders, scale=scale)
+        key, lag_s = (attempt.stage, attempt.task), 0.0
+        if not state.reads_job_inputs(key):
+            scale = self._relative_size(state, key)
+        elif usual := self._records.get(attempt.stage):
+            # The size of a job's input is unknown, but it is at least what has been read of it.
+            read = self._progress.get(attempt.node, {}).get(number, 0)
+            scale, lag_s = max(1.0, read / usual.value), self._config.backup_lag_s
+        else:
+            scale = 1.0
+        age = self._backup_age(attempt.stage, everywhere=node in holders, scale=scale, lag_s=lag_s)
         return self._started[number] + age * 2.0 ** (len(task.running) - 1)
 
     def _relative_size(self, state: JobState, key: TaskKey) -> float:
-        """How many times as much as the median of its stage a task reads, and at least 1.
-
-        It is 1 for a task that reads the job's inputs, whose sizes the coordinator does not know.
-        """
+        """How many times as much as the median of its stage a task reads, and at least 1."""
         stage, task = key[0], state.task(key)
         median = self._sizes[stage].value if stage in self._sizes else 0.0
-        if state.reads_job_inputs(key) or not median:
+        if not median:
             return 1.0
         assert state.spec is not None
         if state.reads_bundles(stage):
@@ -571,19 +592,21 @@ class Scheduler:
         stages = filter(state.has_backups, range(len(state.stages)))
         return min((self._backup_age(one, everywhere=False) for one in stages), default=math.inf)
 
-    def _backup_age(self, stage: int, *, everywhere: bool, scale: float = 1.0) -> float:
+    def _backup_age(
+        self, stage: int, *, everywhere: bool, scale: float = 1.0, lag_s: float = 0.0
+    ) -> float:
         """The age at which an attempt of a stage gets a backup.
 
         `everywhere` says that all nodes run one already. A second copy on the same node would slow
         down a task that is simply long, so that needs a stage of which others have succeeded.
-        `scale` is the size of the attempt's inputs in medians of the stage.
+        `scale` is the size of the attempt's inputs in medians of the stage, as it was `lag_s` ago.
         """
         if stage not in self._durations:
             return math.inf if everywhere else self._config.backup_blind_s
         expected = self._durations[stage].value * scale
         if everywhere:
             return max(self._config.backup_blind_s, self._config.hung_factor * expected)
-        return max(self._config.backup_after_s, self._config.backup_factor * expected)
+        return max(self._config.backup_after_s, self._config.backup_factor * expected + lag_s)
 
 
 def _growing(first: float, factor: float, count: int, longest: float) -> float:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import math
 from types import MappingProxyType
 
 import pytest
@@ -23,7 +24,12 @@ from peerdisco.coordination.state.log_events import (
     NodeLost,
     StageOpened,
 )
-from peerdisco.coordination.state.messages import Heartbeat, HeartbeatResponse, TaskReport
+from peerdisco.coordination.state.messages import (
+    Heartbeat,
+    HeartbeatResponse,
+    LiveAttempt,
+    TaskReport,
+)
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import (
@@ -73,11 +79,12 @@ class Lead:
         done=(),
         failed=MappingProxyType({}),
         session="s",
+        live=(),
     ):
         self.numbers[node] += 1
         outcomes = {**{number: outcome(node, number) for number in done}, **failed}
         reports = tuple(TaskReport(*report) for report in outcomes.items())
-        request = Heartbeat("j", session, self.numbers[node], slots, running, reports)
+        request = Heartbeat("j", session, self.numbers[node], slots, running, reports, live=live)
         assert self.core.heartbeat(node, request, self.now)
 
     def turn(self, alive=ALIVE, unfit=()):
@@ -188,6 +195,28 @@ def test_slow_attempts_get_copies_only_with_backups(options, copies):
     lead.ask("n0", 0, running=(1, 2))
     lead.ask("n1", 2)
     assert len(attempts(lead.turn())["n1"]) == copies
+
+
+@pytest.mark.parametrize(
+    ("records_per_s", "hangs_at", "backup_at"),
+    [(1, math.inf, None), (0.25, math.inf, 5), (1, 0, 5), (1, 10, 23)],
+)
+def test_a_map_of_a_large_input_gets_a_backup_only_if_it_is_slow(
+    records_per_s, hangs_at, backup_at
+):
+    """The stage's other map has read one record in one second."""
+    lead = Lead()
+    lead.ask("n0", 2)
+    lead.turn()
+    for lead.now in range(1, 60):
+        if lead.now % CONFIG.keepalive_s == 1:
+            read = int(min(lead.now - 0.5, hangs_at) * records_per_s + 0.5)
+            live = (LiveAttempt(2, (), None, read),)
+            lead.ask("n0", 0, running=(2,), done=(1,) * (lead.now == 1), live=live)
+        lead.ask("n1", 1)
+        if attempts(lead.turn()).get("n1"):
+            break
+    assert backup_at == (lead.now if len(lead.state.attempts) > 1 else None)
 
 
 def test_the_offer_of_a_backup_is_repeated_when_it_is_lost():
