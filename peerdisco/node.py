@@ -399,7 +399,7 @@ class Node:
             membership=self.membership,
             raft=self._raft,
             storage=self.storage,
-            movers=self.peers.movers,
+            peers=self.peers,
             entries=self.entries,
             layout_group=self.layout_group,
             pauses=self.pauses,

@@ -49,7 +49,8 @@ from peerdisco.execution import Runner
 from peerdisco.execution.config import ExportConfig
 from peerdisco.joining.identity import Identity
 from peerdisco.joining.layout_group import LayoutGroup
-from peerdisco.machine import Machine, Movers, with_overrides
+from peerdisco.machine import Machine, with_overrides
+from peerdisco.peers import Peers
 from peerdisco.reuse.entries import EntryTags
 from peerdisco.status.feed import Feed
 from peerdisco.status.load import Loads
@@ -90,7 +91,7 @@ class Api:
         membership: Membership,
         raft: Inspector,
         storage: Storage,
-        movers: Movers,
+        peers: Peers,
         entries: EntryTags,
         layout_group: LayoutGroup,
         pauses: Pauses,
@@ -131,7 +132,7 @@ class Api:
         self.tokens = add(TokensApi(machine, access, invitations, membership.members))
         self.deployments = add(DeploymentsApi(machine, config, access, invitations))
         add(InstallerApi(machine, config, identity, access, invitations, self.tokens))
-        self.blobs = add(BlobsApi(storage, movers))
+        self.blobs = add(BlobsApi(storage, peers.movers))
         self.tags = add(TagsApi(storage, self.blobs))
         self.files = add(FilesApi(storage, self.tags, self.blobs, machine.wall_time))
         self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of))
@@ -141,7 +142,7 @@ class Api:
         self.job_details = add(JobDetailsApi(self.jobs, coordination.details, name_of))
         self.bad_records = add(BadRecordsApi(jobs, storage.blobs))
         self.items = add(ItemsApi(coordination.items))
-        self.outputs = add(OutputsApi(outputs, runner.read_segment, runner.check_segment))
+        self.outputs = add(OutputsApi(outputs, runner.read_segment, runner.check_segment, peers))
         exporting = self._exporting(machine, runner)
         self.exports = add(ExportsApi(exporting, self.jobs, coordination, self.tags, self.blobs))
         self.rerun = add(RerunApi(storage, coordination, submissions.unique_name))

@@ -24,6 +24,7 @@ from peerdisco.execution.paths import is_segment_path
 from peerdisco.execution.spool import PIECE_BYTES, Spool, read_file
 from peerdisco.machine import Disk
 from peerdisco.peers import Peers
+from peerdisco.spec.moves import FileRange
 from peerdisco.spec.output_index import (
     DATA,
     INDEX,
@@ -48,11 +49,14 @@ PAGED_MAX = 2000
 """How many large indexes can be read in pages after eviction; each costs a 200th of its size."""
 CHECKED_MAX = 10_000
 """How many checked segments are remembered; clients read only those, some range by range."""
+PLACE_TIMEOUT_S = 2.0
 UNREADABLE = (errno.EIO, errno.EBADMSG, errno.EACCES, errno.ENOTDIR, errno.EISDIR)
 """Errors of a file that a retry does not fix, unlike a lack of memory or descriptors."""
 
 METHOD = "segments/read"
 CHECK_METHOD = "segments/check"
+PLACE_METHOD = "segments/place"
+"""Returns the `FileRange` of a segment, for a mover. Releases before 0.5.0 lack it."""
 CHECKING, INTACT = b".", b"+"
 
 SIZE_BYTES = 8
@@ -92,6 +96,7 @@ class LocalSegments:
         """Let peers read segments, and nothing else."""
         rpc.serve_fetch(METHOD, self._serve_read)
         rpc.serve_fetch(CHECK_METHOD, self._serve_check)
+        rpc.serve(PLACE_METHOD, self._serve_place)
 
     async def check(self, path: str, digest: str) -> AsyncGenerator[None, None]:
         """Compare a segment with its index, pausing after each piece of a large one.
@@ -183,6 +188,14 @@ class LocalSegments:
             async for piece in pieces:
                 yield piece
 
+    async def _serve_place(self, _peer: str, body: bytes) -> bytes:
+        with suppress(SegmentMissing):
+            request = _request(body)
+            file, entry = await self._locate(request.path, request.digest)
+            if entry.checksum:  # movers serve only the files of outputs with an index
+                return encode((file, entry.offset, entry.size))
+        return encode(None)
+
     async def _serve_check(self, _peer: str, body: bytes) -> AsyncIterator[bytes]:
         yield CHECKING
         path = ""
@@ -207,6 +220,15 @@ def _request(body: bytes) -> SegmentRead:
         if is_segment_path(request.path) and request.offset >= 0:
             return request
     raise SegmentMissing(GONE)
+
+
+async def place_of(rpc: Peers, node: str, path: str) -> FileRange | None:
+    """Where a mover finds a segment; None if it must be streamed, which tells what is wrong."""
+    with suppress(OSError, BadMessage):
+        body = encode(SegmentRead(path))
+        place = await rpc.call(node, PLACE_METHOD, body, timeout=PLACE_TIMEOUT_S)
+        return decode(place, FileRange | None)  # type: ignore[arg-type]  # a union
+    return None
 
 
 class SegmentFetcher:

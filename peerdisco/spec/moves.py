@@ -27,10 +27,10 @@ class MoversConfig:
     """Limits of the processes that copy and hash large blobs and outputs for a node.
 
     Attributes:
-        bytes_min: Smaller blobs and outputs are sent and hashed by the daemon itself.
+        bytes_min: Smaller blobs, outputs and web inputs are carried by the daemon itself.
         processes_max: Maximum number of movers, which start as the load needs them; never more than
             one for every two cores.
-        timeout_s: How long a mover, or the node that it reads from, may be silent before the daemon
+        timeout_s: How long a mover, or whoever is at its other end, may be silent before the daemon
             does the rest of the transfer.
         idle_s: How long a mover without work is kept.
     """

@@ -13,10 +13,13 @@ from urllib.parse import quote
 
 from aiohttp import hdrs, web
 
+from peerdisco.api.storage.blobs import flush
 from peerdisco.coordination import JobUnreachable
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.coordination.state.kept_outputs import output_urls
-from peerdisco.execution.segments import SegmentMissing
+from peerdisco.execution.paths import split_segment_url
+from peerdisco.execution.segments import SegmentMissing, place_of
+from peerdisco.peers import Peers
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import OutputList, OutputView
 from peerdisco_common.urls import BLOB
@@ -29,6 +32,7 @@ ReadSegment = Callable[[str, int], AsyncGenerator[bytes, None]]
 """Takes a segment's URL and an offset; yields its size in 8 bytes, then the data."""
 CheckSegment = Callable[[str, str, int], Awaitable[None]]
 """Takes a segment's URL, its digest and an offset; raises OSError unless it is intact."""
+Span = tuple[int, int]
 
 RECOMPUTING = "the output cannot be read now and is being recomputed; retry later"
 
@@ -36,7 +40,10 @@ RECOMPUTING = "the output cannot be read now and is being recomputed; retry late
 class OutputsApi:
     """Outputs of the cluster's jobs, on any node."""
 
-    def __init__(self, outputs: OutputReader, read: ReadSegment, check: CheckSegment) -> None:
+    def __init__(
+        self, outputs: OutputReader, read: ReadSegment, check: CheckSegment, peers: Peers
+    ) -> None:
+        self._peers = peers
         self._outputs = outputs
         self._read = read
         self._check = check
@@ -106,14 +113,12 @@ class OutputsApi:
         response.content_type = "application/octet-stream"
         try:
             wanted = await self._range(request, url)
-            async with aclosing(self._read(url, wanted[0] if wanted else 0)) as pieces:
+            moved = await self._move(request, response, url, wanted)
+            if moved == response.content_length:
+                return response
+            async with aclosing(self._read(url, moved + (wanted[0] if wanted else 0))) as pieces:
                 size = int.from_bytes(await anext(pieces), "big")
-                start, stop = wanted or (0, size)
-                if wanted:
-                    response.set_status(206)
-                    response.headers[hdrs.CONTENT_RANGE] = f"bytes {start}-{stop - 1}/{size}"
-                response.content_length = left = stop - start
-                await response.prepare(request)
+                left = await _begin(request, response, wanted, size) - moved
                 while left and (piece := await anext(pieces, None)) is not None:
                     for part in slices(piece[:left]):
                         await response.write(part)
@@ -127,7 +132,24 @@ class OutputsApi:
                 request.transport.abort()  # a normal close would look complete
         return response
 
-    async def _range(self, request: web.Request, url: str) -> tuple[int, int] | None:
+    async def _move(
+        self, request: web.Request, response: web.StreamResponse, url: str, wanted: Span | None
+    ) -> int:
+        """Have a mover send as much of a large segment as it can; return how much that was."""
+        client, movers = request.transport, self._peers.movers
+        if request.method != hdrs.METH_GET or client is None or not movers.takes(client):
+            return 0
+        node, path = split_segment_url(url)
+        file, offset, size = await place_of(self._peers, node, path) or ("", 0, 0)
+        start, stop = wanted or (0, size)
+        if stop > size or stop - start < movers.bytes_min:
+            return 0
+        await _begin(request, response, wanted, size)
+        await flush(request, client)
+        moved = movers.copy(node, [(file, offset + start, stop - start)], client)
+        return sum([size async for size in moved])
+
+    async def _range(self, request: web.Request, url: str) -> Span | None:
         """The requested range as (start, end), end exclusive; None for all."""
         if hdrs.RANGE not in request.headers:
             return None
@@ -135,3 +157,17 @@ class OutputsApi:
             size = int.from_bytes(await anext(pieces), "big")
         # Disco's clients read everything in ranges, even empty files.
         return byte_range(request.headers[hdrs.RANGE], size) if size else None
+
+
+async def _begin(
+    request: web.Request, response: web.StreamResponse, wanted: Span | None, size: int
+) -> int:
+    """Send the head for a segment of this size, unless that was done; return the body's length."""
+    start, stop = wanted or (0, size)
+    if not response.prepared:
+        if wanted:
+            response.set_status(206)
+            response.headers[hdrs.CONTENT_RANGE] = f"bytes {start}-{stop - 1}/{size}"
+        response.content_length = stop - start
+        await response.prepare(request)
+    return stop - start

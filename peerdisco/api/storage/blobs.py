@@ -187,7 +187,7 @@ class BlobsApi:
         client, border = request.transport, start - start % CHUNK_BYTES + CHUNK_BYTES
         if stop - border >= self._movers.bytes_min and client and self._movers.takes(client):
             await stream(start, border)
-            await _flush(request, client)
+            await flush(request, client)
             with translated(f"the blob {blob}"):
                 async with self._storage.blobs.open(blob) as reader:
                     moved = reader.move(border, stop - border, client)
@@ -310,8 +310,8 @@ async def write_piece(response: web.StreamResponse, piece: bytes) -> None:
             await response.write(part)
 
 
-async def _flush(request: web.Request, client: asyncio.Transport) -> None:
-    """Wait until all that was written is in the socket; raises as `write_piece` does."""
+async def flush(request: web.Request, client: asyncio.Transport) -> None:
+    """Wait until all is in the socket, so that a mover can go on; raises like `write_piece`."""
     low, high = client.get_write_buffer_limits()
     client.set_write_buffer_limits(0)
     async with asyncio.timeout(READER_TIMEOUT_S):

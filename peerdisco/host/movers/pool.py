@@ -50,6 +50,8 @@ BUSY = {ORDER: 2, SERVE: 6}
 """With that many orders, or connections (mostly idle ones), a mover's one GIL is in demand."""
 RESTART_S, RESTART_S_MAX = 1.0, 60.0
 """No mover is started for a while after one has failed; it doubles until an order succeeds."""
+LENT_STUCK_S = 300.0
+"""How long an order with a client's connection may wait for a disk: giving up would abort that."""
 PINGS_MISSED_MAX = 2
 PINGS_AT_START = 10
 """How many more pings a mover may miss while it starts."""
@@ -277,24 +279,19 @@ class _Process:
                 self.send(LEND if lent else ORDER, [theirs.fileno(), *lent, *descriptors])
             try:
                 if lent:
-                    await self._report(ours)
+                    await _report(ours, self._stuck_s)
                     loan.is_out = True
                 async with asyncio.timeout(self._stuck_s):
                     await self._loop.sock_sendall(ours, framed(order))
                 report = Report()
                 while not report.is_last:
-                    report = await self._report(ours)
+                    report = await _report(ours, LENT_STUCK_S if lent else self._stuck_s)
                     loan.is_out &= not report.is_last
                     yield report
                 if report.error:
                     raise OSError(report.error)
             finally:
                 self.load[ORDER] -= 1
-
-    async def _report(self, connection: socket.socket) -> Report:
-        async with asyncio.timeout(self._stuck_s):
-            (size,) = LENGTH.unpack(await _receive(connection, LENGTH.size))
-            return decode(await _receive(connection, size), Report)
 
     def close(self) -> None:
         self._ours.close()
@@ -337,6 +334,12 @@ async def _readable(connection: socket.socket) -> None:
         await is_readable.wait()
     finally:
         loop.remove_reader(connection.fileno())
+
+
+async def _report(connection: socket.socket, timeout_s: float) -> Report:
+    async with asyncio.timeout(timeout_s):
+        (size,) = LENGTH.unpack(await _receive(connection, LENGTH.size))
+        return decode(await _receive(connection, size), Report)
 
 
 async def _receive(connection: socket.socket, size: int) -> bytes:

@@ -10,12 +10,13 @@ import socket
 import sys
 import time
 from contextlib import closing
+from urllib.parse import quote
 
 import psutil
 import pytest
 from blake3 import blake3
 
-from peerdisco import DDFS
+from peerdisco import DDFS, Job
 from peerdisco.host.movers import pool
 from peerdisco_dht.blobs.blob_store import file_path
 from tests.whole_node import WholeNode
@@ -102,6 +103,23 @@ def test_a_mover_carries_a_blob_both_ways_and_nothing_behind_it(node, mover, dat
             wanted = {"Range": f"bytes={start}-{stop - 1}"}
             kept.request("GET", f"/api/v1/blobs/{id_of(data)}", headers=wanted)
             assert data[start:stop] == kept.getresponse().read()
+
+
+def test_a_mover_sends_a_temporary_result_and_the_daemon_what_it_leaves(node, mover):
+    job = Job("kept", peer=node.address).run(
+        input=["raw://1"],
+        map=lambda *_: [(1, random.Random(1).randbytes(24 << 20))],
+        temporary=True,
+    )
+    ((url,),), before = job.wait(), written(mover)
+    assert [(1, random.Random(1).randbytes(24 * MIB))] == list(job.result())
+    assert written(mover) - before > 24 * MIB
+    with begin(node, f"GET /api/v1/outputs?url={quote(url, safe='')}", 0) as client:
+        line = f"GET {json.load(response_of(client))['path']}"
+    with begin(node, line, 0) as whole, begin(node, line, 0, "Range: bytes=5-") as stalled:
+        data = response_of(whole).read()
+        time.sleep(1.5 * TIMEOUT_S)
+        assert data[5:] == response_of(stalled).read()
 
 
 @pytest.mark.usefixtures("mover")
