@@ -12,7 +12,8 @@ TASKS = 20_000
 WARM_UP_TASKS = 1_000
 
 
-def _run(peers: str, tasks: int) -> None:
+def run_tasks(peers: str, tasks: int) -> None:
+    """Run a job of so many tasks."""
     job = Job("noop", peer=peers).run(input=["raw://x"] * tasks, map=lambda entry, params: ())
     job.wait()
     [stage] = job.status().stages
@@ -23,9 +24,9 @@ def measure() -> dict[str, object]:
     """Tasks share processes where the job allows it, and all outcomes are committed."""
     with three_nodes() as nodes:
         peers = peers_of(nodes)
-        _run(peers, WARM_UP_TASKS)
+        run_tasks(peers, WARM_UP_TASKS)
         cpu_before, began = cpu_s(nodes), time.monotonic()
-        _run(peers, TASKS)
+        run_tasks(peers, TASKS)
         took_s, used_s = time.monotonic() - began, cpu_s(nodes) - cpu_before
     return {
         "noop_cpu_ms": round(1000 * used_s / TASKS, 3),
