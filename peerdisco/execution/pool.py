@@ -35,7 +35,7 @@ from peerdisco.worker.messages import (
 from peerdisco_common.background import each
 from peerdisco_common.codec import BadMessage
 
-SHARE_S = 0.02
+SHARE_S = 0.05
 """How long the first tasks of a job wait for its only process before they start another one."""
 STARTS_MAX = 3
 """How many processes may exit before they start a task, until the task fails."""

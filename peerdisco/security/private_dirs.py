@@ -5,15 +5,24 @@ The folder's mode keeps other users out, so the files in it can keep any mode.
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 MODE = 0o700
 
 
-def make_private(directory: Path) -> None:
+def make_private(directory: Path | str) -> None:
     """Make a directory that no other user can enter, and any missing parents."""
     try:
-        directory.mkdir(MODE, exist_ok=True)
+        _make(directory)
     except FileNotFoundError:
-        make_private(directory.parent)
-        directory.mkdir(MODE, exist_ok=True)
+        make_private(os.path.dirname(directory) or ".")
+        _make(directory)
+
+
+def _make(directory: Path | str) -> None:
+    try:
+        os.mkdir(directory, MODE)
+    except OSError:  # a read-only file system does not say that it exists
+        if not os.path.isdir(directory):
+            raise

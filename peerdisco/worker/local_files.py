@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import io
+import os
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
@@ -17,21 +19,22 @@ class LocalFiles:
     """`Files` on this machine's disk; relative paths start at `root`, absolute ones do not."""
 
     def __init__(self, root: Path) -> None:
-        self._root = root
+        self._root = str(root)
 
     def open_read(self, path: str) -> BinaryIO:
-        return (self._root / path).open("rb")
+        return open(os.path.join(self._root, path), "rb")
 
     def open_write(self, path: str) -> BinaryIO:
-        target = self._root / path
+        target = os.path.join(self._root, path)
         try:
             return io.BufferedWriter(_Bulk(target, "wb"))
         except FileNotFoundError:
-            make_private(target.parent)
+            make_private(os.path.dirname(target))
             return io.BufferedWriter(_Bulk(target, "wb"))
 
     def remove(self, path: str) -> None:
-        (self._root / path).unlink(missing_ok=True)
+        with suppress(FileNotFoundError):
+            os.remove(os.path.join(self._root, path))
 
 
 class _Bulk(io.FileIO):

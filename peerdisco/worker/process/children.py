@@ -17,7 +17,6 @@ import signal
 import socket
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 from peerdisco.worker.process.handover import Descriptors, ProcessRequest, receive, report_status
 
@@ -28,6 +27,7 @@ _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 _PR_SET_NO_NEW_PRIVS = 38
 _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL = 47, 4
+_LIBC = ctypes.CDLL(None)
 
 
 def die_with_parent(number: signal.Signals = signal.SIGKILL) -> bool:
@@ -48,11 +48,12 @@ def withhold_privileges() -> None:
 
 def children() -> list[int]:
     """This process's children; empty where /proc does not list them."""
-    try:
-        threads = list(Path("/proc/self/task").iterdir())
-        return [int(pid) for each in threads for pid in (each / "children").read_text().split()]
-    except OSError:
-        return []
+    found: list[int] = []
+    with contextlib.suppress(OSError):
+        for thread in os.listdir("/proc/self/task"):
+            with open(f"/proc/self/task/{thread}/children", "rb", buffering=0) as file:
+                found += map(int, file.readall().split())
+    return found
 
 
 class Children:
@@ -160,9 +161,4 @@ def _kill(pid: int) -> bool:
 
 
 def _prctl(option: int, value: int) -> bool:
-    if sys.platform != "linux":
-        return False
-    try:
-        return bool(ctypes.CDLL(None).prctl(option, value, 0, 0, 0) == 0)
-    except (OSError, AttributeError):  # prctl is not available
-        return False
+    return hasattr(_LIBC, "prctl") and bool(_LIBC.prctl(option, value, 0, 0, 0) == 0)

@@ -14,33 +14,13 @@ import socket
 import sys
 from pathlib import Path
 
-from peerdisco import jobpack
-from peerdisco.messages import (
-    Assignment,
-    ErrorKind,
-    Failed,
-    Finished,
-    Grouping,
-    Input,
-    JobSpec,
-    Output,
-    StageSpec,
-    TaskError,
-)
-from peerdisco.worker.messages import (
-    Completed,
-    InputKind,
-    LocalInput,
-    RunTask,
-    decode_request,
-)
 from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.handover import Descriptors, ProcessRequest
 from peerdisco.worker.process.libraries import libraries_of
+from peerdisco.worker.process.rehearsal import rehearse
 from peerdisco.worker.process.search_path import SearchPath
 from peerdisco.worker.process.template import run_alone
 from peerdisco.worker.process.templates import Templates
-from peerdisco_common.codec import encode
 
 TASK_ROLE = "task"
 """The first argument of `python -m peerdisco.worker` in a fresh interpreter."""
@@ -61,7 +41,9 @@ class Parent:
         own = os.getpid()
         signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # sent when the node has ended
         try:
-            _warm_up()
+            rehearse()
+            gc.collect()
+            gc.freeze()  # a collection in a child would copy every page that it scans
             self._serve()
         finally:
             if os.getpid() == own:  # a child that fails comes here, too
@@ -108,17 +90,3 @@ class Parent:
         reason = "" if request.variables else request.fresh
         command = [sys.executable, "-m", "peerdisco.worker", TASK_ROLE, *numbers, reason]
         os.execv(sys.executable, command)  # noqa: S606 - our own interpreter, without a shell
-
-
-def _warm_up() -> None:
-    """Encode and decode each message once, so that tasks inherit the caches that this fills."""
-    assignment = Assignment("", "", 0, "", 0, 0, 0, (Input(()),), 0, False)
-    text = LocalInput("", InputKind.TEXT)
-    decode_request(encode(RunTask(assignment, "", (text,), "", 0)))
-    for outcome in (Finished((Output(0, "", 0, 0),)), Failed(TaskError(ErrorKind.USER, ""))):
-        encode(Completed(outcome))
-    job = JobSpec("rehearsal", "", (StageSpec("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
-    pack = jobpack.build(job, {})
-    jobpack.payload(pack, jobpack.parse(pack))
-    gc.collect()
-    gc.freeze()  # a collection in a child would copy every page that it scans

@@ -18,7 +18,7 @@ class ProgramCache(FunctionCache):
     """Loads packs below `root` as programs."""
 
     def __init__(self, root: Path) -> None:
-        super().__init__(LocalFiles(root), partial(_definitions, root))
+        super().__init__(LocalFiles(root), partial(_definitions, root.absolute()))
 
     def load(self, pack_id: str, path: str) -> Functions:
         """The functions of a pack. Its packages are written beside it, and removed with it."""
@@ -37,10 +37,11 @@ def is_in_environment() -> bool:
 
 
 def _definitions(root: Path, pack: str) -> Definitions:
-    return Definitions(partial(_installed, (root / f"{pack}-packages").absolute()))
+    return Definitions(partial(_installed, root, pack))
 
 
-def _installed(home: Path, package: Package) -> Path:
+def _installed(root: Path, pack: str, package: Package) -> Path:
+    home = root / f"{pack}-packages"
     folder = _unpacked(package, home)
     if str(home) not in sys.path:  # for packages of which no code was pickled
         sys.path.insert(0, str(home))

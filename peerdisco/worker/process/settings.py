@@ -5,6 +5,7 @@ They are compared, not restored: a library that the task has imported may rely o
 
 from __future__ import annotations
 
+import _signal  # `signal` would look up an enum for each handler
 import decimal
 import locale
 import logging
@@ -15,8 +16,11 @@ import socket
 import sys
 import warnings
 
-SIGNALS = ("SIGALRM", "SIGCHLD", "SIGHUP", "SIGINT", "SIGPIPE", "SIGTERM", "SIGUSR1", "SIGUSR2")
-LIMITS = ("RLIMIT_AS", "RLIMIT_CPU", "RLIMIT_DATA", "RLIMIT_FSIZE", "RLIMIT_NOFILE")
+SIGNALS = [
+    int(signal.Signals[f"SIG{name}"])
+    for name in ("ALRM", "CHLD", "HUP", "INT", "PIPE", "TERM", "USR1", "USR2")
+]
+LIMITS = [getattr(resource, f"RLIMIT_{name}") for name in ("AS", "CPU", "DATA", "FSIZE", "NOFILE")]
 
 
 def process_settings() -> tuple[object, ...]:
@@ -24,11 +28,11 @@ def process_settings() -> tuple[object, ...]:
     os.umask(mask := os.umask(0o077))  # it can only be read by setting it
     decimals = decimal.getcontext()
     return (
-        dict(os.environb),
+        vars(os.environb)["_data"].copy(),  # its public copy takes longer than an empty task
         mask,
         os.nice(0),
-        [resource.getrlimit(getattr(resource, name)) for name in LIMITS],
-        [signal.getsignal(getattr(signal, name)) for name in SIGNALS],
+        list(map(resource.getrlimit, LIMITS)),
+        list(map(_signal.getsignal, SIGNALS)),
         signal.getitimer(signal.ITIMER_REAL),
         locale.setlocale(locale.LC_ALL),
         socket.getdefaulttimeout(),

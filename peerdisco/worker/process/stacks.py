@@ -11,9 +11,11 @@ task's threads block them, at the price that the task's programs inherit this.
 
 from __future__ import annotations
 
+import _signal  # `signal` would look up an enum for each number
 import _thread
 import faulthandler
 import os
+import re
 import signal
 import sys
 import warnings
@@ -25,6 +27,8 @@ _ALL_BUT_INSIST = signal.valid_signals() - {INSIST}
 _BLOCKED_BY_TASKS = () if sys.platform == "linux" else (ASK, INSIST)
 LISTENER = b"listener "
 """Begins the line with the idle thread's id."""
+_FORK_WARNING = re.compile("This process .* is multi-threaded", re.IGNORECASE)
+"""Compiled here, so that each task process finds it in the cache of `re`."""
 
 TICK_S = 1.0
 THREAD_STACK_BYTES = 256 << 10
@@ -42,14 +46,14 @@ def serve_stacks(
     os.set_blocking(descriptor, False)
     faulthandler.register(INSIST, descriptor)
     # The thread inherits this mask, and so takes none of the signals that the task uses.
-    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, _ALL_BUT_INSIST)
+    blocked = _signal.pthread_sigmask(signal.SIG_BLOCK, _ALL_BUT_INSIST)
     before = _thread.stack_size(THREAD_STACK_BYTES)
     with suppress(RuntimeError):  # the system has no thread left, which the task may not need
         _thread.start_new_thread(_await_stack_requests, (descriptor, tick, of_calls))
     _thread.stack_size(before)
-    signal.pthread_sigmask(signal.SIG_SETMASK, [*blocked, *_BLOCKED_BY_TASKS])
-    # The idle thread holds no lock that a forked child could miss.
-    warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
+    _signal.pthread_sigmask(signal.SIG_SETMASK, [*blocked, *_BLOCKED_BY_TASKS])
+    if sys.version_info >= (3, 12):  # the idle thread holds no lock that a forked child could miss
+        warnings.filterwarnings("ignore", _FORK_WARNING.pattern, DeprecationWarning)
 
 
 def send_request(pid: int, listener: int, number: int) -> None:

@@ -83,7 +83,7 @@ RANDOM_STATES = {"numpy.random": "seed", "torch": "seed"}
 CLUSTER_VARIABLE = "PEERDISCO"
 """Names the cluster for clients: those in a task use the node that runs it."""
 
-OOM_SCORE = "500"
+OOM_SCORE = b"500"
 """Makes the kernel's OOM killer add half of the machine's memory to a task's usage."""
 
 _LENGTH = struct.Struct(">I")
@@ -119,8 +119,8 @@ def run_tasks(
 
 def _raise_oom_score() -> None:
     """When memory runs out, the kernel should kill a task and not the node."""
-    with suppress(OSError):  # Linux only
-        Path("/proc/self/oom_score_adj").write_text(OOM_SCORE)
+    with suppress(OSError), open("/proc/self/oom_score_adj", "wb", buffering=0) as file:  # Linux
+        file.write(OOM_SCORE)
 
 
 def redirect_output(output: int) -> None:
@@ -318,8 +318,9 @@ class _TaskProcess:
         if self._home and self._home != home:
             os.rename(self._home, home)
         else:
-            make_private(Path(home).parent)
-            Path(home).mkdir(exist_ok=True)
+            make_private(os.path.dirname(home))
+            with suppress(FileExistsError):
+                os.mkdir(home)
         self._home = home
         os.chdir(home)
         # For children that `multiprocessing` spawns: where they start, and what they load.
