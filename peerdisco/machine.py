@@ -79,6 +79,9 @@ class Disk(Protocol):
     async def write(self, path: str, data: bytes) -> None:
         """Replace a small file atomically and durably: temporary file, sync, rename, sync."""
 
+    async def save(self, path: str, data: bytes) -> None:
+        """Do in one step what `create` and a write do; nothing is synced."""
+
     async def create(self, path: str, *, durable: bool = False, cached: bool = True) -> FileWriter:
         """Create an empty file, replacing any existing one, and return its writer.
 
@@ -98,8 +101,8 @@ class Disk(Protocol):
     async def remove(self, path: str) -> None:
         """Delete a file, if it exists."""
 
-    async def remove_tree(self, path: str) -> None:
-        """Delete a directory and its contents, if it exists."""
+    async def remove_tree(self, *paths: str) -> None:
+        """Delete the directories that exist, and their contents."""
 
     async def size(self, path: str) -> int | None:
         """Length in bytes, or None if the file does not exist."""

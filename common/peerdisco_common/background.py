@@ -61,7 +61,9 @@ async def each(
 
     The first error is raised as it is, and cancels the rest.
     """
-    if not items:
+    if len(items) <= 1:
+        for item in items:
+            await work(item)
         return
     waiting = iter(items)
 

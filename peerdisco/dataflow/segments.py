@@ -36,6 +36,7 @@ class Segment(msgspec.Struct, frozen=True, gc=False):
 
     With `by_url` the worker has named it by a URL. An `opaque` segment is in the job's own format.
     A segment with a `checksum` begins at `offset` of a file that all of the task's segments share.
+    One with `data` has no file; its path is only a name.
     """
 
     label: int
@@ -46,6 +47,7 @@ class Segment(msgspec.Struct, frozen=True, gc=False):
     opaque: bool = False
     offset: int = 0
     checksum: bytes = b""
+    data: bytes = b""
 
 
 class _Extent(NamedTuple):
@@ -58,13 +60,18 @@ class _Extent(NamedTuple):
 class SegmentWriter:
     """Writes a task's segments into a directory: a file for each, or with `one_file` for all.
 
+    Otherwise, segments get no file as long as they fit into `inline_bytes_max` together.
+
     Attributes:
         magic: The header of the segments, which depends on whether they hold tables.
         held_bytes: The memory that `hold` has taken since the last spill.
     """
 
-    def __init__(self, files: Files, directory: str, *, one_file: bool = False) -> None:
+    def __init__(
+        self, files: Files, directory: str, *, one_file: bool = False, inline_bytes_max: int = 0
+    ) -> None:
         self._files = files
+        self._inline_bytes_left = inline_bytes_max
         self._is_one_file = one_file
         self._open_spills: dict[str, BinaryIO] = {}
         self._directory = directory
@@ -150,9 +157,19 @@ class SegmentWriter:
             extent = _Extent(whole.spill, whole.offset, size, records)
         extents.append(extent)
 
-    def _write(self, label: int, pieces: Iterable[tuple[bytes, int]]) -> Segment:
+    def _write(self, label: int, pieces: Iterator[tuple[bytes, int]]) -> Segment:
         path, size, total = f"{self._directory}/{label}", 0, 0
+        first: list[bytes] = []
+        for data, records in pieces:
+            first.append(data)
+            size, total = size + len(data), total + records
+            if size > self._inline_bytes_left:
+                break
+        else:
+            self._inline_bytes_left -= size
+            return Segment(label, path, size, total, data=b"".join(first))
         with self._files.open_write(path) as file:
+            file.writelines(first)
             for data, records in pieces:
                 file.write(data)
                 size, total = size + len(data), total + records

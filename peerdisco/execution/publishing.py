@@ -7,6 +7,7 @@ by the coordinator, which gets their bytes with the report and stores them while
 from __future__ import annotations
 
 import errno
+from collections.abc import Mapping
 
 from msgspec.structs import replace
 
@@ -32,12 +33,17 @@ class Publisher:
         self._disk = disk
         self._blobs = blobs
 
-    async def publish(self, assignment: Assignment, outcome: Finished) -> Finished:
-        """Publish the outputs, and return the outcome with URLs for paths. Raises PublishFailed."""
+    async def publish(
+        self, assignment: Assignment, outcome: Finished, inline: Mapping[str, bytes]
+    ) -> Finished:
+        """Publish the outputs, and return the outcome with URLs for paths. Raises PublishFailed.
+
+        `inline` has the bytes of the results that have no file, by their paths.
+        """
         job, outputs = assignment.job, outcome.outputs
         if (side := outcome.side_results) is not None:
             try:
-                stored = await self._store(job, Output(0, side.url, side.size, 0))
+                stored = await self._store(job, Output(0, side.url, side.size, 0), inline)
             except Exception as error:  # any error of the storage
                 raise PublishFailed(f"cannot store the side results: {error}") from error
             outcome = replace(outcome, side_results=replace(side, url=stored.url))
@@ -47,19 +53,23 @@ class Publisher:
         fits = sum(output.size for output in outputs) < assignment.logged_bytes_max
         try:
             if fits and len(outputs) <= LOGGED_OUTPUTS_MAX:
-                return await self._logged(outcome)
-            return replace(outcome, outputs=tuple([await self._store(job, one) for one in outputs]))
+                return await self._logged(outcome, inline)
+            results = [await self._store(job, one, inline) for one in outputs]
+            return replace(outcome, outputs=tuple(results))
         except Exception as error:  # any error of the storage
             raise PublishFailed(f"cannot store the result: {error}") from error
 
-    async def _store(self, job: str, output: Output) -> Output:
-        info = await self._blobs.adopt(output.url, output.size, owner=job)
+    async def _store(self, job: str, output: Output, inline: Mapping[str, bytes]) -> Output:
+        if output.url in inline:
+            info = await self._blobs.put_bytes(inline[output.url], owner=job)
+        else:
+            info = await self._blobs.adopt(output.url, output.size, owner=job)
         return replace(output, url=blob_url(info.id))
 
-    async def _logged(self, outcome: Finished) -> Finished:
+    async def _logged(self, outcome: Finished, inline: Mapping[str, bytes]) -> Finished:
         outputs, contents = [], []
         for output in outcome.outputs:
-            data = await self._disk.read(output.url, 0, output.size)
+            data = inline.get(output.url) or await self._disk.read(output.url, 0, output.size)
             if len(data) != output.size:
                 message = f"{output.url} has {len(data)} bytes instead of {output.size}"
                 raise OSError(errno.EIO, message)

@@ -52,6 +52,7 @@ from peerdisco.execution.stamps import SIDE_RESULTS_MAX, Notes, hash_of
 from peerdisco.execution.totals import ByteTotals
 from peerdisco.machine import Machine, OnProgress, Prepared
 from peerdisco.messages import (
+    LOGGED_BYTES_MAX,
     YIELDED,
     Assignment,
     Capacity,
@@ -285,7 +286,7 @@ class Runner:
                 )
             if isinstance(outcome, Finished):
                 self.totals.add(assignment, outcome)
-                is_copied = assignment.final and bool(outcome.outputs)
+                is_copied = assignment.final and bool(outcome.outputs) and running.has_files
                 garbage = [target] if is_copied or running.forgotten else []
                 if not garbage and not assignment.final:
                     stages = self._kept.setdefault(job, {})
@@ -408,8 +409,8 @@ class Runner:
             return
         self._left.pop(job, None)  # before the removal: an attempt may begin meanwhile
         try:
-            for root in (SPOOL,) if keeps_segments else (SEGMENTS, SPOOL):
-                await self._remove(job_directory(root, job))
+            roots = (SPOOL,) if keeps_segments else (SEGMENTS, SPOOL)
+            await self._remove(*(job_directory(root, job) for root in roots))
         except BaseException:
             self._left[job] = None
             raise
@@ -468,7 +469,7 @@ class Runner:
                 return self._unreadable(assignment, unreadable)
             outcome = await self._work(running, pack, inputs, staging, target, work)
             if isinstance(outcome, Finished):
-                outcome = await self._publisher.publish(assignment, outcome)
+                outcome = await self._publisher.publish(assignment, outcome, running.inline)
             elif url := await self._job_blobs.damaged(assignment.job, running.blob_paths):
                 outcome = self._failed(ErrorKind.NODE, f"this node's copy of {url} was damaged")
             return self._with_log(running, outcome)
@@ -507,6 +508,7 @@ class Runner:
             check=running.check,
             began_at=self._machine.wall_time(),
             installer=self.installer,
+            inline_bytes_max=LOGGED_BYTES_MAX if assignment.final else 0,
             variables=task_variables(
                 assignment.resources, [self._gpus[n] for n in running.devices]
             ),
@@ -541,6 +543,7 @@ class Runner:
             for path in completed.opaque:  # unsynced, a power cut could truncate it unnoticed
                 await self._disk.sync(path)
         staging.notes.add(completed.observed)
+        running.inline, running.has_files = completed.inline, completed.has_files
         return completed.outcome
 
     async def _respond(
@@ -686,10 +689,10 @@ class Runner:
             self._garbage += directories
             self._garbage_came.set()
 
-    async def _remove(self, directory: str) -> None:
+    async def _remove(self, *directories: str) -> None:
         """Remove one tree at a time, since concurrent removals in the same tree may fail."""
         async with self._removing:
-            await self._disk.remove_tree(directory)
+            await self._disk.remove_tree(*directories)
 
     async def _collect_garbage(self) -> None:
         while True:

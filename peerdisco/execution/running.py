@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from itertools import accumulate, islice
@@ -93,6 +94,8 @@ class Running:
         ranges: The path of the blob that the assignment names as `ranges`.
         blob_paths: The paths of the blobs that the attempt's batch needs, by their URLs.
         held: Keeps the batch's blobs on this node until the attempt ends.
+        inline: The results that the worker has sent in place of files, by their paths.
+        has_files: Whether the directory of the attempt's outputs may exist.
         devices: The numbers of the attempt's GPUs.
         check: A check that the worker does in place of the task.
         is_waiting: Whether the attempt waits for a job, so that its slots are not busy.
@@ -111,6 +114,8 @@ class Running:
     ranges: str = ""
     blob_paths: dict[str, str] = field(default_factory=dict)
     held: AsyncExitStack = field(default_factory=AsyncExitStack)
+    inline: Mapping[str, bytes] = field(default_factory=dict)
+    has_files: bool = True
     devices: tuple[int, ...] = ()
     check: Check | None = None
     is_waiting: bool = False

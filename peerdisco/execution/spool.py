@@ -50,9 +50,11 @@ class Spool:
 
     async def save(self, name: str, data: bytes) -> str:
         """Write these bytes to a new file, and return its path. Raises OSError."""
-        async with self.creating(name) as file:
-            await file.write(data)
-        return file.path
+        self.is_used = True
+        self.reserve(len(data))
+        path = f"{self.directory}/{name}"
+        await self._disk.save(path, data)
+        return path
 
     async def remove(self, path: str, size: int) -> None:
         """Delete a file that is no longer needed. Raises OSError."""

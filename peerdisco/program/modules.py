@@ -151,12 +151,13 @@ def inner_imports(function: FunctionType) -> Iterator[str]:
 
 
 def _is_own(name: str, module: ModuleType, libraries: tuple[str, ...]) -> bool:
+    is_named = getattr(module, "__name__", "") == name != "__main__"
+    file = getattr(module, "__file__", None) if is_named else None
+    if not is_named or (isinstance(file, str) and file.startswith(libraries)):
+        return False  # nearly all of a program's thousand modules end here
     top = name.partition(".")[0]
-    if name == "__main__" or top in OURS or getattr(module, "__name__", "") != name:
+    if top in OURS or top in _provided.get():
         return False
-    if top in _provided.get():
-        return False
-    file = getattr(module, "__file__", None)
     if isinstance(file, str):
         return not _is_installed(file, libraries)
     places = list(getattr(module, "__path__", ()))  # a package without __init__.py has folders only
@@ -166,7 +167,7 @@ def _is_own(name: str, module: ModuleType, libraries: tuple[str, ...]) -> bool:
 @functools.lru_cache(MODULES_REMEMBERED_MAX)  # a program may submit many jobs
 def _is_installed(path: str, libraries: tuple[str, ...]) -> bool:
     if (path + os.sep).startswith(libraries):
-        return True  # nearly all modules end here, without a disk access
+        return True
     place = os.path.realpath(path)
     named = {"site-packages", "dist-packages"} & set(place.split(os.sep))
     return bool(named) or place.startswith(libraries)

@@ -144,6 +144,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
         variables: The environment variables with which the process must have been started.
         began_at: The wall-clock time before any input was opened.
         installer: The command that adds libraries to the node, for messages.
+        inline_bytes_max: How many bytes of its outputs `Completed` may carry in place of files.
     """
 
     assignment: Assignment
@@ -161,6 +162,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
     check: Check | None = None
     began_at: float = 0.0
     installer: str = ""
+    inline_bytes_max: int = 0
 
 
 class Progress(Message, frozen=True, array_like=True, tag="progress"):
@@ -190,6 +192,8 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
             one then takes only tasks of this job and stage.
         spans_stages: Whether it takes those of the job's other stages, too.
         must_close: Whether it has objects to close, and so is asked to end before it is killed.
+        inline: The bytes of the outputs that have no file, by their paths.
+        has_files: Whether the output directory may exist.
     """
 
     outcome: Finished | Failed
@@ -200,6 +204,8 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
     observed: Observed = Observed()
     spans_stages: bool = False
     must_close: bool = False
+    inline: Mapping[str, bytes] = {}
+    has_files: bool = True
 
 
 class SideResultWanted(Message, frozen=True, array_like=True, tag="wanted"):

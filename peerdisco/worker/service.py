@@ -180,7 +180,17 @@ class Service:
         lasts = self.persistent is not None
         again = lasts or not attempt.is_isolated
         spans = self.persistent is not None and self.persistent.stage is None
-        yield Completed(finished, again, opaque, lasts=lasts, observed=observed, spans_stages=spans)
+        inline = {one.path: one.data for one in segments if one.data}
+        yield Completed(
+            finished,
+            again,
+            opaque,
+            lasts=lasts,
+            observed=observed,
+            spans_stages=spans,
+            inline=inline,
+            has_files=files.has_written or len(inline) < len(segments),
+        )
 
     def _start_timing(self, request: RunTask) -> Callable[[], Timing | None]:
         """Return a function that says where the task's time has gone so far, if that is known."""

@@ -458,7 +458,10 @@ class Task:
         directory = self._request.output_directory
         if streams := self._stage.output_stream:
             return OwnSegments(self._files, directory, streams, self._params)
-        return SegmentWriter(self._files, directory, one_file=self._assignment.indexed)
+        inline = self._request.inline_bytes_max if self.parts is None else 0
+        return SegmentWriter(
+            self._files, directory, one_file=self._assignment.indexed, inline_bytes_max=inline
+        )
 
     def _initialize(self, function: Function | None, records: Iterator[Any]) -> None:
         if function is not None:

@@ -33,7 +33,10 @@ class Versioned:
 
 
 class Registers:
-    """Small replicated values; every method raises Unavailable without a quorum."""
+    """Small replicated values; every method raises Unavailable without a quorum.
+
+    For `is_sole`, see `Router.submit`.
+    """
 
     def __init__(self, router: Router, rows: AcceptorRows) -> None:
         self._router = router
@@ -43,12 +46,13 @@ class Registers:
         """Follow this node's replicas of the registers whose keys begin with a prefix."""
         return Watch(self._rows, self._router, PREFIX + prefix, select)
 
-    async def create(self, key: str, value: bytes) -> bytes:
+    async def create(self, key: str, value: bytes, *, is_sole: bool = False) -> bytes:
         """Create the register if it does not exist; returns the current value.
 
         Of several concurrent creators exactly one wins, and all get its value.
         """
-        response = await self._router.submit(PREFIX + key, Operation(encode(Create(value))))
+        operation = Operation(encode(Create(value)))
+        response = await self._router.submit(PREFIX + key, operation, is_sole=is_sole)
         if response.result is Result.FORGOTTEN:
             raise Forgotten(key)
         return response.output
@@ -58,13 +62,15 @@ class Registers:
         value = await self._router.read(PREFIX + key)
         return None if value.data is None else Versioned(value.version, value.data)
 
-    async def compare_and_set(self, key: str, expected_version: int, value: bytes) -> bool:
+    async def compare_and_set(
+        self, key: str, expected_version: int, value: bytes, *, is_sole: bool = False
+    ) -> bool:
         """Write if the version is the expected one (0: does not exist); False if it is not.
 
         Raises Forgotten when a retry came so late that its effect is unknown.
         """
-        action = encode(CompareAndSet(expected_version, value))
-        response = await self._router.submit(PREFIX + key, self._router.numbered(action))
+        operation = self._router.numbered(encode(CompareAndSet(expected_version, value)))
+        response = await self._router.submit(PREFIX + key, operation, is_sole=is_sole)
         if response.result is Result.FORGOTTEN:
             raise Forgotten(key)
         return response.result is Result.APPLIED

@@ -75,22 +75,31 @@ class Router:
         return Operation(action, self._session, self._sequence, at)
 
     async def submit(
-        self, name: str, operation: Operation, timeout_s: float | None = None
+        self,
+        name: str,
+        operation: Operation,
+        timeout_s: float | None = None,
+        *,
+        is_sole: bool = False,
     ) -> OperationResponse:
-        """Perform an operation; raises Unavailable when no proposer could in time."""
+        """Perform an operation; raises Unavailable when no proposer could in time.
+
+        `is_sole` says that other nodes hardly ever write the register at the same time. There is
+        nothing to batch then, and a replica saves a call by proposing itself.
+        """
         if operation.action == READ:
             return await self._submit(name, operation, timeout_s)
         if asyncio.get_running_loop().time() < self._backlog_until:
             raise Unavailable(f"{name}: {AWAY}")
         operation = replace(operation, epoch=self._epoch)
-        response = await self._submit(name, operation, timeout_s)
+        response = await self._submit(name, operation, timeout_s, is_sole=is_sole)
         is_forgotten = response.result is Result.FORGOTTEN
         if is_forgotten and is_late(operation, self._site.layouts.layout.forgetting):
             raise Unavailable(f"{name}: {AWAY}", unknown=True)
         return response
 
     async def _submit(
-        self, name: str, operation: Operation, timeout_s: float | None
+        self, name: str, operation: Operation, timeout_s: float | None, *, is_sole: bool = False
     ) -> OperationResponse:
         request = Submit(name, (operation,))
         failures: list[str] = []
@@ -98,7 +107,10 @@ class Router:
             async with asyncio.timeout(timeout_s or self._site.config.operation_timeout_s):
                 while True:
                     epoch = self._site.layouts.epoch
-                    for node in self._order(name):
+                    order = self._order(name)
+                    if is_sole:
+                        order.sort(key=self._site.me.__ne__)
+                    for node in order:
                         responses = await self._try(node, request, failures)
                         if responses is not None:
                             return responses[0]

@@ -148,7 +148,7 @@ class _Job:
     def has_due_reports(self) -> bool:
         """Whether to send reports now; those of short attempts are collected while more run."""
         unreported = len(self.reports) - len(self.uncommitted)
-        return unreported > 0 and (not self.running or 2 * unreported >= self.claim.width)
+        return unreported > 0 and (not self.running or 2 * unreported > self.claim.width)
 
     @property
     def has_work(self) -> bool:

@@ -54,7 +54,9 @@ class JobRecords:
 
     async def create(self, job: str, record: JobRecord) -> JobRecord:
         """Create a record if the job has none; returns the record that the job has now."""
-        current = self._decoded(await self._registers.create(PREFIX + job, _encoded(record)))
+        current = self._decoded(
+            await self._registers.create(PREFIX + job, _encoded(record), is_sole=True)
+        )
         if current == record:
             self._created[job] = record
         return current
@@ -137,8 +139,8 @@ class JobRecords:
     async def finish_purge(self, job: str, read: tuple[int, JobRecord] | None) -> None:
         """Record a purge; with the result of `versioned` that usually takes no read."""
         if read is not None and read[1].state is RecordState.DONE:
-            purged = _encoded(msgspec.structs.replace(read[1], state=RecordState.PURGED))
-            if await self._registers.compare_and_set(PREFIX + job, read[0], purged):
+            purged = msgspec.structs.replace(read[1], state=RecordState.PURGED)
+            if await self._set(job, read[0], purged):
                 self._created.pop(job, None)
                 return
         await self.finish(job, RecordState.PURGED)
@@ -151,9 +153,7 @@ class JobRecords:
         first = self._created.pop(job, None)
         new = None if first is None else change(first)
         # Fails unless the register is unchanged since its creation.
-        if new is not None and await self._registers.compare_and_set(
-            PREFIX + job, CREATED, _encoded(new)
-        ):
+        if new is not None and await self._set(job, CREATED, new):
             return True
         for _ in range(CHANGES_MAX):
             register = await self._registers.read(PREFIX + job)
@@ -163,11 +163,13 @@ class JobRecords:
             new = change(old)
             if new is None:
                 return False
-            if new == old or await self._registers.compare_and_set(
-                PREFIX + job, register.version, _encoded(new)
-            ):
+            if new == old or await self._set(job, register.version, new):
                 return True
         raise TimeoutError(f"cannot update the record of job {job!r}: too many concurrent changes")
+
+    async def _set(self, job: str, version: int, record: JobRecord) -> bool:
+        value = _encoded(record)
+        return await self._registers.compare_and_set(PREFIX + job, version, value, is_sole=True)
 
     def _decoded(self, value: bytes) -> JobRecord:
         record = decode_record(value)

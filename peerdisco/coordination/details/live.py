@@ -54,29 +54,33 @@ class LiveDetails:
 
 async def archived_tasks(state: JobState, watch: Watch | None = None) -> bytes:
     """Encode an ended job's `TaskArchive`; if the tasks are too large, with only the survey."""
-    found = await _in_steps(Surveyor().survey(state, state.ended_at))
+    tasks = sum(len(stage.tasks) for stage in state.stages)
+    pauses = tasks > BLOCK_TASKS
+    found = await _in_steps(Surveyor().survey(state, state.ended_at), pauses=pauses)
     found = watch.survey(found, state) if watch else found
     blocks, bytes_left = [], ARCHIVED_BYTES_MAX
     for number, stage in enumerate(state.stages):
         encoded = []
-        if sum(len(one.tasks) for one in state.stages) <= TASKS_MAX:
+        if tasks <= TASKS_MAX:
             for start in range(0, len(stage.tasks), BLOCK_TASKS):
                 block = range(start, min(start + BLOCK_TASKS, len(stage.tasks)))
                 encoded.append(encode(tuple(task_detail(state, number, task) for task in block)))
                 bytes_left -= len(encoded[-1])
                 if bytes_left < 0:
                     return encode(TaskArchive(found, ()))
-                await asyncio.sleep(0)
+                if pauses:
+                    await asyncio.sleep(0)
         blocks.append(tuple(encoded))
     return encode(TaskArchive(found, tuple(blocks)))
 
 
-async def _in_steps(steps: Generator[None, None, T]) -> T:
-    """Run a generator to its result, and let other tasks run between its steps."""
+async def _in_steps(steps: Generator[None, None, T], *, pauses: bool = True) -> T:
+    """Run a generator to its result; with `pauses`, other tasks run between its steps."""
     while True:
         try:
             next(steps)
         except StopIteration as end:
             result: T = end.value
             return result
-        await asyncio.sleep(0)
+        if pauses:
+            await asyncio.sleep(0)

@@ -17,7 +17,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import TypeVar
 
 from peerdisco.host.storage.reserve import Reserve
@@ -59,6 +59,9 @@ class HostDisk:
     async def write(self, path: str, data: bytes) -> None:
         await self.begin(self._write, self._resolve(path), data)
 
+    async def save(self, path: str, data: bytes) -> None:
+        await self.begin(_save, self._resolve(path), data)
+
     async def create(self, path: str, *, durable: bool = False, cached: bool = True) -> HostWriter:
         file = await self.begin(_create_file, self._resolve(path))
         return HostWriter(self, file, durable=durable, cached=cached)
@@ -76,8 +79,8 @@ class HostDisk:
     async def remove(self, path: str) -> None:
         await self.begin(_remove, self._resolve(path))
 
-    async def remove_tree(self, path: str) -> None:
-        await self.begin(_remove_tree, self._directories, self._resolve(path))
+    async def remove_tree(self, *paths: str) -> None:
+        await self.begin(_remove_trees, self._directories, list(map(self._resolve, paths)))
 
     async def size(self, path: str) -> int | None:
         return await self.begin(_size, self._resolve(path))
@@ -113,10 +116,10 @@ class HostDisk:
 
     def _resolve(self, path: str) -> Path:
         """The absolute path of a name inside the data directory, or ValueError."""
-        pure = PurePosixPath(path)
-        if pure.is_absolute() or ".." in pure.parts or "\0" in path or not pure.parts:
+        parts = {*path.split("/")}
+        if path.startswith("/") or ".." in parts or "\0" in path or parts <= {"", "."}:
             raise ValueError(f"path outside the data directory: {path!r}")
-        return self._root / pure
+        return self._root / path
 
     def begin(self, function: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
         """Call a blocking function in one of the disk's threads."""
@@ -146,7 +149,8 @@ class _Directories:
     def forget(self, tree: Path) -> None:
         """Forget a tree that is about to be removed, since it may be made again."""
         with self._lock:
-            self._safe = {one for one in self._safe if not one.is_relative_to(tree)}
+            if tree in self._safe:  # else nothing below it is
+                self._safe = {one for one in self._safe if not one.is_relative_to(tree)}
 
 
 class _File:
@@ -278,6 +282,14 @@ def _create_file(path: Path) -> _File:
     return _File(_create(path))
 
 
+def _save(path: Path, data: bytes) -> None:
+    file = _create_file(path)
+    try:
+        _write_bulk(file, [data])
+    finally:
+        file.release()
+
+
 def _write_bulk(file: _File, chunks: Sequence[bytes]) -> None:
     with file.used() as descriptor:
         check_space(descriptor, sum(map(len, chunks)))
@@ -357,8 +369,13 @@ def _remove(path: Path) -> None:
         path.unlink()
 
 
-def _remove_tree(directories: _Directories, path: Path) -> None:
-    directories.forget(path)
+def _remove_trees(directories: _Directories, paths: Sequence[Path]) -> None:
+    for path in paths:
+        directories.forget(path)
+        _remove_tree(path)
+
+
+def _remove_tree(path: Path) -> None:
     for _ in range(REMOVE_TRIES):
         try:
             shutil.rmtree(path)

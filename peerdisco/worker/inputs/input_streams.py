@@ -38,6 +38,7 @@ class InputStreams:
         damaged: The first stream that could not be read, and why. The task's code may have caught
             that error, but must not succeed.
         bundled_records: How many records the tables of its streams list.
+        has_written: Whether a file was created.
     """
 
     def __init__(self, files: Files, ask: Ask | None) -> None:
@@ -46,6 +47,7 @@ class InputStreams:
         self._streams: dict[int, _StreamReader] = {}
         self._inputs: dict[str, LocalInput] = {}
         self.bundled_records = 0
+        self.has_written = False
         self.damaged: tuple[int, OSError] | None = None
 
     def add(
@@ -103,6 +105,7 @@ class InputStreams:
         return io.BufferedReader(_InputFile(self, local), READ_BYTES)
 
     def open_write(self, path: str) -> BinaryIO:
+        self.has_written = True
         return self._files.open_write(path)
 
     def remove(self, path: str) -> None:

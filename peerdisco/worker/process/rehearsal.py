@@ -56,7 +56,9 @@ def rehearse() -> None:
 
 def _run(service: Service, stage: int, given: LocalInput) -> None:
     name, is_map = (MAP, REDUCE)[stage], not stage
-    task = Assignment("", PACK, stage, name, 0, 1, 0, (Input(()),), 1, not is_map, WIRE, indexed=is_map)
+    task = Assignment(
+        "", PACK, stage, name, 0, 1, 0, (Input(()),), 1, not is_map, WIRE, indexed=is_map
+    )
     *_, last = service.handle(encode(RunTask(task, PACK, (given,), name, 1 << 20)))
     response = decode_response(last)
     assert isinstance(response, Completed)

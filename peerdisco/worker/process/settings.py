@@ -5,7 +5,7 @@ They are compared, not restored: a library that the task has imported may rely o
 
 from __future__ import annotations
 
-import _signal  # `signal` would look up an enum for each handler
+import _signal  # type: ignore[import-not-found]  # `signal` makes slow enums
 import decimal
 import locale
 import logging

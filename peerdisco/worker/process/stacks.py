@@ -11,7 +11,7 @@ task's threads block them, at the price that the task's programs inherit this.
 
 from __future__ import annotations
 
-import _signal  # `signal` would look up an enum for each number
+import _signal  # type: ignore[import-not-found]  # `signal` makes slow enums
 import _thread
 import faulthandler
 import os

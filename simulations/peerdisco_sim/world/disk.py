@@ -91,6 +91,9 @@ class SimDisk:
     async def write(self, path: str, data: bytes) -> None:
         await self.call(self._write(check_path(path), data))
 
+    async def save(self, path: str, data: bytes) -> None:
+        await self.call(self._save(check_path(path), data))
+
     async def create(self, path: str, *, durable: bool = False, cached: bool = True) -> SimWriter:
         del durable, cached  # performance hints, which the simulated disk ignores
         step = ("create", check_path(path), 0)
@@ -109,8 +112,8 @@ class SimDisk:
     async def remove(self, path: str) -> None:
         await self.call(_after(("remove", check_path(path), 0), lambda: self.files.remove(path)))
 
-    async def remove_tree(self, path: str) -> None:
-        await self.remove(path)
+    async def remove_tree(self, *paths: str) -> None:
+        await self.call(self._remove_all(list(map(check_path, paths))))
 
     async def size(self, path: str) -> int | None:
 
@@ -138,6 +141,15 @@ class SimDisk:
         yield from self.append(inode, temporary, data, is_metadata=True)
         yield from sync(inode, temporary)
         yield from self._rename(temporary, path)
+
+    def _save(self, path: str, data: bytes) -> Steps[None]:
+        yield "create", path, 0
+        yield from self.append(self.files.create(path), path, data)
+
+    def _remove_all(self, paths: Sequence[str]) -> Steps[None]:
+        for path in paths:
+            yield "remove", path, 0
+            self.files.remove(path)
 
     def _rename(self, source: str, target: str) -> Steps[None]:
         yield "rename", target, 0
