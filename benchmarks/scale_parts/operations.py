@@ -1,0 +1,66 @@
+"""The operations that a small job and a task cause.
+
+The simulator counts those of the product, and gives the same figures on every machine. What real
+processes ask of the kernel is counted by `perf`, and is null without it or its rights.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from collections.abc import Callable
+from contextlib import suppress
+
+from common_parts.process_tree import descendants
+from common_parts.trial import usually
+from scale_parts._cluster import peers_of, three_nodes
+from scale_parts.noop_tasks import run_tasks
+from scale_parts.trivial_jobs import run_job
+
+from peerdisco_sim.measure import operations
+
+JOBS, TASKS = usually(100, trial=1), usually(10_000, trial=10)
+EVENTS = {
+    "raw_syscalls:sys_enter": "system_calls",
+    "page-faults": "page_faults",
+    "context-switches": "context_switches",
+}
+
+
+def measure() -> dict[str, object]:
+    """Counts for each job and for each task, on three nodes."""
+    with three_nodes() as nodes:
+        peers = peers_of(nodes)
+
+        def jobs() -> None:
+            for _ in range(JOBS):
+                run_job(peers)
+
+        jobs()
+        of_job, of_task = _in_kernel(jobs, JOBS), _in_kernel(lambda: run_tasks(peers, TASKS), TASKS)
+    return {
+        "small_job_operations": operations.of_small_job() | of_job,
+        "task_operations": operations.of_task() | of_task,
+    }
+
+
+def _in_kernel(work: Callable[[], None], units: int) -> dict[str, float | None]:
+    """The events of this process and all its descendants during some work, for each of its units."""
+    counts: dict[str, float | None] = dict.fromkeys(EVENTS.values())
+    if shutil.which("perf") is None:
+        return counts
+    processes = ",".join(map(str, [os.getpid(), *descendants(os.getpid())]))
+    # perf counts while its command runs: from the first line of that to the end of its input.
+    command = ["perf", "stat", "-x,", "-e", ",".join(EVENTS), "-p", processes]
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with subprocess.Popen([*command, "sh", "-c", "echo; cat"], text=True, **pipes) as perf:
+        assert perf.stdout is not None
+        if perf.stdout.readline():
+            work()
+        _, report = perf.communicate()
+    for line in report.splitlines():
+        with suppress(ValueError, KeyError):  # a message, or an event that is not supported
+            count, _, event, *_ = line.split(",")
+            counts[EVENTS[event]] = round(int(count) / units, 1)
+    return counts

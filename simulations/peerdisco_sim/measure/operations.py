@@ -1,0 +1,110 @@
+"""Counts the operations that a small job and a task cause on three nodes.
+
+They are the fixed costs in a form that does not vary with the machine. What idle nodes do
+meanwhile is included, and adds a few tenths.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Any
+from unittest.mock import patch
+
+from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.jobpack import PYTHON, build
+from peerdisco.messages import Grouping, JobSpec, StageSpec
+from peerdisco.peers.calls import Calls, OwnCalls
+from peerdisco.peers.links import Links
+from peerdisco.worker.service import Service
+from peerdisco_common.urls import RAW
+from peerdisco_election import Group
+from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, started
+from peerdisco_sim.measure.small_job import NODES, small_pack
+from peerdisco_sim.world.disk import SimDisk
+from peerdisco_sim.world.filesystem import FileSystem
+from peerdisco_sim.world.processes import SimProcesses, WorkerCosts
+from peerdisco_sim.world.store import StoreFile
+from peerdisco_sim.world.world import World
+
+JOBS, TASKS = 10, 1000
+TASK_S = 0.001
+QUIET_S = 0.5
+"""In this time after its end, a job is archived and its files are removed."""
+
+Counts = dict[str, float]
+
+
+def of_small_job() -> Counts:
+    """The operations for a job of two maps and a reduce, until nothing is left of it to do."""
+    names = [f"small@{number}" for number in range(JOBS)]
+    counts = _count({name: small_pack(name) for name in names})
+    return {kind: round(count / JOBS, 1) for kind, count in counts.items()}
+
+
+def of_task() -> Counts:
+    """The operations for each of many tasks that do nothing."""
+    stages = (StageSpec("map", Grouping.SPLIT),)
+    spec = JobSpec("tasks@0", "measured", stages, ((f"{RAW}x",),) * TASKS, 0, PYTHON)
+    counts = _count({spec.name: build(spec, {"map": lambda _entry, _params: ()})})
+    return {kind: round(count / TASKS, 3) for kind, count in counts.items()}
+
+
+def _count(packs: dict[str, bytes]) -> Counter[str]:
+    """Run jobs one after the other."""
+    with World(1) as world:
+        costs = WorkerCosts(start_s=0.0, frame_s=TASK_S, byte_s=0.0, jitter=0.0)
+        cluster, ready = started(world, Plan(nodes=len(NODES), slots=2), Service, costs)
+        machine, node = cluster.node(NODES[0]), ready.nodes[NODES[0]]
+        with _counting() as counts:
+            for name, pack in packs.items():
+                world.run_until_done(machine.spawn(node.coordination.jobs.submit(pack)), JOB_S_MAX)
+                status = world.run_until_done(machine.spawn(follow(node, name)), JOB_S_MAX)
+                assert status.status is JobPhase.READY, status.error
+                world.run_for(QUIET_S)
+    return counts
+
+
+@contextmanager
+def _counting() -> Iterator[Counter[str]]:
+    """Count the calls of the methods that stand for each kind of operation."""
+    counts = Counter[str]()
+    folders: set[tuple[FileSystem, str]] = set()
+
+    def new_folders(files: FileSystem, path: str) -> int:
+        known = len(folders)
+        while posixpath.dirname(path := posixpath.dirname(path)):  # those at the top are old
+            folders.add((files, path))
+        return len(folders) - known
+
+    kinds: dict[str, list[tuple[type, str, Callable[..., int]]]] = {
+        "messages": [(Calls, "call", lambda *_: 2), (Links, "send", _one)],
+        "own_calls": [(OwnCalls, "call", _one)],
+        "raft_entries": [(Group, "propose", _one)],
+        "hand_overs": [(SimDisk, "call", _one), (StoreFile, "begin", _one)],
+        "syncs": [(SimDisk, "duration", lambda _, step, *__: step.startswith("sync"))],
+        "files": [(FileSystem, "create", _one)],
+        "folders": [(FileSystem, "create", new_folders)],
+        "processes": [(SimProcesses, "start_worker", _one)],
+    }
+
+    def counted(kind: str, method: Callable[..., Any], weight: Callable[..., int]) -> Any:
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            counts[kind] += weight(*arguments)
+            return method(*arguments, **keywords)
+
+        return call
+
+    with ExitStack() as patches:
+        for kind, methods in kinds.items():
+            counts[kind] = 0
+            for owner, name, weight in methods:
+                method = counted(kind, getattr(owner, name), weight)
+                patches.enter_context(patch.object(owner, name, method))
+        yield counts
+
+
+def _one(*_: object) -> int:
+    return 1

@@ -1,0 +1,36 @@
+"""The fixed costs, as counts: a change that adds an operation to every job or task shows here."""
+
+import pytest
+
+from peerdisco_sim.measure import operations
+
+SMALL_JOB = {
+    "messages": 44,
+    "own_calls": 10,
+    "raft_entries": 1.2,
+    "hand_overs": 31,
+    "syncs": 26,
+    "files": 5,
+    "folders": 4,
+    "processes": 1,
+}
+TASK = {
+    "messages": 0.35,
+    "own_calls": 0.04,
+    "raft_entries": 0.04,
+    "hand_overs": 0.18,
+    "syncs": 0.15,
+    "files": 0.01,
+    "folders": 0.01,
+    "processes": 0.025,
+}
+
+
+@pytest.mark.parametrize(
+    ("count", "limits"), [(operations.of_small_job, SMALL_JOB), (operations.of_task, TASK)]
+)
+def test_small_work_causes_few_operations(count, limits):
+    counts = count()
+    assert counts.keys() == limits.keys()
+    # The lower limit shows a kind that is no longer counted, or a limit that can be lowered.
+    assert {kind: n for kind, n in counts.items() if not 0.5 < n / limits[kind] <= 1} == {}
