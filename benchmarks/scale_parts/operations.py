@@ -46,7 +46,7 @@ def measure() -> dict[str, object]:
 
 
 def _in_kernel(work: Callable[[], None], units: int) -> dict[str, float | None]:
-    """The events of this process and all its descendants during some work, for each of its units."""
+    """The events of this process and all its descendants during some work, for each unit."""
     counts: dict[str, float | None] = dict.fromkeys(EVENTS.values())
     if shutil.which("perf") is None:
         return counts

@@ -61,9 +61,7 @@ async def each(
 
     The first error is raised as it is, and cancels the rest.
     """
-    if len(items) <= 1:
-        for item in items:
-            await work(item)
+    if not items:
         return
     waiting = iter(items)
 

@@ -36,7 +36,9 @@ from peerdisco_common.background import each
 from peerdisco_common.codec import BadMessage
 
 SHARE_S = 0.05
-"""How long the first tasks of a job wait for its only process before they start another one."""
+"""How long the first tasks of a job wait for its only process before they start another one.
+
+That costs a template too, and so more than twice the first."""
 STARTS_MAX = 3
 """How many processes may exit before they start a task, until the task fails."""
 CLOSE_S = 3.0

@@ -151,15 +151,14 @@ def inner_imports(function: FunctionType) -> Iterator[str]:
 
 
 def _is_own(name: str, module: ModuleType, libraries: tuple[str, ...]) -> bool:
-    is_named = getattr(module, "__name__", "") == name != "__main__"
-    file = getattr(module, "__file__", None) if is_named else None
-    if not is_named or (isinstance(file, str) and file.startswith(libraries)):
-        return False  # nearly all of a program's thousand modules end here
     top = name.partition(".")[0]
-    if top in OURS or top in _provided.get():
+    if name == "__main__" or top in OURS or getattr(module, "__name__", "") != name:
         return False
-    if isinstance(file, str):
-        return not _is_installed(file, libraries)
+    if top in _provided.get():
+        return False
+    file = getattr(module, "__file__", None)
+    if isinstance(file, str):  # nearly all of a program's thousand modules pass the first test
+        return not (file.startswith(libraries) or _is_installed(file, libraries))
     places = list(getattr(module, "__path__", ()))  # a package without __init__.py has folders only
     return bool(places) and not any(_is_installed(place, libraries) for place in places)
 
