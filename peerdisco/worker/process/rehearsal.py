@@ -14,6 +14,7 @@ from typing import BinaryIO
 
 from peerdisco import jobpack
 from peerdisco.messages import WIRE, Assignment, Finished, Grouping, Input, JobSpec, StageSpec
+from peerdisco.program.per_process import Objects
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.loading import MAP, REDUCE, FunctionCache
 from peerdisco.worker.messages import (
@@ -51,7 +52,7 @@ def rehearse() -> None:
         _run(service, 1, LocalInput("", InputKind.RECORDS, data=data, size=len(data)))
         process_settings()
     RUNNING.enter(None)
-    RUNNING.stopwatch = None
+    RUNNING.stopwatch = Objects.current = None
 
 
 def _run(service: Service, stage: int, given: LocalInput) -> None:
