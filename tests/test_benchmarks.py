@@ -44,6 +44,7 @@ PATIENCE_S = 280
         ),
         pytest.param("soak", "", ("purged", "memory_mb"), marks=pytest.mark.slow),
         ("large", "--only cost", ("job_cpu_ms_1",)),
+        ("scale", "--only fixed_costs", ()),
         ("record_loop", "--megabytes 1 --rounds 1", ()),
         (
             "jobs",

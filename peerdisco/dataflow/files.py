@@ -6,7 +6,8 @@ tests on a dictionary.
 
 from __future__ import annotations
 
-from typing import BinaryIO, Protocol
+import io
+from typing import Any, BinaryIO, Protocol
 
 
 class Files(Protocol):
@@ -23,3 +24,33 @@ class Files(Protocol):
 
     def remove(self, path: str) -> None:
         """Delete a file; a missing one is no error."""
+
+
+class SpooledFile(io.BufferedIOBase):
+    """A new file that is only created once it is longer than `bytes_max`.
+
+    Attributes:
+        data: What was written, as long as there is no file.
+    """
+
+    def __init__(self, files: Files, path: str, bytes_max: int) -> None:
+        self._files = files
+        self._path = path
+        self._bytes_max = bytes_max
+        self._file: BinaryIO | None = None
+        self.data = bytearray()
+
+    def write(self, data: Any, /) -> int:
+        if self._file is None:
+            if len(self.data) + len(data) <= self._bytes_max:
+                self.data.extend(data)
+                return len(data)
+            self._file = self._files.open_write(self._path)
+            self._file.write(self.data)
+            self.data = bytearray()
+        return self._file.write(data)
+
+    def close(self) -> None:
+        super().close()
+        if self._file is not None:
+            self._file.close()

@@ -17,7 +17,7 @@ from typing import BinaryIO, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.files import Files, SpooledFile
 from peerdisco.dataflow.record_stream import MAGIC, Batch, BatchEncoder, Framed, end_mark
 from peerdisco.spec.limits import check_label, check_outputs
 from peerdisco.spec.output_index import DATA, Checksum
@@ -157,23 +157,14 @@ class SegmentWriter:
             extent = _Extent(whole.spill, whole.offset, size, records)
         extents.append(extent)
 
-    def _write(self, label: int, pieces: Iterator[tuple[bytes, int]]) -> Segment:
+    def _write(self, label: int, pieces: Iterable[tuple[bytes, int]]) -> Segment:
         path, size, total = f"{self._directory}/{label}", 0, 0
-        first: list[bytes] = []
-        for data, records in pieces:
-            first.append(data)
-            size, total = size + len(data), total + records
-            if size > self._inline_bytes_left:
-                break
-        else:
-            self._inline_bytes_left -= size
-            return Segment(label, path, size, total, data=b"".join(first))
-        with self._files.open_write(path) as file:
-            file.writelines(first)
+        with SpooledFile(self._files, path, self._inline_bytes_left) as file:
             for data, records in pieces:
                 file.write(data)
                 size, total = size + len(data), total + records
-        return Segment(label, path, size, total)
+        self._inline_bytes_left -= len(file.data)
+        return Segment(label, path, size, total, data=bytes(file.data))
 
     def _stream(
         self, label: int, batches: Mapping[int, Iterable[Batch | Framed]]

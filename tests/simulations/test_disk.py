@@ -43,8 +43,12 @@ async def use(disk):
     await disk.remove("blobs/aa/x")
     await disk.remove("blobs/aa/x")
     assert b"onetwothree" == await disk.read("linked/x")
+    await disk.save("saved/x", b"longer")
+    await disk.save("saved/x", b"short")
+    assert b"short" == await disk.read("saved/x")
     await disk.remove_tree("blobs")
-    await disk.remove_tree("blobs")
+    await disk.remove_tree("blobs", "saved")
+    assert [] == await disk.list("saved")
     outcome.append(await disk.list("blobs"))
     for attempt in (disk.read("no"), disk.rename("no", "yes"), disk.read("config")):
         try:

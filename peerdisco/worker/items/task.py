@@ -11,9 +11,9 @@ import math
 import pickle
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import chain, islice
-from typing import Any, NamedTuple
+from typing import Any, BinaryIO, NamedTuple, cast
 
-from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.files import Files, SpooledFile
 from peerdisco.dataflow.segments import Segment
 from peerdisco.functions import task as current
 from peerdisco.items.blocks import Entry
@@ -117,8 +117,8 @@ class ItemsTask(Task):
                 raise
             self._has_failed = getattr(type(self._function), "is_failed_outcome", None)
             before = self._files_here()
-            with self._files.open_write(path) as file:
-                results = ResultWriter(file, batch.first, current.Task.counts)
+            with SpooledFile(self._files, path, self._request.inline_bytes_max) as file:
+                results = ResultWriter(cast("BinaryIO", file), batch.first, current.Task.counts)
                 yield from self._work(entries, results)
                 if left := self._files_here() - before:
                     loader.has_left_files = True
@@ -126,7 +126,8 @@ class ItemsTask(Task):
                 if loader.warning:
                     self.entries.warnings[loader.warning], loader.warning = None, ""
                 self.failed_items = results.failed()
-                return [Segment(0, path, results.finish(), self._done)]
+                size = results.finish()
+            return [Segment(0, path, size, self._done, data=bytes(file.data))]
         finally:
             self._function = None
             loader.end()

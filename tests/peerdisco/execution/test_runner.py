@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import random
 from collections import Counter
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -70,6 +72,20 @@ async def test_a_result_that_fits_into_the_log_is_left_to_the_coordinator(world,
     for data in outcome.logged_results:
         await world.add(data)
     assert sorted(await world.results(outcome)) == [("a", 1), ("b", 1)]
+
+
+@pytest.mark.parametrize(("size", "files"), [(10, 0), (20_000, 1), (70_000, 4)])
+async def test_results_are_whole_whether_or_not_they_need_files(world, size, files):
+    """Those of a task get none while they have less than 64 KiB together."""
+    node = await world.start("one")
+    records = [(label, random.Random(label).randbytes(size)) for label in range(4)]
+    pack = await world.pack({"map": lambda *_: records, "partition": lambda key, *_: key})
+    task = world.assignment(pack, "map", [Input(("raw://",))], partitions=4, final=True)
+    with patch.object(node.disk.files, "create", wraps=node.disk.files.create) as create:
+        outcome = await node.runner.run(task)
+    assert await world.results(outcome) == records
+    assert sum(one.args[0].startswith("segments/") for one in create.call_args_list) == files
+    await until(lambda: not any(path.startswith("segments/") for path in files_of(node)))
 
 
 @pytest.mark.parametrize("streams", [(), (plain_output_stream,)])
