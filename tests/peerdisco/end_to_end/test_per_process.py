@@ -321,6 +321,33 @@ def test_isolated_tasks_each_build_their_own(cluster, log, runner):
     assert [1] * 8 == [calls for calls, _ in result(job)]
 
 
+TASKS_HERE = []
+
+
+def counted_here(entry, params):
+    time.sleep(0.06)  # longer than the tasks that share a process anyway
+    TASKS_HERE.append(Path("note").read_text())
+    params.seen.append(entry)
+    yield len(TASKS_HERE), (len(params.seen), os.getpid())
+
+
+def counted_later(records, params):
+    yield from records
+    yield from counted_here("", params)
+
+
+def test_a_persistent_job_keeps_its_process_for_all_stages_and_for_no_other_job(one, until):
+    options = {"input": INPUTS[:3], "map": counted_here, "reduce": counted_later}
+    options |= {"params": Params(seen=[]), "required_files": {"note": b"here"}}
+    for is_on, counts in ((True, [1, 2, 3, 4]), (False, [1, 1, 1, 1]), (True, [1, 2, 3, 4])):
+        records = sorted(result(Job("persistent", one).run(**options, persistent=is_on)))
+        assert [(count, 1) for count in counts] == [(count, seen) for count, (seen, _) in records]
+    until(lambda: not is_alive(records[0][1][1]), "the process ends with the job")
+    assert 4 == len(result(Job().run(**options, persistent=True, runner="inline")))
+    with pytest.raises(peerdisco.BadJob, match="both isolated and persistent"):
+        Job("both", one).run(**options, persistent=True, isolated=True)
+
+
 def test_a_job_that_looks_up_subclasses_keeps_its_processes_too(cluster, log):
     class Plugin:
         pass
