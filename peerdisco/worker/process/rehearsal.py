@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from peerdisco import jobpack
+from peerdisco.items.parcels import Trailer
 from peerdisco.messages import WIRE, Assignment, Finished, Grouping, Input, JobSpec, StageSpec
 from peerdisco.program.per_process import Objects
 from peerdisco.spec.running_task import RUNNING
@@ -29,6 +30,7 @@ from peerdisco.worker.process.settings import process_settings
 from peerdisco.worker.process.usage import usage
 from peerdisco.worker.program.definitions import Definitions
 from peerdisco.worker.service import Service
+from peerdisco_common.codec import decode
 
 ROUNDS = 10
 """Python specialises a function after eight calls at most."""
@@ -51,6 +53,7 @@ def rehearse() -> None:
         data = files.contents[f"{MAP}/data"]
         _run(service, 1, LocalInput("", InputKind.RECORDS, data=data, size=len(data)))
         process_settings()
+    decode(encode(Trailer()), Trailer)  # as each process does for the function of a `map`
     RUNNING.enter(None)
     RUNNING.stopwatch = Objects.current = None
 
