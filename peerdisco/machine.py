@@ -370,7 +370,7 @@ class TransportSecurity(Protocol):
 
 
 class Movers(Protocol):
-    """Copy and hash large ranges of files, also of other nodes, away from the event loop.
+    """Carry and hash the bytes of files, nodes, clients and web servers, away from the event loop.
 
     A mover decides nothing, and may stop anywhere: it has died or hangs, a file is gone or damaged,
     a node is silent. That is logged and not raised. The caller does the rest in the way that it has

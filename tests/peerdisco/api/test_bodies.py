@@ -105,6 +105,7 @@ def test_a_mover_carries_a_blob_both_ways_and_nothing_behind_it(node, mover, dat
             assert data[start:stop] == kept.getresponse().read()
 
 
+@pytest.mark.slow
 def test_a_mover_sends_a_temporary_result_and_the_daemon_what_it_leaves(node, mover):
     job = Job("kept", peer=node.address).run(
         input=["raw://1"],
@@ -159,7 +160,7 @@ def test_a_short_body_is_no_blob_until_it_is_resumed(node, data):
         check_stored(node, client, data)
 
 
-@pytest.mark.parametrize("fault", ["kill", "suspend"])
+@pytest.mark.parametrize("fault", ["kill", pytest.param("suspend", marks=pytest.mark.slow)])
 def test_a_client_resumes_an_upload_whose_mover_is_lost(node, mover, data, fault):
     before, faults = written(mover), [getattr(mover, fault)]
 
