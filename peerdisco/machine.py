@@ -430,6 +430,9 @@ class Movers(Protocol):
     def serve(self, peer: str, descriptor: int) -> None:
         """Take a copy of the socket on which a peer's mover has called. Raises OSError."""
 
+    def relay(self, client: int, daemon: int) -> None:
+        """Take copies of two sockets; accept TLS on the first, and join them. Raises OSError."""
+
 
 class NoMovers:
     """The `Movers` of a node whose event loop does everything."""
@@ -475,6 +478,10 @@ class NoMovers:
 
     def serve(self, peer: str, descriptor: int) -> None:
         del peer, descriptor
+        raise OSError("this node has no mover processes")
+
+    def relay(self, client: int, daemon: int) -> None:
+        del client, daemon
         raise OSError("this node has no mover processes")
 
 

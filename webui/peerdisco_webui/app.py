@@ -25,7 +25,13 @@ from peerdisco_common.rest.errors import (
 )
 from peerdisco_webui.disco_errors import disco_error_response
 from peerdisco_webui.elsewhere import MemberOrigins
-from peerdisco_webui.http.listener import UNAUTHENTICATED, UnauthenticatedConnections, listening
+from peerdisco_webui.http.listener import (
+    RELAYED,
+    UNAUTHENTICATED,
+    RelayedConnections,
+    UnauthenticatedConnections,
+    listening,
+)
 from peerdisco_webui.http.routes import Handler, Route
 from peerdisco_webui.http.security import (
     GRANTED,
@@ -97,6 +103,7 @@ def make_app(
     app[GUARD] = guard
     app[ROUTES] = table
     app[UNAUTHENTICATED] = UnauthenticatedConnections()
+    app[RELAYED] = RelayedConnections()
     app.cleanup_ctx.append(app[UNAUTHENTICATED].serve)
     app.cleanup_ctx.append(pages.newest.serve)
     app.cleanup_ctx.extend(services)
@@ -142,6 +149,7 @@ async def serving(
         auto_decompress=False,  # aiohttp would decompress before authorization
     )
     await runner.setup()
+    app[RELAYED].runner = runner
     try:
         async with listening(runner, app[UNAUTHENTICATED], host, port, context) as bound:
             yield bound

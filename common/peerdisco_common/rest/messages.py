@@ -21,6 +21,9 @@ OPERATION_HEADER = "X-Peerdisco-Operation"
 """`<session>/<number>` of a change of a tag, so that a retry is not applied twice."""
 UPLOAD_HEADER = "X-Peerdisco-Upload"
 """The client's id for an upload, with which it resumes after a broken connection."""
+RELAY_HEADER = "X-Peerdisco-Relay"
+"""Says that the client begins TLS anew after a 101; see `peerdisco/api/storage/relays.py`."""
+RELAY_PATH = "/api/v1/relay"
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):

@@ -14,6 +14,7 @@ from urllib.parse import quote
 from aiohttp import hdrs, web
 
 from peerdisco.api.storage.blobs import flush
+from peerdisco.api.storage.relays import offers_relay, relay_if_large
 from peerdisco.coordination import JobUnreachable
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.coordination.state.kept_outputs import output_urls
@@ -137,12 +138,17 @@ class OutputsApi:
     ) -> int:
         """Have a mover send as much of a large segment as it can; return how much that was."""
         client, movers = request.transport, self._peers.movers
-        if request.method != hdrs.METH_GET or client is None or not movers.takes(client):
+        if request.method != hdrs.METH_GET or client is None:
+            return 0
+        if not (movers.takes(client) or offers_relay(request)):
             return 0
         node, path = split_segment_url(url)
         file, offset, size = await place_of(self._peers, node, path) or ("", 0, 0)
         start, stop = wanted or (0, size)
         if stop > size or stop - start < movers.bytes_min:
+            return 0
+        await relay_if_large(request, movers, stop - start)
+        if not movers.takes(client):
             return 0
         await _begin(request, response, wanted, size)
         await flush(request, client)

@@ -20,6 +20,7 @@ from aiohttp import hdrs, web
 from peerdisco.api.failures import translated
 from peerdisco.api.storage.bodies import body_of
 from peerdisco.api.storage.packs import has_pack
+from peerdisco.api.storage.relays import relay_if_large
 from peerdisco.api.storage.uploads import Uploads
 from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
@@ -29,7 +30,7 @@ from peerdisco_common.rest import messages
 from peerdisco_common.rest.errors import ApiError, BadRequest, NotFound, RangeNotSatisfiable
 from peerdisco_common.rest.exports import TagCopies
 from peerdisco_common.rest.file_names import printable_name
-from peerdisco_common.rest.messages import UPLOAD_HEADER, BlobView, UploadView
+from peerdisco_common.rest.messages import RELAY_PATH, UPLOAD_HEADER, BlobView, UploadView
 from peerdisco_dht import TAG_OWNER, Durability, Storage
 from peerdisco_dht.blobs.identity import CHUNK_BYTES
 from peerdisco_dht.blobs.moving import Piece
@@ -72,6 +73,7 @@ class BlobsApi:
         return (
             Route("POST", "/api/v1/blobs", self._put, Access.WRITE),
             Route("GET", "/api/v1/blobs/{id}", self._get, Access.READ),
+            Route("GET", RELAY_PATH, self._relay, Access.WRITE),
             Route("POST", upload, self._interrupt, Access.WRITE),
             Route("PUT", upload, self._resume, Access.WRITE),
         )
@@ -109,6 +111,11 @@ class BlobsApi:
             async with self.body(request) as body:
                 return json_response(await put(body), status=201)
         return json_response(await self.uploads.begin(name, request, put), status=201)
+
+    async def _relay(self, request: web.Request) -> web.Response:
+        """For peerdisco's clients, before a large upload: let a mover do the connection's TLS."""
+        await relay_if_large(request, self._movers)
+        return web.Response(status=204)
 
     async def _interrupt(self, request: web.Request) -> web.Response:
         """Tell a client that lost its connection how many bytes of its upload have arrived."""
@@ -161,6 +168,7 @@ class BlobsApi:
             response.headers[hdrs.CONTENT_RANGE] = f"bytes {start}-{stop - 1}/{blob.size}"
         if request.method == hdrs.METH_HEAD or start == stop:
             return response
+        await relay_if_large(request, self._movers, stop - start)
         try:
             await self._send_range(request, response, blob.id, start, stop)
         except Exception as error:

@@ -11,6 +11,7 @@ import contextlib
 import http.client
 import io
 import math
+import socket
 import ssl
 import threading
 import time
@@ -31,8 +32,11 @@ from peerdisco.host.local_tokens import token_for
 from peerdisco.security.names import ANY_NODE
 from peerdisco.security.names import fingerprint as fingerprint_of
 from peerdisco_common.addresses import Address, format_address, is_loopback
+from peerdisco_common.rest.messages import RELAY_HEADER, RELAY_PATH
 
 CONNECT_TIMEOUT_S = 3.0
+RELAY_TIMEOUT_S = 10.0
+"""For the handshake with a mover, which may have to start first."""
 CHECK_INTERVAL_S = 2.0
 """Interval between successful health checks while the call still waits."""
 SEND_BLOCK_BYTES = 1 << 20
@@ -58,6 +62,7 @@ class NodeRequest:
         streamed: Whether the caller reads the response's body. Otherwise it is read at once, and a
             truncated body counts as a failure of the node.
         fresh: Whether it needs a new connection, since a pooled one may be dead.
+        is_bulk: Whether its body is worth a mover.
         total_timeout_s: Limits all attempts together; it can only shorten the session's retries.
     """
 
@@ -70,6 +75,7 @@ class NodeRequest:
     streamed: bool = False
     fresh: bool = False
     total_timeout_s: float = math.inf
+    is_bulk: bool = False
 
 
 class Connection(http.client.HTTPConnection):
@@ -83,6 +89,8 @@ class Connection(http.client.HTTPConnection):
         self._context = context
         self._is_local = False
         self._local_token = ""
+        self._offers_relay = False
+        """Whether the node may pass the connection to a mover; see `api/storage/relays.py`."""
 
     def connect(self) -> None:
         """Open the socket. Certificates name nodes, not hosts, so the host does not matter."""
@@ -94,9 +102,14 @@ class Connection(http.client.HTTPConnection):
             self._local_token = token_for(node) if self._is_local else ""
             self.sock = WatchedSocket(sock.family, sock.type, sock.proto, sock.detach())
         else:
-            name = ANY_NODE if self._context.check_hostname else None
-            self._context.sslsocket_class = WatchedTlsSocket
-            self.sock = self._context.wrap_socket(self.sock, server_hostname=name)
+            self._begin_tls(self.sock)
+            self._offers_relay = self._context.check_hostname
+
+    def _begin_tls(self, plain: socket.socket) -> None:
+        assert self._context is not None
+        name = ANY_NODE if self._context.check_hostname else None
+        self._context.sslsocket_class = WatchedTlsSocket
+        self.sock = self._context.wrap_socket(plain, server_hostname=name)
 
     def exchange(
         self,
@@ -119,14 +132,30 @@ class Connection(http.client.HTTPConnection):
         sock.watch(timeout_s, check)
         headers = self._with_token(headers)
         if isinstance(body, bytes):
-            response = self._exchange_bytes(method, path, body, headers)
+            offer = {RELAY_HEADER: "1"} if self._offers_relay and method == "GET" else {}
+            response = self._exchange_bytes(method, path, body, {**headers, **offer})
         else:
             with body() as content:
                 response = self._exchange_file(method, path, content, headers)
         if sock.at_eof:  # `http.client` takes a truncated head for a complete one
             response.close()
             raise http.client.RemoteDisconnected("closed the connection without a response")
+        if response.status == http.client.SWITCHING_PROTOCOLS and self._offers_relay:
+            response.close()
+            self._offers_relay = False
+            plain = socket.socket(fileno=sock.detach())
+            plain.settimeout(RELAY_TIMEOUT_S)
+            self._begin_tls(plain)
+            return self.exchange(method, path, body, headers, timeout_s, check)
         return response
+
+    def ask_for_relay(self, headers: Mapping[str, str], timeout_s: float, check: Check) -> None:
+        """Before a large upload, let a mover do the TLS, if the node can. Raises as `exchange`."""
+        if self._context is not None and (self.sock is None or self._offers_relay):
+            response = self.exchange("GET", RELAY_PATH, b"", headers, timeout_s, check)
+            response.read()
+            if response.will_close:
+                self.close()
 
     def reset(self) -> None:
         """Drop the last request's timeout and health check, which refers to the session."""

@@ -309,14 +309,17 @@ class Session:
 
     def _exchange(self, connection: Connection, request: NodeRequest) -> HTTPResponse:
         """Send a request and check that our cluster responded; close the connection on failure."""
+        check = functools.partial(self._check, connection.address)
         try:
+            if request.is_bulk:
+                connection.ask_for_relay(self._authorization(), request.timeout_s, check)
             response = connection.exchange(
                 request.method,
                 request.path,
                 request.body,
                 request.headers,
                 request.timeout_s,
-                functools.partial(self._check, connection.address),
+                check,
             )
             self._check_cluster(response)
             if not request.streamed or response.status >= 400:

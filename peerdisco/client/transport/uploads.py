@@ -58,7 +58,7 @@ def send(attempt: Attempt, request: NodeRequest) -> tuple[Connection, HTTPRespon
             return attempt(replace(request, body=small))
         name = secrets.token_hex(16)
         headers = {**request.headers, UPLOAD_HEADER: name}
-        put = replace(request, body=body_from(0), headers=headers, fresh=True)
+        put = replace(request, body=body_from(0), headers=headers, fresh=True, is_bulk=True)
         upload = replace(request, path=f"/api/v1/uploads/{name}", fresh=True)
         started = time.monotonic()
         reached = resumes = 0
@@ -90,7 +90,7 @@ def send(attempt: Attempt, request: NodeRequest) -> tuple[Connection, HTTPRespon
             resumes = 0 if size > reached or size == total else resumes + 1
             reached = size
             path = f"{upload.path}?offset={size}"
-            put = replace(upload, method="PUT", path=path, body=body_from(size))
+            put = replace(upload, method="PUT", path=path, body=body_from(size), is_bulk=True)
 
 
 def _received_bytes(attempt: Attempt, upload: NodeRequest, wait_s: float) -> int | None:

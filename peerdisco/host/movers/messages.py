@@ -24,6 +24,8 @@ LEND = b"l"
 """As `ORDER`, with a client's connection after the order's socket."""
 SERVE = b"s"
 """Comes with a connection from another node's mover, and is sent back when that has ended."""
+RELAY = b"r"
+"""Comes with a client's connection and a plain one to the daemon; `SERVE` is sent back."""
 PING = b"p"
 """Is sent back at once."""
 

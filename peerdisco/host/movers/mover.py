@@ -1,6 +1,6 @@
 """A mover process: `python -m peerdisco.host.movers.mover DESCRIPTOR`.
 
-It has a thread for each order of its daemon and for each connection from another node. It decides
+It has a thread for each order of its daemon and for each connection that it serves. It decides
 nothing, creates no file and syncs none, and exits when the daemon's socket closes. If the system
 refuses it something, its exit status is that error's number.
 """
@@ -27,6 +27,7 @@ from peerdisco.host.movers.connections import IDLE_S, Connections, fill, receive
 from peerdisco.host.movers.messages import (
     LEND,
     PING,
+    RELAY,
     SERVE,
     Copy,
     Fetch,
@@ -37,6 +38,7 @@ from peerdisco.host.movers.messages import (
     Setup,
     framed,
 )
+from peerdisco.host.movers.relay import relay
 from peerdisco.host.tls_contexts import peer_context
 from peerdisco.spec.disk_space import check_space
 from peerdisco.spec.moves import PIECE_BYTES, FileRange, check_served
@@ -65,6 +67,7 @@ class Mover:
         keys = setup.authority, setup.chain, self._root
         self._server = peer_context(ssl.PROTOCOL_TLS_SERVER, *keys)
         self._server.verify_mode = ssl.CERT_REQUIRED
+        self._for_clients = peer_context(ssl.PROTOCOL_TLS_SERVER, *keys)
         client = peer_context(ssl.PROTOCOL_TLS_CLIENT, *keys)
         self._connections = Connections(client, setup.timeout_s)
 
@@ -78,7 +81,8 @@ class Mover:
                 self._daemon.sendall(PING)
                 self._connections.close_idle()
             else:
-                work = self._serve if kind == SERVE else partial(self._carry_out, kind)
+                works: dict[bytes, Callable[..., None]] = {SERVE: self._serve, RELAY: self._relay}
+                work = works.get(kind, partial(self._carry_out, kind))
                 threading.Thread(target=work, args=descriptors, daemon=True).start()
 
     def _serve(self, descriptor: int) -> None:
@@ -88,6 +92,18 @@ class Mover:
             with self._server.wrap_socket(plain, server_side=True) as peer:
                 while True:
                     self._send(peer, receive(peer, tuple[FileRange, ...]))
+        with suppress(ConnectionError):
+            self._daemon.sendall(SERVE)
+
+    def _relay(self, client: int, daemon: int) -> None:
+        with (
+            suppress(OSError),
+            socket.socket(fileno=client) as outer,
+            socket.socket(fileno=daemon) as inner,
+        ):
+            outer.settimeout(IDLE_S)
+            with self._for_clients.wrap_socket(outer, server_side=True) as secure:
+                relay(secure, inner)
         with suppress(ConnectionError):
             self._daemon.sendall(SERVE)
 

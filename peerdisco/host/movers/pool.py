@@ -21,6 +21,7 @@ from peerdisco.host.movers.messages import (
     LENGTH,
     ORDER,
     PING,
+    RELAY,
     SERVE,
     Copy,
     Fetch,
@@ -81,7 +82,7 @@ class HostMovers:
                 self._spawn = None
 
     def takes(self, client: asyncio.Transport) -> bool:
-        return client.get_extra_info("sslcontext") is None and not client.get_write_buffer_size()
+        return client.get_extra_info("ssl_object") is None and not client.get_write_buffer_size()
 
     async def copy(
         self,
@@ -135,6 +136,9 @@ class HostMovers:
 
     def serve(self, peer: str, descriptor: int) -> None:
         self._choose(SERVE, peer).send(SERVE, [descriptor])
+
+    def relay(self, client: int, daemon: int) -> None:
+        self._choose(SERVE, self._peers.me).send(RELAY, [client, daemon])
 
     async def _order(
         self,
@@ -265,7 +269,7 @@ class _Process:
     def send(self, kind: bytes, descriptors: Sequence[int]) -> None:
         """Hand over an order or a connection. Raises OSError, also if hundreds are waiting."""
         socket.send_fds(self._ours, [kind], descriptors)
-        self.load[SERVE if kind == SERVE else ORDER] += 1
+        self.load[SERVE if kind in (SERVE, RELAY) else ORDER] += 1
         self._used_at = self._loop.time()
 
     async def order(

@@ -15,10 +15,17 @@ from urllib.parse import quote
 import psutil
 import pytest
 from blake3 import blake3
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from peerdisco import DDFS, Job
+from peerdisco.client import Cluster
+from peerdisco.client.target import parse_target
+from peerdisco.client.transport.session import Session
 from peerdisco.host.movers import pool
+from peerdisco.security.certificates import authority_certificate
+from peerdisco.security.names import fingerprint
 from peerdisco_dht.blobs.blob_store import file_path
+from peerdisco_webui import Access, by_token
 from tests.whole_node import WholeNode
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="counts what processes write")
@@ -189,3 +196,47 @@ def test_a_download_that_fails_is_short_and_never_wrong(node, mover, data, fault
     with pytest.raises(http.client.IncompleteRead) as short:
         response.read()
     assert data.startswith(begun + short.value.partial)
+
+
+@pytest.fixture
+def secure(node, monkeypatch):
+    """The client string of a port that requires TLS and a token."""
+    authority = authority_certificate(node.node.identity.secret)
+    monkeypatch.setattr(
+        node.node.api.cluster, "authority_pem", authority.public_bytes(Encoding.PEM)
+    )
+    context = node.node._security.browser_context(["127.0.0.1"])
+    policy = by_token(lambda token: Access.ADMIN if token == "good" else Access.PUBLIC)
+    with node.serving(node.app(authorize=policy), context=context) as address:
+        yield f"pdc1.{fingerprint(authority.public_bytes(Encoding.DER))}.good@{address}"
+
+
+def test_a_mover_does_the_tls_of_large_bodies_and_each_request_needs_its_token(secure, mover, data):
+    before = written(mover)
+    with closing(Session(parse_target(secure))) as session:
+        assert id_of(data) == Cluster(session).put_blob(data).id
+        assert written(mover) - before > len(data) - 3 * MIB
+        with Cluster(session).open_blob(id_of(data)) as file:
+            assert data == file.read()
+        assert written(mover) - before > 3 * len(data) - 6 * MIB  # to the daemon's end, and on
+        relayed = session._idle[-1]
+        assert 401 == relayed.exchange("GET", "/api/v1/members", b"", {}, 5).status
+    until(lambda: mover.num_threads() == 1)
+
+
+@pytest.mark.slow
+def test_a_client_goes_on_when_the_mover_of_its_tls_dies(node, secure, mover, data):
+    class Fatal(io.BytesIO):
+        def read(self, size=-1):
+            if self.tell() > len(data) // 2 and mover.is_running():
+                mover.kill()
+            return super().read(size)
+
+    with closing(Session(parse_target(secure))) as session:
+        cluster = Cluster(session)
+        assert id_of(data) == cluster.put_blob(lambda: Fatal(data)).id
+        until(lambda: node.do(node.node.peers.movers.hash, [("/dev/zero", 0, 1)]))
+        with cluster.open_blob(id_of(data)) as file:
+            first = file.read(2 * MIB)
+            psutil.Process(*node.node.peers.movers._pids).kill()
+            assert data == first + file.read()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import logging
+import socket
 import ssl
 import traceback
 from collections.abc import AsyncIterator, Coroutine
@@ -85,6 +86,26 @@ class UnauthenticatedConnections:
 UNAUTHENTICATED = web.AppKey("unauthenticated", UnauthenticatedConnections)
 
 
+class RelayedConnections:
+    """Serves plain connections from a process that does the TLS of clients."""
+
+    def __init__(self) -> None:
+        self.runner: web.AppRunner | None = None
+        """Is set while the application serves."""
+
+    async def serve(self, plain: socket.socket, client: asyncio.BaseTransport) -> None:
+        """Serve a socket; its requests have the addresses and the scheme of the client's own."""
+        assert self.runner is not None
+        known = {
+            name: client.get_extra_info(name) for name in ("peername", "sockname", "sslcontext")
+        }
+        acceptor = _Acceptor(self.runner, self.runner.app[UNAUTHENTICATED], None, known)
+        await asyncio.get_running_loop().connect_accepted_socket(lambda: acceptor, plain)
+
+
+RELAYED = web.AppKey("relayed", RelayedConnections)
+
+
 def _ends(transport: asyncio.BaseTransport) -> object:
     """Return a connection's two addresses, which identify it before and after the TLS handshake."""
     return transport.get_extra_info("peername"), transport.get_extra_info("sockname")
@@ -144,7 +165,9 @@ class _Acceptor(asyncio.Protocol):
         runner: web.AppRunner,
         unauthenticated: UnauthenticatedConnections,
         context: ssl.SSLContext | None,
+        extra_info: dict[str, object] | None = None,
     ) -> None:
+        self._extra_info = extra_info
         self._runner = runner
         self._unauthenticated = unauthenticated
         self._context = context
@@ -152,6 +175,8 @@ class _Acceptor(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         plain = cast("asyncio.Transport", transport)
+        if self._extra_info:  # asyncio takes it only for transports that are not its own
+            plain._extra.update(self._extra_info)  # type: ignore[attr-defined]  # noqa: SLF001
         self._unauthenticated.add(plain)
         if self._context is None:
             self._hand_over(plain)
