@@ -162,7 +162,7 @@ async def fetch_http(
     async with _response(url, _first_headers(validator, in_ranges=False), config) as response:
         if movers is not None and (size := _size_in_ranges(response)) >= MOVED_COPY_BYTES_MIN:
             _check(validator_of_headers(response.headers.get), validator)
-            await _copy_with_mover(response, size, file, movers)
+            await _copy_with_mover(url, response, size, file, config, movers)
         else:
             await _copy(response, file, validator)
         if note is not None:
@@ -291,10 +291,21 @@ def _size_in_ranges(response: aiohttp.ClientResponse) -> int:
 
 
 async def _copy_with_mover(
-    response: aiohttp.ClientResponse, size: int, file: SpoolFile, movers: Movers
+    url: str,
+    response: aiohttp.ClientResponse,
+    size: int,
+    file: SpoolFile,
+    config: ExecutionConfig,
+    movers: Movers,
 ) -> None:
-    """The first response waits, and gives what the mover leaves: its URL may work only once."""
-    await file.move(_Direct(movers, response, size).move, 0, size)
+    """The first response waits, and gives whatever is left: its URL may work only once."""
+    validator = validator_of_headers(response.headers.get)
+    document = Document(url, size, validator, _Direct(movers, response, size).move)
+    await file.move(document.move, 0, size)
+    if 0 < file.size < size:  # by now the server may have dropped the response that nobody reads
+        with suppress(BadResponse, OtherVersion, ConnectionError):
+            async with aclosing(document.pieces(config, file.size, size - file.size)) as rest:
+                await file.write_all(rest)
     if (unwanted := file.size) < size:
         async for piece in response.content.iter_chunked(PIECE_BYTES):
             if len(piece) > unwanted:

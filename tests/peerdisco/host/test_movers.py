@@ -195,7 +195,33 @@ async def test_a_web_document_is_right_whatever_the_movers_request_gets(start, f
     assert data == await node.disk.read(whole.path)
     moved = {"": 2 * MIB, "short": MIB + 9}.get(fault, 0)
     assert data[7:][:moved] == await node.disk.read(window.path)
-    assert asked == [("/d?sig=%2F", "Basic bWU6cGFzcw==")] * 4
+    assert asked == [("/d?sig=%2F", "Basic bWU6cGFzcw==")] * (5 if fault == "short" else 4)
+
+
+async def test_a_copy_goes_on_after_its_mover_although_the_first_response_was_dropped(
+    start, monkeypatch
+):
+    monkeypatch.setattr(http, "MOVED_COPY_BYTES_MIN", MIB)
+    node, data = await start(), FILES[BLOB]
+
+    async def document(request):
+        begin = request.http_range.start or 0
+        response = web.StreamResponse(headers={"ETag": '"1"', "Accept-Ranges": "bytes"})
+        response.content_length = len(data) - begin
+        if "Range" in request.headers:
+            response.set_status(206)
+            response.headers["Content-Range"] = f"bytes {begin}-{len(data) - 1}/{len(data)}"
+        await response.prepare(request)
+        await response.write(data[begin:] if begin else data[: MIB + 9])
+        response.force_close()
+        return response
+
+    app, spool = web.Application(), Spool(node.disk, "spool", 1 << 30)
+    app.add_routes([web.get("/", document)])
+    async with TestServer(app) as server, spool.creating("whole") as whole:
+        url = str(server.make_url("/"))
+        await http.fetch_http(url, whole, ExecutionConfig(), movers=node.movers)
+    assert data == await node.disk.read(whole.path)
 
 
 async def test_a_mover_merges_what_its_daemon_would(start):
