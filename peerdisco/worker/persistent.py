@@ -45,5 +45,10 @@ class Persistent:
             task.job, None if spans_stages else task.stage, functions, request.work_directory
         )
 
+    @property
+    def keeps_seeds(self) -> bool:
+        """Whether the next task goes on with the random numbers: a constructor may have seeded."""
+        return not self.functions.options.persistent or bool(self.functions.objects)
+
     def serves(self, job: str, stage: int) -> bool:
         return job == self.job and self.stage in (stage, None)

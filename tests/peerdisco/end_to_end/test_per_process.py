@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import signal
 import subprocess
 import threading
@@ -346,6 +347,17 @@ def test_a_persistent_job_keeps_its_process_for_all_stages_and_for_no_other_job(
     assert 4 == len(result(Job().run(**options, persistent=True, runner="inline")))
     with pytest.raises(peerdisco.BadJob, match="both isolated and persistent"):
         Job("both", one).run(**options, persistent=True, isolated=True)
+
+
+def test_the_seed_of_one_task_does_not_reach_the_next_in_a_persistent_job(one):
+    def drawn(entry, params):
+        yield random.random(), os.getpid()
+        random.seed(0)
+
+    numbers, processes = zip(
+        *result(Job("seeds", one).run(input=INPUTS[:3], map=drawn, persistent=True)), strict=True
+    )
+    assert (3, 1) == (len(set(numbers)), len(set(processes)))
 
 
 def test_a_job_that_looks_up_subclasses_keeps_its_processes_too(cluster, log):
