@@ -7,12 +7,16 @@ use. Next: `native/arenas.c`.
 
 from __future__ import annotations
 
+import os
+import sys
 from contextlib import suppress
 from pathlib import Path
 
 HUGE_PAGE_SIZE = Path("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size")
 HUGE_PAGE_BYTES_MAX = 2 << 20
 """Some kernels for ARM have larger ones, of which each thread of polars would fill one."""
+POLARS_SLACK_BYTES = 32 << 20
+"""Covers what polars maps in addition when it uses huge pages; 9 to 26 MB were measured."""
 
 
 def allocator_variables() -> dict[str, str]:
@@ -26,6 +30,12 @@ def allocator_variables() -> dict[str, str]:
         "GLIBC_TUNABLES": "glibc.malloc.hugetlb=1",
         **({"POLARS_THP": "1"} if _has_huge_pages() else {}),
     }
+
+
+def slack_bytes() -> int:
+    """What huge pages add to this process's memory; it does not count against a job's limit."""
+    has_polars = "polars" in sys.modules and os.environ.get("POLARS_THP") == "1"
+    return POLARS_SLACK_BYTES if has_polars else 0
 
 
 def _has_huge_pages() -> bool:

@@ -82,15 +82,15 @@ def test_reading_resumes_after_a_broken_connection(cluster, monkeypatch):
 
     async def breaks(response, piece):
         pieces.append(piece)
-        if len(pieces) == 2:
-            raise ConnectionError("a disk caught fire")
         await give(response, piece)
+        if len(pieces) == 1:
+            raise ConnectionError("a disk caught fire")
 
     monkeypatch.setattr(blobs, "write_piece", breaks)
     with cluster.open_blob(blob.id) as file:
         assert len(file) == len(data)
         assert file.read() == data
-    assert len(pieces) > 2
+    assert len(pieces) > 1
 
 
 def test_reading_continues_at_another_node(cluster, servers):
