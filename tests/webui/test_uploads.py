@@ -41,6 +41,12 @@ class Sender:
 
 
 @pytest.fixture(autouse=True)
+def without_movers(whole_node, monkeypatch):
+    """They report no part of a MiB before their timeout; `test_bodies.py` interrupts them."""
+    monkeypatch.setattr(whole_node.node.peers.movers, "takes", lambda _: False)
+
+
+@pytest.fixture(autouse=True)
 def forgotten(whole_node):
     """Lets the next test use the same names of uploads."""
     yield
