@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 from common_parts.process_tree import tree_cpu_s
 from common_parts.trial import usually
 from scale_parts._cluster import peers_of
-from scale_parts.trivial_jobs import run_job
+from scale_parts._works import run_job
 
 from peerdisco import DDFS
 from peerdisco.demo.nodes import DaemonProcess, daemons

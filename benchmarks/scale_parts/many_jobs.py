@@ -6,7 +6,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from scale_parts._cluster import peers_of, three_nodes
-from scale_parts.trivial_jobs import run_job
+from scale_parts._works import run_job
 
 from peerdisco_sim.measure.many_jobs import measure as simulated
 from peerdisco_sim.measure.meter import Meter

@@ -5,19 +5,10 @@ from __future__ import annotations
 import time
 
 from scale_parts._cluster import cpu_s, peers_of, three_nodes
-
-from peerdisco.client import Job
+from scale_parts._works import run_tasks
 
 TASKS = 20_000
 WARM_UP_TASKS = 1_000
-
-
-def run_tasks(peers: str, tasks: int) -> None:
-    """Run a job of so many tasks."""
-    job = Job("noop", peer=peers).run(input=["raw://x"] * tasks, map=lambda entry, params: ())
-    job.wait()
-    [stage] = job.status().stages
-    assert stage.done == tasks
 
 
 def measure() -> dict[str, object]:

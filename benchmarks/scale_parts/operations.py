@@ -15,8 +15,7 @@ from contextlib import suppress
 from common_parts.process_tree import descendants
 from common_parts.trial import usually
 from scale_parts._cluster import peers_of, three_nodes
-from scale_parts.noop_tasks import run_tasks
-from scale_parts.trivial_jobs import run_job
+from scale_parts._works import run_job, run_tasks
 
 from peerdisco_sim.measure import operations
 

@@ -2,27 +2,13 @@
 
 from __future__ import annotations
 
-import time
-
 from scale_parts._cluster import cpu_s, peers_of, sync_ms, three_nodes
+from scale_parts._works import run_job
 
-from peerdisco.client import Job, result_iterator
 from peerdisco_sim.measure.small_job import measure as syncs_in_series
 
 JOBS = 200
 WARM_UP_JOBS = 20
-
-
-def run_job(peers: str) -> float:
-    """The seconds from the submission to the last record."""
-    began = time.monotonic()
-    job = Job("trivial", peer=peers).run(
-        input=["raw://one two", "raw://two"],
-        map=lambda line, params: [(word, 1) for word in line.split()],
-        reduce=lambda pairs, params: [("words", sum(count for _, count in pairs))],
-    )
-    assert list(result_iterator(job.wait())) == [("words", 3)]
-    return time.monotonic() - began
 
 
 def measure() -> dict[str, object]:

@@ -8,8 +8,7 @@ from pathlib import Path
 
 from common_parts.session import Work
 from scale_parts._cluster import peers_of, three_nodes
-from scale_parts.noop_tasks import run_tasks
-from scale_parts.trivial_jobs import run_job
+from scale_parts._works import run_job, run_tasks
 
 
 @contextmanager

@@ -1,0 +1,27 @@
+"""The smallest works. They use only the client, so that earlier releases can run them too."""
+
+from __future__ import annotations
+
+import time
+
+from peerdisco.client import Job, result_iterator
+
+
+def run_job(peers: str) -> float:
+    """The seconds from the submission to the last record."""
+    began = time.monotonic()
+    job = Job("trivial", peer=peers).run(
+        input=["raw://one two", "raw://two"],
+        map=lambda line, params: [(word, 1) for word in line.split()],
+        reduce=lambda pairs, params: [("words", sum(count for _, count in pairs))],
+    )
+    assert list(result_iterator(job.wait())) == [("words", 3)]
+    return time.monotonic() - began
+
+
+def run_tasks(peers: str, tasks: int) -> None:
+    """Run a job of so many tasks."""
+    job = Job("noop", peer=peers).run(input=["raw://x"] * tasks, map=lambda entry, params: ())
+    job.wait()
+    [stage] = job.status().stages
+    assert stage.done == tasks
