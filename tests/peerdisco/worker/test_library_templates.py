@@ -103,7 +103,7 @@ async def test_a_shared_library_takes_nothing_of_a_jobs_memory(tasks, library):
     def allocate(line, params):
         yield "polars", len(bytes(10 << 20))
         try:
-            bytes(100 << 20)
+            bytes(132 << 20)  # the limit, and the slack of polars
         except MemoryError:
             yield "polars", "refused"
 
