@@ -90,7 +90,7 @@ def test_ipv4_within_ipv6_is_known_too(connect, listener):
 
 def test_a_connection_that_is_over_is_nobodys(connect, listener):
     """Also where another program listens at its client's port by now."""
-    pair = connect(listener)
+    pair = connect(listener, source=HOST)  # an unbound client may share its port with others
     port = pair.client.getsockname()[1]
     pair.client.close()
     assert not pair.is_own
