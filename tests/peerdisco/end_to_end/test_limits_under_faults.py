@@ -24,6 +24,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(NGINX is None, reason="needs 
 
 RATE, CALL_S = 40, 0.2
 AWAY_S = 4
+TEXTS, CAP = 1500, 1400  # the faults must be over first: after 600 calls, or 900 on a busy machine
 
 
 def fetch(url, text):
@@ -75,7 +76,7 @@ def test_the_rate_the_cap_and_the_bill_hold(tmp_path, until):
 
 def play(nodes, tmp_path, until):
     """Return what nginx has logged, and when the faults began."""
-    texts, faults = [f"t{number}" for number in range(1000)], []
+    texts, faults = [f"t{number}" for number in range(TEXTS)], []
     options = {"concurrency": 30, "rate": f"{RATE}/s", "remember": "kept"}
     nodes.start(3)
     nodes.wait_settled()
@@ -85,7 +86,7 @@ def play(nodes, tmp_path, until):
         nginx(tmp_path / "nginx", server.url, RATE, nodes.client_host.address) as (url, logged),
         closing(cluster.session),
     ):
-        results = peerdisco.map(partial(fetch, url), texts, max_calls=700, peer=cluster, **options)
+        results = peerdisco.map(partial(fetch, url), texts, max_calls=CAP, peer=cluster, **options)
 
         def next_fault():
             """Once calls go on, return the coordinator's node and the others."""
@@ -108,8 +109,8 @@ def play(nodes, tmp_path, until):
         with stopped(next_fault()[0].host.processes()):
             time.sleep(AWAY_S)
         next_fault()[0].kill()
-        assert "reached max_calls=700" in str(results.job.exception())
-        assert 500 < len(logged()) <= 700
+        assert f"reached max_calls={CAP:,}" in str(results.job.exception())
+        assert CAP - 200 < len(logged()) <= CAP
 
         again = peerdisco.map(partial(fetch, url), texts, peer=cluster, **options)
         assert [one.upper() for one in texts] == list(again)
