@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(NGINX is None, reason="needs 
 
 RATE, CALL_S = 40, 0.2
 AWAY_S = 4
-TEXTS, CAP = 1500, 1400  # the faults must be over first: after 600 calls, or 900 on a busy machine
+TEXTS, CAP = 1500, 1400  # the cap must outlast the faults, which a busy machine prolongs
 
 
 def fetch(url, text):
