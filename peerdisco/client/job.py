@@ -128,7 +128,6 @@ class Job(Future):
         owner: str = "",
         encoding: str | None = None,
         isolated: bool = False,
-        persistent: bool = False,
         pipeline: Pipeline | None = None,
         map_input_stream: Streams = (),
         map_output_stream: Streams = (),

@@ -32,8 +32,8 @@ from peerdisco.spec.job_options import FUNCTION_OPTIONS, OPTIONS
 from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import CLEANED_TAG, RESULTS_TAG, tag_url
 
-PARAMETERS = frozenset(OPTIONS) - {"inputs", "persistent"}
-"""The arguments of `run` that have an effect. Programs for Disco may mean others by these two."""
+PARAMETERS = frozenset(OPTIONS) - {"inputs"}  # Disco's workers know no named inputs
+"""The arguments of `run` that have an effect."""
 RESOURCES = frozenset({"cpus", "gpus", "labels", "cache"})
 """Options that are not passed on if a program's own worker may use their names otherwise."""
 FROM_JOBDICT = ("input", "owner", "scheduler", "save_results")

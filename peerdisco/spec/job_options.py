@@ -285,15 +285,6 @@ _TABLE = (
         sources=Source.MODULE,
     ),
     Option(
-        "persistent",
-        "Whether a process takes one task of the job after the other, of any length and stage. "
-        "It keeps its memory, and so its globals too.",
-        Destination.WORKER,
-        checks.switch,
-        default=False,
-        wire=Feature.PERSISTENT_JOBS.since,
-    ),
-    Option(
         "surroundings",
         "Unpickling it prepares a worker process for the functions of a Disco job.",
         Destination.WORKER,

@@ -67,7 +67,6 @@ class Feature(enum.Enum):
     SHARES = 5, "A stage may have a least number of tasks, and several for one heavy label."
     TABLE_CHANGES = 5, "An output may have partitions, and keep the parts of earlier jobs."
     CALL_LIMITS = 5, "Calls may overlap, and coordinators limit and remember them."
-    PERSISTENT_JOBS = 5, "A job may keep its processes for all its tasks."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

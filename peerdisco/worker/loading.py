@@ -108,7 +108,6 @@ class WorkerOptions:
     sort: bool | str = False
     encoding: str | None = None
     isolated: bool | str = False
-    persistent: bool = False
     required_files: Mapping[str, bytes] = field(default_factory=dict)
     schemes: Mapping[str, Function] = field(default_factory=dict)
     status_interval: int = 0

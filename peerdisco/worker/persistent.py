@@ -1,9 +1,8 @@
 """A *persistent* process keeps its loaded functions for the job's next tasks of the same stage.
 
-A process becomes one with a task that has a batch, or that has built a `per_process` object. In a
-job with the option `persistent` each is one, for all stages. Its globals, threads, children and
-working directory stay, since the objects may need any of them. Next: `execution/persistent.py`,
-where the node decides for how long.
+A process becomes one with a task that has a batch, or that has built a `per_process` object. Its
+globals, threads, children and working directory stay, since the objects may need any of them. Next:
+`execution/persistent.py`, where the node decides for how long.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ SPANS_STAGES = "peerdisco_spans_stages"
 class Persistent:
     """What a persistent process keeps between its tasks.
 
-    Its `stage` is None if it can serve any: the job asks for that, or it has run only our own code.
+    Its `stage` is None while it has run only peerdisco's own code, and can serve any stage.
     """
 
     job: str
@@ -33,22 +32,15 @@ class Persistent:
     @classmethod
     def after(cls, request: RunTask, functions: Functions) -> Persistent | None:
         """Return what the process keeps after a task; None if it is not persistent."""
-        task, options = request.assignment, functions.options
-        if options.persistent:
-            return cls(task.job, None, functions, request.work_directory)
-        may_last = options.isolated in (False, UNLESS_PERSISTENT)
+        task = request.assignment
+        may_last = functions.options.isolated in (False, UNLESS_PERSISTENT)
         if not may_last or not (task.batch or functions.objects):
             return None
-        process = getattr((options.stages or {}).get(task.stage_name), "process", None)
+        process = getattr((functions.options.stages or {}).get(task.stage_name), "process", None)
         spans_stages = hasattr(type(process), SPANS_STAGES) and getattr(process, SPANS_STAGES)
         return cls(
             task.job, None if spans_stages else task.stage, functions, request.work_directory
         )
-
-    @property
-    def keeps_seeds(self) -> bool:
-        """Whether the next task goes on with the random numbers: a constructor may have seeded."""
-        return not self.functions.options.persistent or bool(self.functions.objects)
 
     def serves(self, job: str, stage: int) -> bool:
         return job == self.job and self.stage in (stage, None)

@@ -230,8 +230,6 @@ def _plan(arguments: Mapping[str, Any]) -> JobPlan:
             "max_failed_inputs needs a map, or a first stage with the grouping 'split': other "
             "tasks read all inputs"
         )
-    if "isolated" in plan.values and "persistent" in plan.values:
-        raise BadJob("a job cannot be both isolated and persistent: leave one of them out")
     if "cache_for" in plan.values and "cache" not in plan.values:
         warn("cache_for has no effect: the job has no cache=True")
     if "cache" in plan.values and plan.values.get("cache_for") == 0:

@@ -218,14 +218,12 @@ class _TaskProcess:
             self._enter_directory(request)
             given_variables.update(request.variables)
             _limit_memory(request.assignment.memory_bytes)
-            kept = self._service.persistent
-            settings = process_settings() if kept is None else None
+            settings = process_settings() if self._service.persistent is None else None
             WAITS.begin_task(lambda jobs: self._send(Waiting(jobs)))
             responses = self._service.run(request)
             # Skip the first progress frame, which only shows that an idle process is still alive.
-            if not is_fresh and kept is None:
+            if not is_fresh and self._service.persistent is None:
                 next(responses)
-            if not is_fresh and not (kept and kept.keeps_seeds):
                 _reseed_random_states()  # the last task may have set a seed
             response = next(responses, None)
             while response is not None:

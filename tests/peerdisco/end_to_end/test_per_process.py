@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import random
 import signal
 import subprocess
 import threading
@@ -320,44 +319,6 @@ def test_isolated_tasks_each_build_their_own(cluster, log, runner):
     function = per_process(Counting, log)
     job = Job("isolated", cluster).run(input=INPUTS[:8], map=function, isolated=True, runner=runner)
     assert [1] * 8 == [calls for calls, _ in result(job)]
-
-
-TASKS_HERE = []
-
-
-def counted_here(entry, params):
-    time.sleep(0.06)  # longer than the tasks that share a process anyway
-    TASKS_HERE.append(Path("note").read_text())
-    params.seen.append(entry)
-    yield len(TASKS_HERE), (len(params.seen), os.getpid())
-
-
-def counted_later(records, params):
-    yield from records
-    yield from counted_here("", params)
-
-
-def test_a_persistent_job_keeps_its_process_for_all_stages_and_for_no_other_job(one, until):
-    options = {"input": INPUTS[:3], "map": counted_here, "reduce": counted_later}
-    options |= {"params": Params(seen=[]), "required_files": {"note": b"here"}}
-    for is_on, counts in ((True, [1, 2, 3, 4]), (False, [1, 1, 1, 1]), (True, [1, 2, 3, 4])):
-        records = sorted(result(Job("persistent", one).run(**options, persistent=is_on)))
-        assert [(count, 1) for count in counts] == [(count, seen) for count, (seen, _) in records]
-    until(lambda: not is_alive(records[0][1][1]), "the process ends with the job")
-    assert 4 == len(result(Job().run(**options, persistent=True, runner="inline")))
-    with pytest.raises(peerdisco.BadJob, match="both isolated and persistent"):
-        Job("both", one).run(**options, persistent=True, isolated=True)
-
-
-def test_the_seed_of_one_task_does_not_reach_the_next_in_a_persistent_job(one):
-    def drawn(entry, params):
-        yield random.random(), os.getpid()
-        random.seed(0)
-
-    numbers, processes = zip(
-        *result(Job("seeds", one).run(input=INPUTS[:3], map=drawn, persistent=True)), strict=True
-    )
-    assert (3, 1) == (len(set(numbers)), len(set(processes)))
 
 
 def test_a_job_that_looks_up_subclasses_keeps_its_processes_too(cluster, log):
