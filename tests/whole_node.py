@@ -21,6 +21,7 @@ import msgspec
 from aiohttp import web
 
 from peerdisco.api.cluster.cluster import ClusterApi
+from peerdisco.api.storage.uploads import Uploads
 from peerdisco.config import LocalUsers, NodeConfig
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
@@ -189,10 +190,13 @@ class Listeners:
 
     def __init__(self, monkeypatch, nodes, port=0):
         self._open = [ExitStack() for _ in nodes]
-        self.addresses = [
-            stack.enter_context(node.serving(node.app(), port))
-            for stack, node in zip(self._open, nodes, strict=True)
-        ]
+        self.addresses = []
+        for stack, node in zip(self._open, nodes, strict=True):
+            # Uploads end with their application; else a mover would go on receiving one.
+            blobs = node.node.api.blobs
+            monkeypatch.setattr(blobs, "uploads", Uploads(blobs._movers))
+            app = node.app(services=[blobs.uploads.serve])
+            self.addresses.append(stack.enter_context(node.serving(app, port)))
         members, ids = ClusterApi.members, [node.node.identity.node_id for node in nodes]
         places = dict(zip(ids, self.addresses, strict=True))
 

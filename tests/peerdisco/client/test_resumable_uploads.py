@@ -26,7 +26,8 @@ def test_an_upload_restarts_at_another_node_if_its_node_is_gone(cluster, servers
 
     blob = cluster.put_blob(lambda: File(DATA))
     assert puts.blobs == [blob]
-    assert puts.received > len(DATA), "the other node got all of it again"
+    assert (2, 1) == (len(puts.asked), len(puts.failures)), "the other node got it again"
+    assert cluster.open_blob(blob.id).read() == DATA
 
 
 def test_the_body_is_not_sent_again_while_the_node_replicates(cluster, puts):
