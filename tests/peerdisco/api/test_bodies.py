@@ -32,14 +32,17 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="counts what pro
 
 MIB = 1 << 20
 TIMEOUT_S = 0.6
+PATIENT, IMPATIENT = {}, {"movers.timeout_s": TIMEOUT_S}
+"""The node's settings. A busy machine can stall for as long, so only tests of stalls hurry."""
+stalls = pytest.mark.parametrize("node", [IMPATIENT], indirect=True, ids=["impatient"])
 
 
 @pytest.fixture(scope="module")
-def node():
+def node(request):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(pool, "RESTART_S", 0.001)
         patch.setattr(pool, "allowed_cores", lambda: 1)
-        with closing(WholeNode(settings={"movers.timeout_s": TIMEOUT_S})) as running:
+        with closing(WholeNode(settings=getattr(request, "param", PATIENT))) as running:
             yield running
 
 
@@ -112,16 +115,30 @@ def test_a_mover_carries_a_blob_both_ways_and_nothing_behind_it(node, mover, dat
             assert data[start:stop] == kept.getresponse().read()
 
 
-@pytest.mark.slow
-def test_a_mover_sends_a_temporary_result_and_the_daemon_what_it_leaves(node, mover):
-    job = Job("kept", peer=node.address).run(
+@pytest.fixture
+def job(node):
+    """A finished job with a large temporary result."""
+    started = Job("kept", peer=node.address).run(
         input=["raw://1"],
         map=lambda *_: [(1, random.Random(1).randbytes(24 << 20))],
         temporary=True,
     )
-    ((url,),), before = job.wait(), written(mover)
+    started.wait()
+    return started
+
+
+@pytest.mark.slow
+def test_a_mover_sends_a_temporary_result(job, mover):
+    before = written(mover)
     assert [(1, random.Random(1).randbytes(24 * MIB))] == list(job.result())
     assert written(mover) - before > 24 * MIB
+
+
+@stalls
+@pytest.mark.slow
+@pytest.mark.usefixtures("mover")
+def test_the_daemon_sends_the_rest_of_a_temporary_result_to_a_client_that_stalls(node, job):
+    ((url,),) = job.wait()
     with begin(node, f"GET /api/v1/outputs?url={quote(url, safe='')}", 0) as client:
         line = f"GET {json.load(response_of(client))['path']}"
     with begin(node, line, 0) as whole, begin(node, line, 0, "Range: bytes=5-") as stalled:
@@ -130,6 +147,7 @@ def test_a_mover_sends_a_temporary_result_and_the_daemon_what_it_leaves(node, mo
         assert data[5:] == response_of(stalled).read()
 
 
+@stalls
 @pytest.mark.usefixtures("mover")
 def test_the_daemon_goes_on_for_a_client_that_stalls(node, data):
     with begin(node, "POST /api/v1/blobs", len(data)) as client:
@@ -167,7 +185,11 @@ def test_a_short_body_is_no_blob_until_it_is_resumed(node, data):
         check_stored(node, client, data)
 
 
-@pytest.mark.parametrize("fault", ["kill", pytest.param("suspend", marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    ("node", "fault"),
+    [(PATIENT, "kill"), pytest.param(IMPATIENT, "suspend", marks=pytest.mark.slow)],
+    indirect=["node"],
+)
 def test_a_client_resumes_an_upload_whose_mover_is_lost(node, mover, data, fault):
     before, faults = written(mover), [getattr(mover, fault)]
 
@@ -238,5 +260,6 @@ def test_a_client_goes_on_when_the_mover_of_its_tls_dies(node, secure, mover, da
         until(lambda: node.do(node.node.peers.movers.hash, [("/dev/zero", 0, 1)]))
         with cluster.open_blob(id_of(data)) as file:
             first = file.read(2 * MIB)
-            psutil.Process(*node.node.peers.movers._pids).kill()
+            (pid,) = node.node.peers.movers._pids
+            psutil.Process(pid).kill()
             assert data == first + file.read()

@@ -247,7 +247,8 @@ async def test_a_mover_merges_what_its_daemon_would(start):
     places, data = await merged(NoMovers())
     assert (places, data) == await merged(node.movers)
     if sys.platform == "linux":
-        assert psutil.Process(*node.pids).io_counters().write_chars >= len(data)
+        (pid,) = node.pids
+        assert psutil.Process(pid).io_counters().write_chars >= len(data)
     await node.disk.write("8/index", indexes[0])  # the daemon still has the right one in memory
     assert (places, data) == await merged(node.movers)
 

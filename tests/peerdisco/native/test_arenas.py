@@ -9,8 +9,10 @@ import pytest
 from peerdisco import native
 from peerdisco.host.processes.task_processes import worker_variables
 
+HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage")
+
 pytestmark = pytest.mark.skipif(
-    native.loops is None or not Path("/sys/kernel/mm/transparent_hugepage").exists(),
+    native.loops is None or not HUGE_PAGES.exists(),
     reason="needs the compiled module, and Linux with transparent huge pages",
 )
 
@@ -69,6 +71,8 @@ for mib in (60, 45):
 
 def test_polars_in_a_worker_has_its_tables_in_memory_for_huge_pages():
     pytest.importorskip("polars")
+    if "[madvise]" not in (HUGE_PAGES / "enabled").read_text():
+        pytest.skip("polars asks for huge pages only where the kernel waits to be asked")
     program = """
 import polars
 huge, held = mapped_mib("hg"), polars.int_range(100 << 17, eager=True)
