@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from collections import Counter
@@ -18,6 +19,11 @@ from tests.minio import PROGRAMS
 
 BENCHMARKS = Path(__file__).parent.parent / "benchmarks"
 PATIENCE_S = 280
+
+
+def has_commit(commit):
+    asked = ["git", "-C", BENCHMARKS, "cat-file", "-e", commit]
+    return shutil.which("git") and not subprocess.run(asked, capture_output=True).returncode
 
 
 @pytest.mark.slow
@@ -44,7 +50,12 @@ PATIENCE_S = 280
         ),
         pytest.param("soak", "", ("purged", "memory_mb"), marks=pytest.mark.slow),
         ("large", "--only cost", ("job_cpu_ms_1",)),
-        ("scale", "--only fixed_costs", ()),
+        pytest.param(
+            "scale",
+            "--only fixed_costs",
+            ("small_job_x_before", "task_x_before"),
+            marks=pytest.mark.skipif(not has_commit("1054cf1e"), reason="needs the git history"),
+        ),
         ("record_loop", "--megabytes 1 --rounds 1", ()),
         (
             "jobs",

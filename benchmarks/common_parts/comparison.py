@@ -70,11 +70,12 @@ def compare(
 
     `works` has for each the workload that systems without it do instead; empty for none. With
     `questions`, `rounds` is a limit: after ROUNDS_MIN, only what these still need is repeated.
-    Raises SystemFailed, unless it is a peer that fails: that one does not get that workload again.
+    Raises SystemFailed, unless it is a peer that fails: that one loses that workload for good.
     """
     runs: Runs = defaultdict(lambda: defaultdict(list))
     expected: dict[str, list[float]] = {}
     failed: set[tuple[str, str]] = set()
+    cold: set[tuple[str, str]] = set()  # a peer that has failed is started again
     with ExitStack() as stack:
         systems = {
             name: stack.enter_context(closing(System(package, name, folder, limit_s)))
@@ -90,11 +91,16 @@ def compare(
                 try:
                     if not (known := work if work in systems[name].works() else works[work]):
                         continue
+                    if (work, name) in cold:
+                        cold.remove((work, name))
+                        systems[name].do(known)
                     answer = checked(systems[name], known, expected.get(work, []))
                 except SystemFailed as error:
                     if name in (names[0], OURS):
                         raise
                     failed.add((work, name))
+                    runs[work].pop(name, None)
+                    cold |= {(other, name) for other in works if name in runs[other]}
                     print(f"{work:20}without {error}", flush=True)
                     continue
                 expected.setdefault(work, answer["summary"])

@@ -48,7 +48,7 @@ def measure(size: float, rounds_max: int) -> dict[str, ratios.Ratio | None]:
 
         return {
             kind: ratios.measure(partial(cost, kind), partial(cost, "plain"), rounds_max)
-            for kind in ("packages", "wheels")
+            for kind in ("wheels", "packages")  # wheels first, while their upload is recent
         }
 
 

@@ -49,18 +49,19 @@ def measure(folder: Path, size: float, rounds_max: int, limit_s: float) -> dict[
 
 
 def _ratio(ours: System, polars: System, work: str, rounds_max: int) -> ratios.Ratio | None:
-    try:
-        expected = polars.do(work)["summary"]
-    except SystemFailed as error:
-        print(f"{work:20}without {error}", flush=True)
-        return None
-
     def cost(system: System) -> float:
         cpu_s: float = checked(system, work, expected)["cpu_s"]
         print(f"{work:20}{system.name:12}{cpu_s:7.2f} CPU s", flush=True)
         return cpu_s
 
-    return ratios.measure(lambda: cost(ours), lambda: cost(polars), rounds_max)
+    try:
+        expected = polars.do(work)["summary"]
+        return ratios.measure(lambda: cost(ours), lambda: cost(polars), rounds_max)
+    except SystemFailed as error:
+        if not str(error).startswith(f"{polars.name}:"):
+            raise
+        print(f"{work:20}without {error}", flush=True)
+        return None
 
 
 def make(folder: Path, size: float) -> None:

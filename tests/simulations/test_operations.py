@@ -5,10 +5,10 @@ import pytest
 from peerdisco_sim.measure import operations
 
 SMALL_JOB = {
-    "messages": 44,
+    "messages": 44.5,
     "own_calls": 10,
     "raft_entries": 1.2,
-    "hand_overs": 31,
+    "hand_overs": 30.5,
     "syncs": 26,
     "files": 5,
     "folders": 4,

@@ -18,6 +18,7 @@ from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import Grouping, JobSpec, StageSpec
 from peerdisco.peers.calls import Calls, OwnCalls
 from peerdisco.peers.links import Links
+from peerdisco.peers.service import Peers
 from peerdisco.worker.service import Service
 from peerdisco_common.urls import RAW
 from peerdisco_election import Group
@@ -80,7 +81,7 @@ def _counting() -> Iterator[Counter[str]]:
         return len(folders) - known
 
     kinds: dict[str, list[tuple[type, str, Callable[..., int]]]] = {
-        "messages": [(Calls, "call", lambda *_: 2), (Links, "send", _one)],
+        "messages": [(Calls, "call", _two), (Peers, "_post", _two), (Links, "send", _one)],
         "own_calls": [(OwnCalls, "call", _one)],
         "raft_entries": [(Group, "propose", _one)],
         "hand_overs": [(SimDisk, "call", _one), (StoreFile, "begin", _one)],
@@ -108,3 +109,8 @@ def _counting() -> Iterator[Counter[str]]:
 
 def _one(*_: object) -> int:
     return 1
+
+
+def _two(*_: object) -> int:
+    """A request and its response."""
+    return 2
