@@ -26,7 +26,7 @@ from peerdisco.host.storage.store import SqliteStore
 from peerdisco.host.tls import MutualTls
 from peerdisco.peers import Peers
 from peerdisco.security.secrets import ClusterSecret, node_id_of_private
-from peerdisco_election import Group, Groups, RaftError
+from peerdisco_election import Group, Groups, Network, RaftError
 from peerdisco_gossip import Datagrams, KeyRing, Seal, open_asyncio_port
 
 HOST = "127.0.0.1"
@@ -82,9 +82,7 @@ class Node:
         self.groups = Groups(
             self.me,
             self.store,
-            self.peers.links,
-            datagrams,
-            self.addresses.get,
+            Network(self.peers.links, datagrams, self.addresses.get),
             random.Random(os.urandom(8)),
             generation=self.generation,
         )
