@@ -29,12 +29,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from common_parts.process_tree import tree_cpu_s
 from common_parts.reference import reference_s
 from ddfs_parts.appends import measure_appends, measure_tags
 from ddfs_parts.common import Figures, connect, listed, say, wait_until
 from ddfs_parts.endurance import endure
 from ddfs_parts.lookups import Network
-from ddfs_parts.processes import Growth, cpu_s
+from ddfs_parts.processes import Growth
 from ddfs_parts.rebuild import NODES as REBUILD_NODES
 from ddfs_parts.rebuild import measure_rebuild
 
@@ -134,11 +135,11 @@ def measure_put(
         make_new(source)
         before_blobs = max(0, min(node.blobs for node in cluster.layout().nodes))
         with Growth(pids) as growth:
-            cpu, began = cpu_s(pids), time.perf_counter()
+            cpu, began = tree_cpu_s(os.getpid()), time.perf_counter()
             blob = cluster.put_blob(lambda: source.open("rb"), replicas=REPLICAS)
             seconds = time.perf_counter() - began
             wait_until(lambda: settled(cluster, before_blobs + 1), "every node has its copy")  # noqa: B023 - called at once
-            cpu = cpu_s(pids) - cpu
+            cpu = tree_cpu_s(os.getpid()) - cpu
         rates.append(size / 1e6 / seconds)
         costs.append(cpu / (size / GIB) / REPLICAS)
         grown = max(grown, growth.mb)
@@ -160,12 +161,12 @@ def measure_get(
     pids = [*(node.pid for node in nodes), os.getpid()]
     for _ in range(repeat):
         with Growth(pids) as growth:
-            cpu, began, size = cpu_s(pids), time.perf_counter(), 0
+            cpu, began, size = tree_cpu_s(os.getpid()), time.perf_counter(), 0
             with cluster.open_blob(blob) as file:
                 while count := file.raw.readinto(buffer):
                     size += count
             seconds = time.perf_counter() - began
-            cpu = cpu_s(pids) - cpu
+            cpu = tree_cpu_s(os.getpid()) - cpu
         rates.append(size / 1e6 / seconds)
         costs.append(cpu / (size / GIB))
         grown = max(grown, growth.mb)
