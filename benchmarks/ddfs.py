@@ -134,17 +134,17 @@ def measure_put(
     for _ in range(repeat):
         make_new(source)
         before_blobs = max(0, min(node.blobs for node in cluster.layout().nodes))
-        with Growth(pids) as growth:
-            cpu, began = tree_cpu_s(os.getpid()), time.perf_counter()
-            blob = cluster.put_blob(lambda: source.open("rb"), replicas=REPLICAS)
-            seconds = time.perf_counter() - began
-            wait_until(lambda: settled(cluster, before_blobs + 1), "every node has its copy")  # noqa: B023 - called at once
-            cpu = tree_cpu_s(os.getpid()) - cpu
+        growth = Growth(pids)
+        cpu, began = tree_cpu_s(os.getpid()), time.perf_counter()
+        blob = cluster.put_blob(lambda: source.open("rb"), replicas=REPLICAS)
+        seconds = time.perf_counter() - began
+        wait_until(lambda: settled(cluster, before_blobs + 1), "every node has its copy")  # noqa: B023 - called at once
+        cpu = tree_cpu_s(os.getpid()) - cpu
         rates.append(size / 1e6 / seconds)
         costs.append(cpu / (size / GIB) / REPLICAS)
-        grown = max(grown, growth.mb)
+        grown = max(grown, growth.largest_mb())
     say(f"put {size / MIB:.0f} MiB: {listed(rates)} MB/s until two copies were synced, "
-        f"{listed(costs, 2)} CPU-s per GiB and copy, in all; growth {grown:.0f} MiB")  # fmt: skip
+        f"{listed(costs, 2)} CPU-s per GiB and copy, in all; growth {grown:.0f} MB")  # fmt: skip
     return blob.id, {
         "put_mb_s": statistics.median(rates),
         "put_cpu_s_per_gib": statistics.median(costs),
@@ -160,18 +160,18 @@ def measure_get(
     buffer = memoryview(bytearray(READ_BYTES))
     pids = [*(node.pid for node in nodes), os.getpid()]
     for _ in range(repeat):
-        with Growth(pids) as growth:
-            cpu, began, size = tree_cpu_s(os.getpid()), time.perf_counter(), 0
-            with cluster.open_blob(blob) as file:
-                while count := file.raw.readinto(buffer):
-                    size += count
-            seconds = time.perf_counter() - began
-            cpu = tree_cpu_s(os.getpid()) - cpu
+        growth = Growth(pids)
+        cpu, began, size = tree_cpu_s(os.getpid()), time.perf_counter(), 0
+        with cluster.open_blob(blob) as file:
+            while count := file.raw.readinto(buffer):
+                size += count
+        seconds = time.perf_counter() - began
+        cpu = tree_cpu_s(os.getpid()) - cpu
         rates.append(size / 1e6 / seconds)
         costs.append(cpu / (size / GIB))
-        grown = max(grown, growth.mb)
+        grown = max(grown, growth.largest_mb())
     say(f"{kind}: {listed(rates)} MB/s, {listed(costs, 2)} CPU-s per GiB, both ends; "
-        f"growth {grown:.0f} MiB")  # fmt: skip
+        f"growth {grown:.0f} MB")  # fmt: skip
     return {
         f"{kind}_mb_s": statistics.median(rates),
         f"{kind}_cpu_s_per_gib": statistics.median(costs),

@@ -32,14 +32,15 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from common_parts.trial import usually
 from raft_parts.children import Answer, Child, ask_all
 
 HERE = Path(__file__).parent
 ROOT = HERE.parent
 PACKAGES = (".", "common", "gossip", "election")
 NODES = 3
-GROUPS = 100
-IDLE_GROUPS = 1000
+GROUPS = usually(100, trial=3)
+IDLE_GROUPS = usually(1000, trial=3)
 SETTLE_S = 1.0
 FAILOVER_TIMEOUT_S = 20.0
 

@@ -36,6 +36,7 @@ def has_commit(commit):
             "--only get,tls,append,tags --megabytes 1 --repeat 1 --seconds 0.2 --tags 10",
             ("put_mb_s", "get_mb_s", "get_tls_mb_s", "append_hot_per_s", "append_many_per_s"),
         ),
+        ("ddfs", "--only rebuild --rebuild-megabytes 160", ("rebuild_mb_s", "rebuild_peers")),
         (
             "functions",
             "--only tiny,submit,sweep --peers= --size 0.004 --rounds 1",
@@ -55,6 +56,12 @@ def has_commit(commit):
             "--only fixed_costs",
             ("small_job_x_before", "task_x_before"),
             marks=pytest.mark.skipif(not has_commit("1054cf1e"), reason="needs the git history"),
+        ),
+        ("scale", "--only operations", ()),
+        (
+            "raft",
+            "--rounds 1 --seconds 0.2 --kills 1 --idle 0.2 --no-planted",
+            ("fsync_ops_w256", "fsync_ops_100_groups", "failover_ms_p50", "idle_1000_formed_s"),
         ),
         ("record_loop", "--megabytes 1 --rounds 1", ()),
         (

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Sequence
+from itertools import chain
 from pathlib import Path
-from types import TracebackType
-from typing import Self
+
+from common_parts.process_tree import is_mover, own_cpu_s, peak_mb, reset_peak
 
 CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
-SAMPLE_S = 0.05
 
 
 def cpu_s(pids: Sequence[int]) -> float:
@@ -22,37 +21,20 @@ def cpu_s(pids: Sequence[int]) -> float:
     return total / CLOCK_TICKS
 
 
-def rss_mb(pid: int) -> float:
-    """Resident memory of a process in MiB."""
-    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith("VmRSS:"):
-            return int(line.split()[1]) / 1024
-    return 0.0
-
-
 class Growth:
-    """The largest growth of any of some processes while the block runs, in MiB."""
+    """How far the memory of some processes has grown since now, each with its movers."""
 
     def __init__(self, pids: Sequence[int]) -> None:
-        self._before = {pid: rss_mb(pid) for pid in pids}
-        self._done = threading.Event()
-        self._thread = threading.Thread(target=self._sample)
-        self.mb = 0.0
+        families = {pid: _with_movers(pid) for pid in pids}
+        for process in chain(*families.values()):
+            reset_peak(process)
+        self._before = {pid: sum(map(peak_mb, family)) for pid, family in families.items()}
 
-    def _sample(self) -> None:
-        while not self._done.wait(SAMPLE_S):
-            for pid, before in self._before.items():
-                self.mb = max(self.mb, rss_mb(pid) - before)
+    def largest_mb(self) -> float:
+        """The peaks of a process and its movers are added, as if they had come together."""
+        return max(sum(map(peak_mb, _with_movers(pid))) - was for pid, was in self._before.items())
 
-    def __enter__(self) -> Self:
-        self._thread.start()
-        return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self._done.set()
-        self._thread.join()
+def _with_movers(pid: int) -> list[int]:
+    children = [process for process, depth, _ in own_cpu_s(pid) if depth == 1]
+    return [pid, *filter(is_mover, children)]

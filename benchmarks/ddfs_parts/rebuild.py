@@ -1,8 +1,7 @@
 """Losing one of ten nodes on real processes: how fast its copies are rebuilt, and by whom.
 
 All ten share this machine's disk and cores, so the bound is the disk's throughput for synced writes
-of files of the same size, measured in the same run. Who took part is read from `/proc/PID/io`,
-which counts what a process read from and wrote to files, and not its network.
+of files of the same size, measured in the same run. Who took part is read from their metrics.
 """
 
 from __future__ import annotations
@@ -14,15 +13,17 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
+
+from common_parts.trial import usually
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.demo.nodes import DaemonProcess
 from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 
-NODES = 10
+NODES = usually(10, trial=4)
 REPLICAS = 3
 UPLOADS, DISK_WRITERS = 4, 8
-TOOK_PART_BYTES = 1 << 20
 POLL_S = 0.5
 """Each poll makes every node count its copies, which disturbs the measurement."""
 REBUILD_S_MAX = 600.0
@@ -62,17 +63,17 @@ def measure_rebuild(
         list(pool.map(put, range(blobs)))
     _wait(lambda: _copies(cluster) >= REPLICAS * blobs)  # a slow replica may have a substitute
     lost, survivors = nodes[-1], nodes[:-1]
-    before = {node.pid: _file_bytes(node.pid) for node in survivors}
+    before = [_sent_and_stored(node) for node in survivors]
     lost.kill()
     began = time.perf_counter()
     cluster.change_layout(LayoutRequest(action=LayoutAction.REMOVE, node=lost.name, force=True))
     _wait(lambda: _copies(cluster) >= REPLICAS * blobs)
     seconds = time.perf_counter() - began
-    moved = {pid: _minus(_file_bytes(pid), was) for pid, was in before.items()}
-    peers = sum(max(each) >= TOOK_PART_BYTES for each in moved.values())
-    senders = sum(read >= TOOK_PART_BYTES for read, _ in moved.values())
-    receivers = sum(written >= TOOK_PART_BYTES for _, written in moved.values())
-    copied = sum(written for _, written in moved.values())
+    moved = list(map(_minus, map(_sent_and_stored, survivors), before))
+    peers = sum(map(any, moved))
+    senders = sum(sent > 0 for sent, _ in moved)
+    receivers = sum(stored > 0 for _, stored in moved)
+    copied = sum(stored for _, stored in moved)
     mb_s = copied / 1e6 / seconds
     say(f"one of {NODES} nodes lost: {copied / 1e6:.0f} MB copied in {seconds:.1f} s, {mb_s:.0f} "
         f"MB/s; {senders} sent and {receivers} received of {len(survivors)}; the disk alone takes "
@@ -88,19 +89,21 @@ def _copies(cluster: Cluster) -> int:
     return sum(node.blobs for node in nodes)
 
 
-def _file_bytes(pid: int) -> tuple[int, int]:
-    """Bytes that a process read and wrote through files so far."""
-    lines = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
-    return int(lines["rchar"]), int(lines["wchar"])
+def _sent_and_stored(node: DaemonProcess) -> tuple[float, float]:
+    """Bytes of copies that a node has sent for repairs so far, and that it has written."""
+    with build_opener(ProxyHandler({})).open(f"http://{node.http}/metrics") as response:
+        values = dict(line.rsplit(maxsplit=1) for line in response)
+    sent = float(values[b"peerdisco_repair_sent_bytes_total"])
+    return sent, float(values[b"peerdisco_stored_bytes_total"])
 
 
-def _minus(now: tuple[int, int], was: tuple[int, int]) -> tuple[int, int]:
+def _minus(now: tuple[float, float], was: tuple[float, float]) -> tuple[float, float]:
     return now[0] - was[0], now[1] - was[1]
 
 
 def _disk_mb_s(root: Path, size: int) -> float:
     """Files of that size, written and synced by some threads at once."""
-    count, data = max(DISK_WRITERS, (512 << 20) // size), os.urandom(size)
+    count, data = max(DISK_WRITERS, usually(512 << 20, trial=0) // size), os.urandom(size)
     paths = [root / f"probe-{number}" for number in range(count)]
 
     def write(path: Path) -> None:
