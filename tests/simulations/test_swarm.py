@@ -49,6 +49,13 @@ def test_the_swarm_uses_every_kind_of_fault_every_knob_and_every_workload():
     assert sorted(WORKLOADS) == sorted(work)
 
 
+def test_a_campaign_that_demands_all_branches_upgrades_nodes_under_running_jobs():
+    """Each new workload takes seeds from the others; only this mix restarts a job."""
+    schedules = (generate(seed, WORKLOADS) for seed in range(UNREACHED_SEEDS_MIN))
+    mixes = [sorted(spec.kind for spec in each.workloads) for each in schedules]
+    assert mixes.count(["upgrade", "wordcount"]) >= 5
+
+
 def test_an_operator_always_has_data_to_move():
     for seed in SEEDS:
         assert ["operator"] != [spec.kind for spec in generate(seed, WORKLOADS).workloads], seed

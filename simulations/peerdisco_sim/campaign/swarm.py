@@ -72,6 +72,8 @@ ABSENT_SHARES = (0.45, 0.65)
 """The bounds of the part of such a run for which one node is away."""
 CALM_FAULTS_EVERY = 5
 """Such a run keeps one in this many faults: forgetting needs all nodes."""
+UPGRADED_SHARE = 0.1
+"""The share of the seeds left after that whose work is replaced by jobs amid a quick upgrade."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
     *("appends", "limited", "tombstones"),
@@ -309,7 +311,17 @@ def _permanent(
             }.get(name)
             return with_faults(schedule) if with_faults else schedule
     forgets = stream(seed, "swarm", "tombstones").random() < TOMBSTONES_SHARE
-    return with_tombstones(schedule) if forgets and "tombstones" in workloads else schedule
+    if forgets and "tombstones" in workloads:
+        return with_tombstones(schedule)
+    upgrades = stream(seed, "swarm", "upgraded").random() < UPGRADED_SHARE
+    return _with_upgrade(schedule) if upgrades and "upgrade" in workloads else schedule
+
+
+def _with_upgrade(schedule: Schedule) -> Schedule:
+    """The schedule with an upgrade so quick that a job outlives the last node of its release."""
+    knobs = {name: value for name, value in schedule.knobs.items() if name not in SHORT_LEASES}
+    work = (WorkloadSpec("wordcount"), WorkloadSpec("upgrade", {"pause_s": 0.5}))
+    return replace(schedule, knobs={**knobs, "coordination.wire": 1}, workloads=work)
 
 
 def with_tombstones(schedule: Schedule) -> Schedule:

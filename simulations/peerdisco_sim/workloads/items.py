@@ -57,7 +57,7 @@ DEFAULTS: Mapping[str, Value] = {"users": 2, "jobs_max": 5, "pause_s": 4.0}
 TIMEOUT_S = 10.0
 """The tasks' time limit; without backups nothing else ends a task that hangs."""
 KILL_CHANCE, PURGE_CHANCE, ORDINARY_CHANCE = 0.15, 0.3, 0.15
-RESUME_CHANCE = 0.4
+RESUME_CHANCE, IDLE_CHANCE = 0.4, 0.3
 REPEAT_CHANCE = 0.2
 """The chance that a request arrives once more, long after its response."""
 
@@ -158,7 +158,7 @@ class ExecutorWork(ItemsWork):
                 await asyncio.sleep(draws.uniform(0.0, 0.02))
                 await job.add()
         # Add items around the moment when the job ends for idleness.
-        elif dice < 0.25 and not self.stopping:
+        elif dice < KILL_CHANCE + IDLE_CHANCE and not self.stopping:
             await job.until_idle()
             await asyncio.sleep(IDLE_S + draws.uniform(-1.0, 8.0))
             self.marks["items.idle_end"] += not await job.add(close=True)
