@@ -1,6 +1,6 @@
 """The simulator in figures: speed, seeds, planted bugs, determinism.
 
-    make bench NAME=simulate                       all of it (about twenty minutes on two cores)
+    make bench NAME=simulate                       all of it (about half an hour on two cores)
     make bench NAME=simulate ARGS="--quick"        a few seeds, two of the planted bugs
 
 Speeds are per CPU-second of one core, because machines are noisy; a busy neighbour can still halve
