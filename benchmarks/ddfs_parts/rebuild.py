@@ -26,7 +26,7 @@ REPLICAS = 3
 UPLOADS, DISK_WRITERS = 4, 8
 POLL_S = 0.5
 """Each poll makes every node count its copies, which disturbs the measurement."""
-REBUILD_S_MAX = 600.0
+REBUILD_S_MAX, METRICS_S_MAX = 600.0, 60.0
 
 Connect = Callable[[str], Cluster]
 Say = Callable[[str], None]
@@ -91,7 +91,8 @@ def _copies(cluster: Cluster) -> int:
 
 def _sent_and_stored(node: DaemonProcess) -> tuple[float, float]:
     """Bytes of copies that a node has sent for repairs so far, and that it has written."""
-    with build_opener(ProxyHandler({})).open(f"http://{node.http}/metrics") as response:
+    url = f"http://{node.http}/metrics"
+    with build_opener(ProxyHandler({})).open(url, timeout=METRICS_S_MAX) as response:
         values = dict(line.rsplit(maxsplit=1) for line in response)
     sent = float(values[b"peerdisco_repair_sent_bytes_total"])
     return sent, float(values[b"peerdisco_stored_bytes_total"])
