@@ -68,6 +68,9 @@ class Feature(enum.Enum):
     TABLE_CHANGES = 5, "An output may have partitions, and keep the parts of earlier jobs."
     CALL_LIMITS = 5, "Calls may overlap, and coordinators limit and remember them."
 
+    TAG_VERSIONS = 6, "Tags keep their earlier versions, which can be read and restored."
+    SAFE_WRITES = 6, "A write names the parts that it has read, and may evolve the table's schema."
+
     def __init__(self, since: int, _description: str) -> None:
         self.since = since
 
