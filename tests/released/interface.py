@@ -48,6 +48,8 @@ def python_names() -> Iterator[tuple[str, str]]:
 
 def _names(module: ModuleType) -> list[str]:
     """What a module offers: all that it says, else what was defined in it."""
+    if "__dir__" in vars(module):  # it also lists the names that `import *` leaves out
+        return dir(module)
     own = (name for name, value in vars(module).items() if _module_of(value) == module.__name__)
     return list(getattr(module, "__all__", None) or (name for name in own if name[0] != "_"))
 

@@ -1,10 +1,10 @@
 """Record what a release promises, for the tests of all later ones.
 
-    python -m tests.released.record COMMIT
+    python -m tests.released.record VERSION
 
-writes `interface.json`, what programs can name in that commit, and `format-N.tar.xz`, the data
-directories of three of its daemons: one of everything was stored by its own client (`contents.py`),
-and a job was running when they stopped.
+writes `interface-VERSION.json`, what programs can name in that release, and `format-N.tar.xz`, the
+data directories of three of its daemons: one of everything was stored by its own client
+(`contents.py`), and a job was running when they stopped. An existing archive is kept.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from tests.released.nodes import Node, environment, run_three, take_out
+from tests.released.nodes import RELEASES, Node, environment, run_three, take_out
 
 HERE = Path(__file__).parent
 LEFT_OUT = ("lock", "cache", "spool")
@@ -28,22 +28,22 @@ contents.fill(connect(sys.argv[1]))
 """
 DESCRIBE = """
 import json
-from unittest.mock import MagicMock
+from contextlib import closing
 import interface
-from peerdisco_webui import make_app
-app = make_app(MagicMock(), wall_time=lambda: 0.0, version="")
-print(json.dumps(interface.describe(app), indent=0))
+from tests.whole_node import WholeNode
+with closing(WholeNode()) as node:
+    print(json.dumps(interface.describe(node.app()), indent=0))
 """
 
 
-def main(commit: str) -> None:
+def main(version: str) -> None:
     """Write both."""
     with tempfile.TemporaryDirectory() as directory:
         work = Path(directory)
-        source = take_out(commit, work / "source")
+        source = take_out(RELEASES[version].commit, work / "source")
         known = {**os.environ, **environment(source)}
         known["PYTHONPATH"] += os.pathsep + str(HERE)
-        with (HERE / "interface.json").open("w") as file:
+        with (HERE / f"interface-{version}.json").open("w") as file:
             subprocess.run([sys.executable, "-c", DESCRIBE], env=known, stdout=file, check=True)
         nodes = [Node(work, f"n{number}", ("--slots", "2")) for number in (1, 2, 3)]
         try:
@@ -54,6 +54,8 @@ def main(commit: str) -> None:
                 node.stop()
         number = (nodes[0].root / "format").read_text().split()[1]
         target = HERE / f"format-{number}.tar.xz"
+        if target.exists():
+            return
         with tarfile.open(target, "w:xz") as archive:
             for node in nodes:
                 archive.add(node.root, node.name, filter=_kept)

@@ -1,4 +1,4 @@
-"""A program with 0.4.0 gets the same rows of its datasets from an upgraded node."""
+"""A program with an earlier release gets the same rows of its datasets from an upgraded node."""
 
 import os
 import subprocess
@@ -29,15 +29,27 @@ print(table.join(lines, "n").sort("n desc").collect(**options).to_arrow().to_pyl
 lines.map(dict).write("tag://earlier")
 print(read("tag://earlier", peer=peer).group_by().agg(n="sum(n)").take(1), table.count())
 """
+SINCE_0_5_0 = """
+days = table.select("n", "name", "day")
+for mode in ("replace", "append", "replace_partitions", "append"):
+    days.write("tag://days", partition_by="day", mode=mode, **options)
+stored = read("tag://days", peer=peer)
+print(stored.filter("day > '2026-06-01'").count(), stored.distinct("n").sort("n").take(5))
+ranked = stored.with_columns(rank="row_number() over (partition by n order by name)")
+print([part.sort("n", "rank").take(9) for part in ranked.split(0.5, 0.5, seed=1)])
+print(read("b.jsonl", schema={"n": int}, peer=peer).sample(0.9, seed=1).limit(1).take(1))
+"""
+PROGRAMS = {"0.4.0": PROGRAM, "0.5.0": PROGRAM + SINCE_0_5_0}
 
 
 @pytest.mark.slow
-def test_datasets_of_the_last_release_run_on_an_upgraded_node(tmp_path):
+@pytest.mark.parametrize("version", PROGRAMS)
+def test_datasets_of_a_release_run_on_an_upgraded_node(tmp_path, version):
     try:
-        released = take_out(RELEASES["0.4.0"].commit, tmp_path / "released")
+        released = take_out(RELEASES[version].commit, tmp_path / "released")
     except NoHistory as reason:
         pytest.skip(str(reason))
-    (program := tmp_path / "program.py").write_text(PROGRAM)
+    (program := tmp_path / "program.py").write_text(PROGRAMS[version])
     node = Node(tmp_path, "node", ("--slots", "2"))
 
     def run(source):

@@ -1,4 +1,4 @@
-"""Programs, scripts and clients that were written for the first release find all that they name."""
+"""Programs, scripts and clients that were written for a release find all that they name."""
 
 from __future__ import annotations
 
@@ -9,15 +9,19 @@ import pytest
 
 from tests.released.interface import describe, lost
 
-RELEASED: dict[str, str] = json.loads(Path(__file__).with_name("interface.json").read_text())
+RECORDS = {"0.1.0": "interface.json", "0.5.0": "interface-0.5.0.json"}
 
 
-def test_whatever_could_be_named_and_given_still_can_be(whole_node) -> None:
+@pytest.mark.parametrize("release", RECORDS)
+def test_whatever_could_be_named_and_given_still_can_be(whole_node, release: str) -> None:
+    if release != "0.1.0":
+        pytest.importorskip("duckdb")
+    released = json.loads(Path(__file__).with_name(RECORDS[release]).read_text())
     now = describe(whole_node.app())
-    gone = [name for name in RELEASED if name not in now]
-    changed = {name: lost(RELEASED[name], now[name]) for name in RELEASED if name in now}
+    gone = [name for name in released if name not in now]
+    changed = {name: lost(released[name], now[name]) for name in released if name in now}
     assert ([], {}) == (gone, {name: what for name, what in changed.items() if what})
-    kinds = [name.split()[0] for name in RELEASED]
+    kinds = [name.split()[0] for name in released]
     assert all(kind in kinds for kind in ("$", "GET", "POST", "peerdisco.Job.run"))
 
 

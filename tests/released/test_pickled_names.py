@@ -111,9 +111,10 @@ print(json.dumps(missing))
 
 
 @pytest.mark.slow
-def test_an_earlier_release_and_this_code_load_each_others_pickles_of_public_names(tmp_path):
+@pytest.mark.parametrize("version", ["0.2.0", "0.5.0"])
+def test_a_release_and_this_code_load_each_others_pickles_of_public_names(tmp_path, version):
     try:
-        release = take_out(RELEASES["0.2.0"].commit, tmp_path)
+        release = take_out(RELEASES[version].commit, tmp_path)
     except NoHistory as reason:
         pytest.skip(str(reason))
 
