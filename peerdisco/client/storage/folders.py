@@ -43,7 +43,7 @@ def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]
             is_warned = True
             warn(
                 f"{name} is stored without its partition columns, {'/'.join(folders)}: to keep "
-                "them, push just the folder of the whole table"
+                "them, push the folder of the whole table, without -r (--recursive)"
             )
         yield file
 

@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 from duckdb.sqltypes import DuckDBPyType
 
-from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.plan.exchanges import Exchange
+from peerdisco.dataset.plan.hints import about_dates_in_strings, about_missing_column
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, has_unseen, walk
 from peerdisco.dataset.plan.python_steps import Limit, Read, Settle, Tabulate
@@ -232,16 +232,12 @@ def _explained(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> Itera
         )
     elif missing:
         known = [n for schema in inputs for n in names_of(schema) if not n.startswith(HIDDEN)]
-        yield f"there is no column {missing[1]!r}{did_you_mean(missing[1], known) or '.'}"
-        if quoted(missing[1]) in str(step):
-            yield "A text needs 'single quotes'."
-        elif not missing[1].replace(" ", "").isidentifier():
-            method = "group_by" if isinstance(step, Aggregate) else "with_columns"
-            yield f"An expression needs a name, as in {method}(total='a + b')."
+        yield from about_missing_column(missing[1], known, step)
     elif re.search(r"""[&|~]"?\(BOOLEAN""", message):
         yield "SQL writes &, | and ~ of conditions as and, or and not."
     else:
         yield message
+        yield from about_dates_in_strings(message, step, inputs)
     for side, schema in enumerate(inputs):
         for one in schema:
             if one.type == pa.null() and one.name.lower() in lowered(step.reads(side)):

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import duckdb
 
+from peerdisco.dataset.sql.bare_dates import check_dates_are_quoted
 from peerdisco.dataset.sql.engine import planning_engine, quoted
 from peerdisco.errors import BadQuery
 
@@ -146,10 +147,12 @@ def direction(term: Tree) -> str:
 
 
 def as_sql(given: object) -> Sql:
-    """A text as SQL without values. Raises TypeError for anything else."""
+    """A text as SQL without values. Raises TypeError for anything else, and BadQuery."""
     if not isinstance(given, str | Sql):
         raise TypeError(f"expected SQL, as a string or sql(...); got {given!r:.100}")
-    return Sql(given, {}) if isinstance(given, str) else given
+    found = Sql(given, {}) if isinstance(given, str) else given
+    check_dates_are_quoted(found.text)
+    return found
 
 
 def checked(

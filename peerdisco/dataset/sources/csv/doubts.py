@@ -208,6 +208,8 @@ def _of_text(column: Column, texts: pa.Array) -> str:
     for pattern, rest in _LOOKS.items():
         alike = [text for text in some if re.fullmatch(pattern, text)]
         if 2 * len(alike) > len(some):
+            if alike[0].isdigit() and CODES.fits_all(texts) and (code := cause_of_text(texts)):
+                return f"{start}, because of {code!r:.100}{_remedy(name, INTEGER, code)}"
             others = filterfalse(re.compile(pattern).fullmatch, texts.unique().to_pylist())
             end = "".join(f". Unlike most, it also has {odd!r:.100}" for odd in islice(others, 1))
             return start + rest.format(name=name, text=alike[0]) + end

@@ -206,7 +206,13 @@ def _dialect(
 
 
 def _title_lines(name: str, layout: Layout, text: str, doubts: list[str]) -> int:
+    short_header = _about_short_header(layout, text)
     if not layout.has_header()[0]:
+        if short_header:
+            raise BadRow(
+                f"{name} has no header that fits its rows{short_header}. If it is a title and the "
+                f"numbers below it are the header, pass only skip={layout.notes}"
+            )
         raise BadRow(
             f"{name} seems to have no header, since its first row has numbers: pass the names of "
             f"its columns as header=[...], or skip={layout.notes} if that row is the header"
@@ -215,5 +221,17 @@ def _title_lines(name: str, layout: Layout, text: str, doubts: list[str]) -> int
         doubts.append(
             f"{name}: the header is taken from line {layout.notes + 1}, below "
             f"{text.strip().splitlines()[0]!r:.60}; pass skip={layout.notes} to confirm that"
+            f"{short_header}"
         )
     return layout.notes
+
+
+def _about_short_header(layout: Layout, text: str) -> str:
+    """Return advice if the last line that is skipped as a title may be a header."""
+    above = [line for line in text.splitlines()[: layout.notes] if line.strip()]
+    if not above:
+        return ""
+    return (
+        f". If {above[-1]!r:.60} is a header with too few names, complete it, or name all columns "
+        f"with header=[...] together with skip={layout.notes}"
+    )

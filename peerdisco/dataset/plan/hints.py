@@ -1,0 +1,54 @@
+"""What the user may have meant, for the errors of SQL that does not fit its columns."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+
+import pyarrow as pa
+
+from peerdisco.client.warnings import did_you_mean
+from peerdisco.dataset.plan.sql_steps import Aggregate, Project, Step
+from peerdisco.dataset.sql.engine import quoted
+from peerdisco.dataset.tables.schemas import HIDDEN, lowered
+
+_ALIAS = re.compile(r"(?P<value>.+)\sas\s+(?P<name>\w+)", re.IGNORECASE)
+_WORDS = re.compile(r"[\w./-]+")
+
+
+def about_missing_column(name: str, known: Sequence[str], step: Step) -> Iterator[str]:
+    """Yield the sentences of the error for a column that a step's input lacks."""
+    yield f"there is no column {name!r}{did_you_mean(name, known) or '.'}"
+    if name.lower() == "filename":
+        yield "For the name of each row's file, use read(..., filename=True)."
+    elif quoted(name) in str(step):
+        yield "A text needs 'single quotes'."
+    elif alias := _ALIAS.fullmatch(name):
+        yield f'''Name a result with a keyword, as in {alias["name"]}="{alias["value"]}".'''
+    elif not name.replace(" ", "").isidentifier():
+        method = "group_by" if isinstance(step, Aggregate) else "with_columns"
+        yield f"An expression needs a name, as in {method}(total='a + b')."
+    elif isinstance(step, Project | Aggregate):
+        for result, value in step.results.items():
+            if result != name and name in value.columns and _WORDS.fullmatch(value.shown):
+                example = f"{result.removeprefix(HIDDEN)}=\"'{value.shown}'\""
+                yield f"The argument is SQL, so a string needs single quotes, as in {example}."
+                break
+
+
+def about_dates_in_strings(message: str, step: Step, inputs: Sequence[pa.Schema]) -> Iterator[str]:
+    """Yield a hint if DuckDB's message says that a string column was used as a date."""
+    if "VARCHAR" not in message or not re.search(r"\b(DATE|TIMESTAMP)", message):
+        return
+    strings = [
+        field.name
+        for side, schema in enumerate(inputs)
+        for field in schema
+        if field.type == pa.string() and field.name.lower() in lowered(step.reads(side))
+    ]
+    if strings:
+        name = strings[0] if len(strings) == 1 else "COLUMN"
+        yield (
+            "\nIf a string column holds dates, as the partition folders of other programs do, "
+            f"convert it with read(..., schema={{{name!r}: 'date'}})."
+        )

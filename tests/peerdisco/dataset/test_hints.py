@@ -1,0 +1,79 @@
+"""Common mistakes are refused, with a message that names the remedy."""
+
+import re
+from datetime import date
+
+import pytest
+
+pytest.importorskip("duckdb")
+
+from peerdisco import BadInput, BadQuery, from_items, read, sql
+
+ONE_ROW = [{"n": 6, "day": "2026-03-05"}]
+DATES = ["2026-03-05", "2026-12-15", "2026/3/5", "15/12/2026", "12-15-2026", "05.03.2026"]
+DATES += ["3/5/26", "2026-03", "2026-12", "12/2026", "2026-12-15T10:30:00", "9999-12-31"]
+
+
+@pytest.mark.parametrize("text", DATES)
+def test_a_date_without_quotes_is_not_computed(text):
+    rows = from_items(ONE_ROW)
+    for method in (rows.with_columns, rows.select, rows.group_by, rows.group_by().agg):
+        with pytest.raises(BadQuery, match="looks like a date"):
+            method(loaded=text)
+
+
+@pytest.mark.parametrize("text", ["n>2026-12-15", "n in (1, 2026/12/15)", "n = 2026-12"])
+def test_a_date_without_quotes_is_refused_in_a_condition(text):
+    with pytest.raises(BadQuery, match="looks like a date"):
+        from_items(ONE_ROW).filter(text)
+
+
+def test_arithmetic_and_quoted_dates_are_computed():
+    expected = {
+        "2026 - 3 - 5": 2018,
+        "2026-1990": 36,
+        "10-3-2": 5,
+        "2026-n": 2020,
+        "n * 2000/10/5": 240,
+        "86400/60/60": 24,
+        "1/2000": 0.0005,
+        "(1.05-0.05)::int": 1,
+        "1e-05": 0.00001,
+        "'it''s 2026-03-05'": "it's 2026-03-05",
+        "n /* since 2026-03-05 */": 6,
+        "date '2026-03-05'": date(2026, 3, 5),
+    }
+    columns = {f"c{number}": text for number, text in enumerate(expected)}
+    (row,) = from_items(ONE_ROW).select(**columns).collect(runner="inline")
+    assert list(expected.values()) == list(row.values())
+
+
+@pytest.mark.parametrize(
+    ("mistake", "hint"),
+    [
+        (lambda rows: rows.with_columns(source="shop"), """source="'shop'\""""),
+        (lambda rows: rows.group_by(source="web-shop"), """source="'web-shop'\""""),
+        (lambda rows: rows.select("n as b"), 'b="n"'),
+        (lambda rows: rows.select("n + 1 AS b"), 'b="n + 1"'),
+        (lambda rows: rows.select("filename"), "filename=True"),
+        (lambda rows: rows.filter(sql("day > $d", d=date.min)), "schema={'day': 'date'}"),
+        (lambda rows: rows.filter("year(day) = 2026"), "schema={'day': 'date'}"),
+    ],
+)
+def test_errors_of_sql_name_the_remedy(mistake, hint):
+    with pytest.raises(BadQuery, match=re.escape(hint)):
+        mistake(from_items(ONE_ROW))
+
+
+def test_a_header_with_too_few_names(tmp_path):
+    (path := tmp_path / "a.csv").write_text("a,b\n1,2,3\n4,5,6\n7,8,9\n")
+    with pytest.raises(BadInput, match=r"'a,b' is a header with too few names.*with skip=1"):
+        read(path)
+    assert 3 == read(path, header=["a", "b", "c"], skip=1).count(runner="inline")
+
+
+def test_postal_codes_are_called_codes_whichever_rows_are_probed(tmp_path, monkeypatch):
+    monkeypatch.setattr("peerdisco.dataset.sources.csv.spellings.PROBES", 11)
+    (path := tmp_path / "a.csv").write_text("zip\n" + "10115\n01067\n" * 10)
+    with pytest.warns(UserWarning, match="'01067', which may be a code"):
+        read(path)
