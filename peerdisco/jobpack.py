@@ -221,6 +221,10 @@ def build(
             for one in ("peerdisco.dataset", "peerdisco.functions.findings")
         ),
         Feature.CONTRIBUTIONS: is_named("peerdisco.functions.contributions", pickles[:1]),
+        Feature.SAFE_WRITES: any(
+            is_named(f"peerdisco.dataset.{one}", pickles[:1])
+            for one in ("sources.filenames", "sources.json_files", "plan.repeatable")
+        ),
         Feature.ENVIRONMENTS: spec.environment is not None,
     }
     needed = [feature.since for feature, is_used in used.items() if is_used]

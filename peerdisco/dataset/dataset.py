@@ -43,7 +43,7 @@ from peerdisco.dataset.execution.running import Run, explained, with_sources
 from peerdisco.dataset.habits import DATASET_WAYS, GROUPS_WAYS, refuse_attribute, showing_ways
 from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.nodes import Node, has_unseen, walk
-from peerdisco.dataset.plan.order import check_sort_lasts, limited
+from peerdisco.dataset.plan.order import break_ties, check_sort_lasts, limited
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
     Draw,
@@ -73,6 +73,7 @@ from peerdisco.dataset.plan.windows import filtered, projected
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, declared_schema
+from peerdisco.dataset.sources.filenames import with_filename
 from peerdisco.dataset.sources.files import files_of
 from peerdisco.dataset.sources.json_lines import is_json
 from peerdisco.dataset.sources.reading import remembered_source, source_of
@@ -111,7 +112,7 @@ _DRAWN: WeakSet[Node] = WeakSet()
 
 def read(
     source: Input | Iterable[Input],
-    format: Literal["text", "csv", "jsonl", "parquet", "files"] | None = None,
+    format: Literal["text", "csv", "json", "jsonl", "parquet", "files"] | None = None,
     *,
     schema: Columns | None = None,
     encoding: str | None = None,
@@ -119,6 +120,7 @@ def read(
     delimiter: str | None = None,
     skip: int | None = None,
     quoting: bool | None = None,
+    filename: bool | str = False,
     peer: Peer = None,
 ) -> Dataset:
     """A dataset of the rows in some files. It reads only their headers, and a sample of CSV.
@@ -126,9 +128,10 @@ def read(
     Args:
         source: Any input of a job, or a list: files, patterns, folders of Parquet, tags, URLs.
         format: By default, what the names of the files say. `text` has the column `value`, and
-            `files` a row for each file, with `name` and `content`.
+            `files` a row for each file, with `name` and `content`. `json` reads JSON lines or
+            one array of objects, and `jsonl` always one row from each line.
         schema: Types by column, such as `{"zip": str, "price": "decimal(9, 2)"}`. For CSV and
-            Parquet they replace those found; for JSON lines they are all columns to read. CSV also
+            Parquet they replace those found; for JSON they are all columns to read. CSV also
             takes spellings: a pattern like `"%d/%m/%Y"`, or `"1.234,5"` and `"1,234.5"`.
         encoding: That of texts. Default: UTF-8, or as a byte order mark says.
         header: For CSV without a header, the names of its columns. True says that its first line
@@ -136,6 +139,8 @@ def read(
         delimiter: For CSV, what separates the fields, if it shall not be guessed.
         skip: For CSV, the number of lines above the header, if it shall not be guessed.
         quoting: For CSV, False if quotes are ordinary characters.
+        filename: True adds the column `filename`, with the path, URL or stored name of each row's
+            file. A string is another name for that column.
         peer: The cluster; see `connect`.
 
     Raises BadInput, NotFound, and BadQuery if a column has no one type.
@@ -145,7 +150,11 @@ def read(
     dialect = {"header": header, "delimiter": delimiter, "skip": skip, "quoting": quoting}
     given = {name: value for name, value in dialect.items() if value is not None}
     found = None if format else remembered_source(source, peer)
+    if found and filename:
+        raise BadQuery(f"{found.name} holds remembered results, not files: leave out filename=")
     found = found or source_of(LazyCluster(peer), source, format, schema, encoding, given)
+    if filename:
+        found = with_filename(found, filename)
     return _reading(found, peer, schema if found.schema is None else None)
 
 
@@ -319,15 +328,23 @@ class Dataset:
 
     @showing_ways
     def distinct(self, *keys: Names, keep: str | Sql | None = None) -> Dataset:
-        """One row for each value of these columns, or of all: the first in the order `keep`."""
+        """One row for each value of these columns, or of all: the first in the order `keep`.
+
+        Among ties, it keeps the first row of the input; if the rows have no order, their values
+        decide. So every action keeps the same rows.
+        """
         keys = spread(keys)
         if keep is not None and not keys:
             raise BadQuery("keep= chooses among the rows of one key: name the key's columns")
         if keys and keep is None:
             _check_unsorted(self._node, "distinct", "pass the order as keep=")
         order = [] if keep is None else order_terms(keep)
-        step = Distinct(unique("distinct", *keys) if keys else EVERY, order, is_final=True)
-        return reduce(Dataset._then, drawn_once(step), self)
+        if not keys:
+            return self._then(Distinct(EVERY, order, is_final=True))
+        names = unique("distinct", *keys)
+        rows, ties = break_ties(self._table, names)
+        step = Distinct(names, order, is_final=True, ties=ties)
+        return reduce(Dataset._then, drawn_once(step), Dataset(rows, self._peer))
 
     @showing_ways
     def join(

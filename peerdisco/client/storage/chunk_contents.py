@@ -34,6 +34,7 @@ from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.compression import DAMAGE_ERRORS
 from peerdisco.dataflow.texts.csv_parts import BEGINNING_BYTES, Layout
 from peerdisco.dataflow.texts.decoding import MARK_BYTES, utf8
+from peerdisco.dataflow.texts.json_documents import is_document
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, FRAME_BYTES_MAX, START_BYTES_MAX
 from peerdisco.dataflow.texts.streams import LongLine, blocks_of_lines
 from peerdisco.util import call_reader
@@ -58,6 +59,7 @@ TEXT_READERS: dict[str, dict[str, Any]] = {
 """The `Chunking` options for each named kind of text."""
 
 _TABLE = re.compile(r"\.(csv|tsv)(\.[a-z0-9]{1,4})?$", re.IGNORECASE)
+_JSON = re.compile(r"\.json(\.[a-z0-9]{1,4})?$", re.IGNORECASE)
 COUNT_BYTES = 1 << 20
 
 
@@ -313,10 +315,17 @@ class TextWarnings:
         self._messages[message] = None
 
     def check_split(self, source: UploadSource, chunking: Chunking) -> None:
-        """Warn if a text that has become several chunks of lines looks like a table."""
+        """Warn if a text that has become several chunks of lines is a table or a JSON document."""
         if chunking.rows is not None or chunking.reader or chunking.has_rows(source):
             return
-        if Layout(self._samples.get(source.name, b""), Dialect()).is_table():
+        sample = self._samples.get(source.name, b"")
+        if _JSON.search(source.blob_name) and is_document(sample):
+            self.add(
+                f"{source.name} looks like one JSON document, which datasets cannot read from "
+                "chunks. Store it whole with `ddfs push`, or confirm with `--reader lines` "
+                "(reader='lines')"
+            )
+        elif Layout(sample, Dialect()).is_table():
             self.add(
                 f"{source.name} looks like a table, but only its first chunk has the header. Store "
                 "it with `--reader csv` (reader='csv'), or with `--reader lines` if it is no table"

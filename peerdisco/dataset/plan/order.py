@@ -66,6 +66,13 @@ def without_ties(node: Node) -> Node:
     return node.over(without_ties(*node.inputs)) if _keeps_order(node) else node
 
 
+def break_ties(node: Node, keys: Keys) -> tuple[Node, Ties]:
+    """Return the same rows, and what puts the rows of one key into a fixed order."""
+    if has_order(node, keys):
+        return without_ties(node), Ties.BY_PLACE
+    return node, Ties.BY_VALUES
+
+
 def _keeps_order(node: Node) -> bool:
     return len(node.inputs) == 1 and node.step.shuffle_keys(0) is None
 
@@ -129,8 +136,8 @@ def relying_on_order(root: Node) -> set[Node]:
             yield node
 
     def relies(node: Node) -> bool:
-        if isinstance(node.step, Window):
-            return node.step.ties is Ties.BY_PLACE
+        if getattr(node.step, "ties", None) is Ties.BY_PLACE:
+            return True
         return isinstance(node.step, Limit) and node.step.is_final
 
     return {one for node in filter(relies, walk(root)) for one in back_from(node)}

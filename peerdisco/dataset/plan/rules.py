@@ -29,7 +29,7 @@ from peerdisco.dataset.plan.sql_steps import (
     drawn_once,
 )
 from peerdisco.dataset.plan.windows import best_rows
-from peerdisco.dataset.sources.json_lines import is_json, json_chunks
+from peerdisco.dataset.sources.json_lines import is_json, json_chunks, with_line_reader
 from peerdisco.dataset.sql.conditions import bounds
 from peerdisco.dataset.sql.expressions import divided
 from peerdisco.dataset.tables.schemas import Wanted
@@ -158,7 +158,7 @@ def read_json_as_columns(root: Node) -> Node:
             return node.over(*inputs)
         if [one.step for one in readers[node]] != [Tabulate(is_irregular=True)]:
             return node
-        source = replace(source, reader=partial(json_chunks, wanted=node.wanted))
+        source = with_line_reader(source, partial(json_chunks, wanted=node.wanted))
         return replace(node, step=replace(step, gives_rows=False), source=source)
 
     return rewritten(root, rewrite)

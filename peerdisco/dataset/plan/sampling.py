@@ -16,11 +16,14 @@ from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import DRAW_BITS, Draw, Read, Settle, Tabulate, Union
+from peerdisco.dataset.plan.repeatable import make_repeatable
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import (
+    DRAWN,
     EVERY,
     FIRST,
     Aggregate,
+    Distinct,
     Filter,
     Keys,
     Project,
@@ -28,7 +31,7 @@ from peerdisco.dataset.plan.sql_steps import (
     SqlStep,
 )
 from peerdisco.dataset.plan.windows import with_windows
-from peerdisco.dataset.sources.json_lines import ALL_CHUNKS, is_json
+from peerdisco.dataset.sources.json_lines import ALL_CHUNKS, is_json, with_line_reader
 from peerdisco.dataset.sql.engine import Engine, literal, quoted
 from peerdisco.dataset.sql.windows import Windows
 from peerdisco.dataset.tables.schemas import HIDDEN, names_of
@@ -101,6 +104,8 @@ def sampled(node: Node, draw: Draw) -> Node:
             return reading_sample(node, draw)
         case Aggregate(keys=columns) | DrawByColumns(columns=columns):
             return node_of(DrawByColumns(draw, columns), node)
+        case Distinct() if DRAWN in step.reads(0):  # each action keeps other rows of the keys
+            return node_of(DrawByColumns(draw, step.keys), node)
         case Union():
             own = (replace(draw, seed=f"{draw.seed}.{n}") for n in range(len(node.inputs)))
             return node.over(*map(sampled, node.inputs, own))
@@ -126,7 +131,7 @@ def _as_chunks(read: Node) -> Node:
     """JSON lines in chunks, whose rows all show their types before some are dropped."""
     assert read.source is not None
     assert isinstance(read.step, Read)
-    source = replace(read.source, reader=ALL_CHUNKS)
+    source = with_line_reader(read.source, ALL_CHUNKS)
     return replace(read, step=replace(read.step, gives_rows=False), source=source)
 
 
@@ -136,6 +141,6 @@ def _by_values(table: Node, draw: Draw) -> Node:
     (call,) = windows.calls
     expression = replace(call.expression, shown="ranks of equal rows")
     windows.calls = [replace(call, name=RANK, expression=expression, takes_order=False)]
-    ranked = with_windows(node_of(Fingerprint(), table), windows)
+    ranked = with_windows(node_of(Fingerprint(), make_repeatable(table)), windows)
     drawn = node_of(DrawByColumns(draw, (VALUES, RANK)), ranked)
     return node_of(Project({}, True, (VALUES, RANK)), drawn)

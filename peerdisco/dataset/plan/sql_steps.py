@@ -314,11 +314,16 @@ class PartialAggregate(SqlStep):
 
 @dataclass(frozen=True)
 class Distinct(SqlStep):
-    """The first row of each key in an order: first within each task, and finally among all."""
+    """The first row of each key in an order: first within each task, and finally among all.
+
+    Attributes:
+        ties: What chooses among rows that are equal in that order; None before 0.6.0.
+    """
 
     keys: Keys
     order: Sequence[Expression]
     is_final: bool
+    ties: Ties | None = None
 
     def __str__(self) -> str:
         keys = "rows" if self.keys == EVERY else ", ".join(self.keys)
@@ -333,7 +338,10 @@ class Distinct(SqlStep):
         return () if self.keys == EVERY else [*self.keys, *super().reads(side)]
 
     def needs(self, side: int, wanted: Wanted) -> Wanted:
-        return None if self.keys == EVERY else super().needs(side, wanted)
+        if self.keys == EVERY or wanted is None:
+            return None
+        shows_choice = not lowered(wanted) <= lowered(self.keys)
+        return None if shows_choice and self.ties is Ties.BY_VALUES else super().needs(side, wanted)
 
     def shuffle_keys(self, _side: int) -> Keys | None:
         return self.keys if self.is_final else None
@@ -345,9 +353,16 @@ class Distinct(SqlStep):
             return f"SELECT DISTINCT * FROM {FIRST}"
         for key in self.keys:
             field_of(schemas[0], key)
-        order = f"ORDER BY {_order(self.order)}" if self.order else ""
+        names, rows = schemas[0].names, FIRST
+        terms = [_order(self.order)] if self.order else []
+        if self.ties is Ties.BY_PLACE:
+            terms.append(quoted(f"{HIDDEN}place"))
+            rows = f"(SELECT *, row_number() OVER () AS {terms[-1]} FROM {FIRST})"
+        elif self.ties is Ties.BY_VALUES:
+            terms += (quoted(name) for name in sorted(names) if name not in self.keys)
+        order = f"ORDER BY {', '.join(terms)}" if terms else ""
         place = f"row_number() OVER (PARTITION BY {_listed(self.keys)} {order})"
-        return f"SELECT * FROM {FIRST} QUALIFY {place} = 1"
+        return f"SELECT {_listed(names)} FROM {rows} QUALIFY {place} = 1"
 
 
 @dataclass(frozen=True)
@@ -444,7 +459,7 @@ class Group(SqlStep):
 
 
 class Ties(enum.Enum):
-    """What orders the rows of a window that tie; see `order.py`."""
+    """What orders the rows that tie in a window or in `distinct`; see `order.py`."""
 
     BY_PLACE = "the order in which they come"
     BY_VALUES = "their other columns"

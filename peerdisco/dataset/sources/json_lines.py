@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from itertools import filterfalse, islice
 from operator import attrgetter
@@ -24,6 +25,7 @@ from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.row_watcher import at_lines, skipping_watcher
 from peerdisco.dataflow.texts.decoding import origin_of
+from peerdisco.dataflow.texts.json_documents import DocumentItems
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.rows import Chunk, chunk_of, fitted
 from peerdisco.dataset.tables.schemas import Wanted, conformed, is_wanted, lowered, narrowed
@@ -51,7 +53,18 @@ ALL_CHUNKS = partial(json_chunks, wanted=None)
 
 def is_json(source: Source | None) -> bool:
     """Whether a source reads JSON lines whose types are learnt."""
-    return source is not None and source.reader in (json_reader, ALL_CHUNKS)
+    return source is not None and _line_reader(source) in (json_reader, ALL_CHUNKS)
+
+
+def with_line_reader(source: Source, reader: Callable[..., Any]) -> Source:
+    """Replace the reader that parses a source's lines, which `json_files.py` may have wrapped."""
+    if source.reader is not None and _line_reader(source) is not source.reader:
+        reader = partial(source.reader, line_reader=reader)
+    return replace(source, reader=reader)
+
+
+def _line_reader(source: Source) -> object:
+    return getattr(source.reader, "keywords", {}).get("line_reader", source.reader)
 
 
 @reads(ReaderKind.LINES)
@@ -90,6 +103,7 @@ def _blocks(fd: BinaryIO, url: str, convert: Callable[[list[bytes]], T]) -> Iter
     """Convert the lines in blocks; halving a block that fails finds its bad lines."""
     name, before = origin_of(url)
     watcher, lines, count = skipping_watcher(), json_lines(fd, name), 1
+    unit = "item" if isinstance(fd, DocumentItems) else "line"
     block: list[bytes] = []
     numbers: list[int] = []
 
@@ -112,14 +126,21 @@ def _blocks(fd: BinaryIO, url: str, convert: Callable[[list[bytes]], T]) -> Iter
                         waiting += block[half:], block[:half]
                         continue
                     is_misfit = isinstance(error, BadRow)
-                    problem, remedy = (str(error), "") if is_misfit else json_problem(error)
+                    problem, remedy = (str(error), "") if is_misfit else _problem(error)
                     if watcher is None:
-                        message = f"{name}, line {before + 1}: {problem}. {remedy}"
+                        message = f"{name}, {unit} {before + 1}: {problem}. {remedy}"
                         raise (BadQuery if is_misfit else BadRow)(message.strip(". ")) from error
                     watcher.set_aside(BadRow(problem), block[0], file=name, line=before + 1)
                 else:
                     yield made
                 before += len(block)
+
+
+def _problem(error: Exception) -> tuple[str, str]:
+    problem, remedy = json_problem(error)
+    if not isinstance(error, UnicodeDecodeError):
+        remedy = "JSON lines have a whole value on each line; the format 'json' also reads an array"
+    return problem, remedy
 
 
 class _Parser:

@@ -24,6 +24,7 @@ from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.csv.source import csv_source
 from peerdisco.dataset.sources.declared import Columns, declared_schema, types_of
 from peerdisco.dataset.sources.files import File, files_of, warn_of_folders
+from peerdisco.dataset.sources.json_files import with_documents
 from peerdisco.dataset.sources.json_lines import json_tables
 from peerdisco.dataset.sources.parquet import parquet_source
 from peerdisco.dataset.sources.source import Source
@@ -38,6 +39,7 @@ from peerdisco_common.urls import TAG, WEB
 FORMATS = {
     "text": ("txt", "text", "log", "md"),
     "csv": ("csv", "tsv"),
+    "json": ("json",),
     "jsonl": ("jsonl", "ndjson"),
     "parquet": ("parquet", "parq", "pq"),
     "files": (),
@@ -93,13 +95,10 @@ def source_of(
         return csv_source(cluster, source, files, declared, dialect)
     if form == "parquet":
         return parquet_source(cluster, replace(source, encoding=None), files, declared)
-    if form == "jsonl":
+    if form in ("json", "jsonl"):
         warn_of_folders(source.name, files, declared)
-        if columns is None:
-            return replace(source, reader=json_reader)
-        schema = declared_schema(declared)
-        read, reader = Read(decoding.tables, False, schema), partial(json_tables, schema=schema)
-        return replace(source, read=read, reader=reader, schema=schema, selects=True)
+        source = _json_lines_source(source, columns)
+        return with_documents(cluster, source, files) if form == "json" else source
     if declared:
         raise BadInput(f"the format {form} has fixed columns, so it takes no schema=")
     if form == "text":
@@ -108,12 +107,22 @@ def source_of(
     return replace(source, read=Read(decoding.files, True), reader=file_reader, schema=schema)
 
 
+def _json_lines_source(source: Source, columns: Columns | None) -> Source:
+    if columns is None:
+        return replace(source, reader=json_reader)
+    schema = declared_schema(columns)
+    read, reader = Read(decoding.tables, False, schema), partial(json_tables, schema=schema)
+    return replace(source, read=read, reader=reader, schema=schema, selects=True)
+
+
 def _format(name: str, files: Sequence[File]) -> str:
     found = set()
     for file in files:
         path = urlsplit(file.name).path if file.name.startswith(WEB) else file.name
         ends = reversed(path.rpartition("/")[2].lower().split(".")[1:])
         found.add(next((form for end in ends for form in FORMATS if end in FORMATS[form]), ""))
+    if found == {"json", "jsonl"}:
+        return "json"
     if len(found) != 1 or "" in found:
         raise BadInput(
             f"the names of the files in {name} do not tell one format: pass it, as in "

@@ -1,0 +1,73 @@
+"""Makes the steps before a sample return the same values, however their rows are shuffled.
+
+`first(x)`, `string_agg(x)` and the function of `map_groups` see the rows of a group in any order.
+If a sample then identifies rows by their values, a row could be in two parts of a split. Sorting
+the groups takes time, so only these queries do it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from weakref import WeakKeyDictionary
+
+import pyarrow as pa
+
+from peerdisco.dataset.plan.nodes import Node, rewritten
+from peerdisco.dataset.plan.order import has_order
+from peerdisco.dataset.plan.sql_steps import FIRST, Aggregate, Group, Step, Ties
+from peerdisco.dataset.sql.engine import Engine, quoted
+from peerdisco.dataset.sql.expressions import divided
+from peerdisco.dataset.tables.schemas import lowered
+
+_REWRITTEN: WeakKeyDictionary[Node, Node] = WeakKeyDictionary()
+"""The parts of a split share their nodes, so that a query of several calls each function once."""
+
+
+@dataclass(frozen=True)
+class OrderedAggregate(Aggregate):
+    """An aggregate that sees its rows in the order of their values."""
+
+    def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
+        statement = super().statement(engine, *schemas)
+        used = lowered(self.reads(0))
+        names = sorted(name for name in schemas[0].names if name.lower() in used)
+        if not names:
+            return statement
+        return statement.replace(FIRST, f"(FROM {FIRST} ORDER BY {', '.join(map(quoted, names))})")
+
+
+@dataclass(frozen=True)
+class OrderedGroup(Group):
+    """Groups whose rows are in a fixed order."""
+
+    ties: Ties
+
+    def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
+        terms = ["row_number() OVER ()"]
+        if self.ties is Ties.BY_VALUES:
+            terms = [quoted(name) for name in sorted(schemas[0].names)]
+        return ", ".join([super().statement(engine, *schemas), *terms])
+
+
+def make_repeatable(root: Node) -> Node:
+    """Return a plan in which every step that depends on the order of a group gets a fixed one."""
+
+    def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
+        step = _ordered_step(node)
+        if step is node.step and inputs == node.inputs:
+            return node
+        return _REWRITTEN.setdefault(node, replace(node, step=step, inputs=inputs))
+
+    return rewritten(root, rewrite)
+
+
+def _ordered_step(node: Node) -> Step:
+    step = node.step
+    if type(step) is Group:
+        is_ordered = has_order(node.inputs[0], step.keys)
+        return OrderedGroup(step.keys, Ties.BY_PLACE if is_ordered else Ties.BY_VALUES)
+    if type(step) is Aggregate and divided(tuple(step.expressions)) is None:
+        if has_order(node.inputs[0], step.keys):
+            return step
+        return OrderedAggregate(step.keys, step.results, None)
+    return step

@@ -1,0 +1,76 @@
+"""File names and JSON documents on real daemons, where files are cut, cached and fetched."""
+
+import json
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+pytest.importorskip("duckdb")
+
+import pyarrow as pa
+from pyarrow import parquet
+
+from peerdisco import DDFS, BadInput, from_items, read
+from peerdisco.client.cluster import Cluster
+
+ROWS = [{"n": number} for number in range(300)]
+
+
+def rows_by_file(cluster, source, **options):
+    counts = read(source, filename=True, peer=cluster).group_by("filename").agg(n="count(*)")
+    result = counts.collect(**options)
+    return dict(result.rows()), result.jobs[-1].status().stages[0]
+
+
+def test_the_cache_tells_equal_files_apart(cluster, tmp_path):
+    expected = {}
+    for name in ("b.csv", "a.csv"):
+        (tmp_path / name).write_text("n\n1\n")
+        expected[str(tmp_path / name)] = 1
+        counts, stage = rows_by_file(cluster, f"{tmp_path}/*.csv", cache=True)
+        assert (expected, len(expected) - 1) == (counts, stage.reused)
+
+
+def test_parts_and_split_files_have_their_names(cluster, tmp_path):
+    rows = from_items(ROWS, peer=cluster).with_columns(day="1")
+    rows.write("tag://files:parts", partition_by="day")
+    (name,), _ = rows_by_file(cluster, "tag://files:parts")
+    assert name.startswith("day=1/part-")
+    assert name.endswith(".parquet")
+    path = tmp_path / "a.parquet"
+    parquet.write_table(pa.Table.from_pylist(ROWS), path, row_group_size=100)
+    counts, stage = rows_by_file(cluster, path, split_size=1024)
+    assert {str(path): 300} == counts
+    assert stage.done > 1
+
+
+def test_a_url_is_named_without_its_credentials(cluster, tmp_path):
+    (tmp_path / "a.json").write_text(json.dumps(ROWS))
+    handler = partial(SimpleHTTPRequestHandler, directory=tmp_path)
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        place = f"127.0.0.1:{server.server_port}/a.json"
+        try:
+            counts, _ = rows_by_file(cluster, f"http://ada:secret@{place}?signature=secret")
+        finally:
+            server.shutdown()
+    assert {f"http://{place}": 300} == counts
+
+
+def test_json_lines_are_cut_but_an_array_is_not(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(Cluster, "chunk_bytes", lambda *_: 1000)
+    (lines := tmp_path / "lines.json").write_text("\n".join(map(json.dumps, ROWS)))
+    (array := tmp_path / "array.json").write_text(json.dumps(ROWS, indent=1))
+    for path in (lines, array):
+        counts, stage = rows_by_file(cluster, path)
+        assert ({str(path): 300}, path == lines) == (counts, stage.done > 1)
+    files = DDFS(cluster)
+    files.chunk("files:json", [lines], chunk_size=1000)
+    files.push("files:json", [array])
+    assert {"lines.json": 300, "array.json": 300} == rows_by_file(cluster, "tag://files:json")[0]
+    with pytest.warns(UserWarning, match="one JSON document"):
+        files.chunk("files:cut", [array], chunk_size=1000)
+    with pytest.raises(BadInput, match="Store it whole with `ddfs push`"):
+        read("tag://files:cut", peer=cluster)
