@@ -48,6 +48,7 @@ from peerdisco.status.facts import (
     FACTS_KEY,
     LAYOUT_GROUP,
     NodeFacts,
+    all_keep_versions,
     facts_of,
     facts_of_workers,
     says_ephemeral,
@@ -64,6 +65,7 @@ from peerdisco.status.usage import UsageReader
 from peerdisco_common.addresses import Address, format_address, is_loopback
 from peerdisco_common.codec import encode
 from peerdisco_common.rest.tokens import TokenKind
+from peerdisco_common.urls import is_internal_tag
 from peerdisco_dht import PlannerConfig, Site, Storage, StorageConfig, StorageError, StorageNode
 from peerdisco_election import (
     Groups,
@@ -294,6 +296,10 @@ class Node:
             wall_time=self._machine.wall_time,
             token_key=self.identity.secret.tag_token_key,
             is_ephemeral=self.config.is_ephemeral,
+            is_internal_tag=is_internal_tag,
+            all_keep_versions=lambda: all_keep_versions(
+                self.membership.members(), self.storage.layout
+            ),
         )
         for_lookups = None if site.is_ephemeral else datagrams  # stay out of routing tables
         return Storage(

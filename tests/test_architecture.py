@@ -88,6 +88,7 @@ PURE = (
     "dht_storage/peerdisco_dht/registers/value.py",
     "dht_storage/peerdisco_dht/tags/head.py",
     "dht_storage/peerdisco_dht/tags/tokens.py",
+    "dht_storage/peerdisco_dht/versions/rules.py",
 )
 IMPURE_IMPORTS = (
     "asyncio",

@@ -61,6 +61,12 @@ _SCHEME = re.compile(r"[a-z][a-z0-9+.\-]*://")
 _URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")
 
 
+def is_internal_tag(tag: str) -> bool:
+    """Whether jobs manage a tag by themselves."""
+    prefixes = (JOB_TAG, RESULTS_TAG, INPUT_TAG, PINNED_INPUTS_TAG, CLEANED_TAG, REUSE_TAG)
+    return tag.startswith(prefixes)
+
+
 def lists_code(tag: str) -> bool:
     """Whether a tag may list a job's pack, its items or its wheels."""
     is_beside = tag.startswith((OOB_TAG, DISCO_RESULTS_TAG))

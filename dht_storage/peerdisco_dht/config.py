@@ -37,7 +37,12 @@ class StorageConfig:
         lease_s: How long the garbage collection keeps a blob after it was put or pinned.
         trash_s: How long a blob stays readable after it was marked for deletion; an hour at most on
             a node that is low on space.
-        quarantine_s: Minimum time for which a deleted tag can be restored; 0 turns restoring off.
+        quarantine_s: Minimum time for which a deleted tag, or an earlier version of a tag, can be
+            restored; 0 turns restoring off.
+        versions_bytes: Space that the replaced versions of each tag may use, without copies,
+            unless `versions_factor` allows more. Beyond it the oldest are released.
+        versions_factor: The replaced versions of a tag may use this multiple of its size, or of
+            the most that one change has removed from it.
         collection_interval_s: Time between the beginnings of two garbage collections; an hour at
             most while a node is low on space.
         mark_timeout_s: Timeout of a node that reads the registers of some partitions.
@@ -69,6 +74,8 @@ class StorageConfig:
     mark_timeout_s: float = 600.0
     tombstone_s: float = 86400.0
     released_s: float = 30 * 86400.0
+    versions_bytes: int = 10 << 30
+    versions_factor: float = 3.0
 
     def __post_init__(self) -> None:
         for name in (

@@ -19,6 +19,22 @@ class NoSuchTag(StorageError, LookupError):
     """There is no tag of that name, or it was deleted. Nothing was changed."""
 
 
+class TagDeleted(NoSuchTag):
+    """The tag was deleted, and can still be restored. Nothing was changed."""
+
+    @staticmethod
+    def describe(name: str) -> str:
+        """Return the message for users."""
+        return (
+            f"tag {name!r} does not exist: it was deleted, and `peerdisco ddfs undelete {name}` "
+            "restores it"
+        )
+
+
+class NoSuchVersion(StorageError, LookupError):
+    """A version of a tag cannot be read; the message says why. Nothing was changed."""
+
+
 class NoSuchBlob(StorageError, LookupError):
     """All nodes responded that they do not hold the blob."""
 

@@ -38,6 +38,8 @@ class Site:
         token_key: The cluster's 32-byte key for the tokens of tags; without it tokens can be
             checked, but not read back.
         is_ephemeral: Whether this node may vanish at any time, so that its copies never count.
+        is_internal_tag: Whether the system manages the tag of this name, which keeps no versions.
+        all_keep_versions: Whether all nodes run a release that keeps the versions of tags.
     """
 
     me: NodeId
@@ -52,6 +54,8 @@ class Site:
     wall_time: Callable[[], float] = lambda: 0.0
     token_key: bytes = b""
     is_ephemeral: bool = False
+    is_internal_tag: Callable[[str], bool] = lambda _name: False
+    all_keep_versions: Callable[[], bool] = lambda: True
 
     @cached_property
     def background(self) -> Background:
@@ -90,6 +94,16 @@ class Site:
             return pack(await handler(peer, request))
 
         self.rpc.serve(method.name, guarded)
+
+    def why_unversioned(self, tag: str) -> str:
+        """Return why a tag does not begin to keep its earlier versions; empty if it does."""
+        if self.is_internal_tag(tag):
+            return "internal tags keep no earlier versions"
+        if not self.config.quarantine_s:
+            return "the setting storage.quarantine_s is 0"
+        if not self.all_keep_versions():
+            return "versions are kept once every node runs 0.6.0 or later"
+        return ""
 
     def unique(self) -> str:
         """A name that was never used before, of letters, digits and a hyphen."""

@@ -67,10 +67,14 @@ from peerdisco_dht.repair.repair import Repair
 from peerdisco_dht.repair.requests import ReplicaRequests
 from peerdisco_dht.site import Site
 from peerdisco_dht.tags.compaction import Compactor
-from peerdisco_dht.tags.head import TagHead, TagKind, segments
+from peerdisco_dht.tags.head import TagHead, segments
 from peerdisco_dht.tags.quarantine import Quarantine
 from peerdisco_dht.tags.tags import PREFIX as TAG_PREFIX
-from peerdisco_dht.tags.tags import Tags, ids_in
+from peerdisco_dht.tags.tags import ids_in
+from peerdisco_dht.versions.pages import Pages
+from peerdisco_dht.versions.retention import Retention
+from peerdisco_dht.versions.rules import VersionedKind
+from peerdisco_dht.versions.versioned_tags import VersionedTags
 
 
 class Storage:
@@ -97,7 +101,7 @@ class Storage:
         busy: Callable[[], bool] = lambda: False,
     ) -> None:
         config, self._background, self._layouts = site.config, site.background, site.layouts
-        self._kinds: dict[str, Kind] = {PLAIN_PREFIX: PlainKind(), TAG_PREFIX: TagKind()}
+        self._why_unversioned = site.why_unversioned
         self._owner_of, self._is_over = owner_of, is_over
         router = self._make_registers(site)
         self._blob_store = BlobStore(site, leases := Leases(site.wall_time, config.lease_s))
@@ -132,7 +136,8 @@ class Storage:
         )
         segments = _Segments(self.blobs)
         self._compactor = Compactor(router, site.background, segments)
-        self.tags = Tags(site, router, segments, pinner)
+        self._pages = Pages(router, site.background, segments)
+        self.tags = VersionedTags(site, router, segments, pinner, self._pages)
         self.few_copies = Watch(self._rows, router, TAG_PREFIX, _few_copies)
         self.usage = Usage(site, self.tags)
         self.tree = TagTree(self.usage, site.background)
@@ -140,13 +145,12 @@ class Storage:
         self._requests = ReplicaRequests(
             site, self._blob_store, replica_sets, self.tags.named, self._repair.check_soon
         )
-        Participant(site, self._blob_store, leases, replica_sets, self._repair, disk_space)
         self.health = Health(
             site, self._blob_store, disk_space, self._repair, traffic, replica_sets
         )
-        self._quarantine = Quarantine(router, site.wall_time, config.quarantine_s)
-        Marker(site, router, self._references)
-        self.collector = Collector(site, self.registers, self.health.is_low)
+        self.collector = self._make_collector(site, router)
+        objects = self.collector.object_to_earlier_release
+        Participant(site, self._blob_store, leases, replica_sets, self._repair, disk_space, objects)
         self._tombstones = Tombstones(site, self._rows, self._is_dead)
         self.forgetter = Forgetter(site, router, self.collector)
         self.on_forgetting(disowner.forget)
@@ -166,6 +170,14 @@ class Storage:
         self._handover = Handover(site, proposer)
         self.on_forgetting(proposer.forget)
         return Router(site, proposer, acceptors)
+
+    def _make_collector(self, site: Site, router: Router) -> Collector:
+        """Create the parts of the garbage collection that find out which blobs are needed."""
+        is_low = self.health.is_low
+        self._quarantine = Quarantine(router, site.wall_time, site.config.quarantine_s)
+        self._retention = Retention(site, router, self.tags, self._pages, self.usage, is_low)
+        Marker(site, router, self._references)
+        return Collector(site, self.registers, is_low, self._retention.objection)
 
     async def run(self) -> None:
         """Serve and maintain the data until cancelled."""
@@ -284,10 +296,12 @@ class Storage:
         return self._handover.awaited()
 
     def _kind_of(self, name: str) -> Kind:
-        kind = self._kinds.get(name[:2])
-        if kind is None:
-            raise BadMessage(f"unknown kind of register: {name!r:.40}")
-        return kind
+        if name.startswith(PLAIN_PREFIX):
+            return PlainKind()
+        if name.startswith(TAG_PREFIX):
+            tag = name.removeprefix(TAG_PREFIX)
+            return VersionedKind(lambda: not self._why_unversioned(tag))
+        raise BadMessage(f"unknown kind of register: {name!r:.40}")
 
     async def _references(self, name: str, value: RegisterValue, generation: int) -> References:
         """What a register names, for a generation of the garbage collection; 0 is a dry run."""
@@ -296,15 +310,18 @@ class Storage:
             head = await self._quarantine.kept(name, value, generation)
             if head is None:
                 return References()
-            replicas = replicas_of(dict(head.attributes))
             try:
-                blobs = await self.tags.named(head)
+                if generation:
+                    head = await self._retention.release(name, head, generation)
+                kept = await self._retention.kept_blobs(head)
+                blobs = [*await self.tags.named(head), *kept.blobs]
             except StorageError as error:
                 tag = name.removeprefix(TAG_PREFIX)
                 raise Unavailable(
                     f"cannot tell which blobs tag {tag} references: {error}"
                 ) from error
-            return References(blobs, replicas=replicas, segments=segments(head))
+            replicas = replicas_of(head.attributes)
+            return References(blobs, replicas=replicas, segments=[*segments(head), *kept.vital])
         if value.data is None:
             return References()
         owner = self._owner_of(name.removeprefix(PLAIN_PREFIX), value.data)
@@ -319,6 +336,7 @@ class Storage:
     def _observe(self, name: str, content: object | None) -> None:
         if isinstance(content, TagHead) and not content.deleted:
             self._compactor.observe(name, content)
+            self._pages.observe(name, content)
             self._requests.observe(name, content)
 
 

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Iterator
 
 from peerdisco_common.rest import errors
-from peerdisco_dht import (
+from peerdisco_dht.errors import (
     BadName,
     Conflict,
     Denied,
@@ -15,15 +15,19 @@ from peerdisco_dht import (
     Limit,
     NoSuchBlob,
     NoSuchTag,
+    NoSuchVersion,
     OverQuota,
     StorageError,
     StorageFull,
+    TagDeleted,
     Unavailable,
 )
 
 logger = logging.getLogger(__name__)
 
 _TRANSLATIONS: tuple[tuple[type[Exception], Callable[[str], errors.ApiError]], ...] = (
+    (TagDeleted, lambda name: errors.NotFound(TagDeleted.describe(name))),
+    (NoSuchVersion, errors.NotFound),
     (NoSuchTag, lambda name: errors.NotFound(f"tag {name!r} does not exist")),
     (Denied, errors.TagTokenNeeded),
     (NoSuchBlob, lambda blob: errors.NotFound(f"blob {blob} does not exist on any reachable node")),

@@ -32,7 +32,7 @@ from peerdisco_common.urls import BLOB, INPUT_TAG, JOB_TAG, PINNED_INPUTS_TAG, R
 if TYPE_CHECKING:
     from peerdisco.cli.output import Printer
     from peerdisco.client.ddfs import DDFS
-    from peerdisco_common.rest.messages import TagView
+    from peerdisco_common.rest.messages import TagEvent, TagView
 
 JOBS_TAGS = (INPUT_TAG, PINNED_INPUTS_TAG, JOB_TAG, REUSE_TAG)
 """Prefixes of the tags in which jobs keep their inputs and results."""
@@ -106,12 +106,13 @@ def _read_all(files: DDFS, names: list[str]) -> tuple[dict[str, list[list[str]]]
 
 @ddfs.command()
 @click.argument("tag")
+@click.option("--version", type=click.IntRange(1), help="Print the entries of this version.")
 @tag_command
-def get(tag: str, files: DDFS, output: Printer) -> None:
+def get(tag: str, version: int | None, files: DDFS, output: Printer) -> None:
     """Print a tag as JSON."""
     import msgspec
 
-    found = files.get(tag)
+    found = files.get(tag, version=version)
     output.value(found, msgspec.json.format(msgspec.json.encode(found)).decode())
 
 
@@ -235,7 +236,9 @@ def find(
 @click.argument("tags", nargs=-1, required=True)
 @prefix_option
 @click.option(
-    "--now", is_flag=True, help="Delete permanently, including tags that are already deleted."
+    "--now",
+    is_flag=True,
+    help="Delete permanently with all versions, including tags that are already deleted.",
 )
 @tag_command
 def rm(tags: tuple[str, ...], prefix: bool, now: bool, files: DDFS, output: Printer) -> None:
@@ -296,7 +299,10 @@ def stat(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Printer) -> N
 @click.argument("tag")
 @tag_command
 def history(tag: str, files: DDFS, output: Printer) -> None:
-    """List the latest changes of a tag and who made them. Works for deleted tags too."""
+    """List the changes of a tag, who made them, and which versions can still be read.
+
+    Works for deleted tags too.
+    """
     found = files.history(tag)
     rows = [
         (
@@ -304,11 +310,43 @@ def history(tag: str, files: DDFS, output: Printer) -> None:
             datetime.fromtimestamp(event.at, UTC).strftime("%Y-%m-%d %H:%M:%S UTC"),
             event.by,
             event.what,
-            event.entries if event.what in ("append", "replace") else event.detail,
+            event.entries if event.what in ("append", "replace", "revert") else event.detail,
+            "yes" if event.readable else "no",
+            _remarks(event),
         )
         for event in found.events
     ]
-    output.table(("Version", "Time", "By", "Change", "Entries or name"), rows, found)
+    head = ("Version", "Time", "By", "Change", "Entries or name", "Readable", "Remarks")
+    output.table(head, rows, found)
+
+
+@ddfs.command()
+@click.argument("tag")
+@click.argument("version", type=click.IntRange(1), required=False)
+@click.option(
+    "--if-version", type=click.IntRange(1), help="Only if this is the tag's newest version."
+)
+@tag_command
+def revert(
+    tag: str, version: int | None, if_version: int | None, files: DDFS, output: Printer
+) -> None:
+    """Restore a version of a tag. Without VERSION, undo the last change of its entries.
+
+    A revert is a new change, so it can be undone too. `history` lists the versions.
+    """
+    changed = files.revert(tag, version, if_version=if_version)
+    action = "undid the last change" if version is None else f"restored version {version}"
+    output.value(changed, f"{_summary(changed)} ({action}; now version {changed.version})")
+
+
+@ddfs.command("drop-versions")
+@click.argument("tags", nargs=-1, required=True)
+@tag_command
+def drop_versions(tags: tuple[str, ...], files: DDFS, output: Printer) -> None:
+    """Drop the earlier versions of tags permanently. Their current entries stay."""
+    for name in tags:
+        files.drop_versions(name)
+        output.value({"dropped": name}, f"dropped the earlier versions of {name}")
 
 
 @ddfs.command()
@@ -415,6 +453,15 @@ def _indented(entries: list[list[str]], output: Printer) -> str:
     names = [file_name(entry) if output.fancy else None for entry in entries]
     shown = (str(name or "\t".join(entry)) for name, entry in zip(names, entries, strict=True))
     return "".join(f"\n\t{each}" for each in shown)
+
+
+def _remarks(event: TagEvent) -> str:
+    remarks = [f"to version {event.detail}"] if event.what == "revert" else []
+    if event.removed:
+        remarks.append(f"removed {event.removed}")
+    if event.job:
+        remarks.append(f"job {event.job}")
+    return ", ".join(remarks)
 
 
 def _summary(tag: TagView) -> str:

@@ -118,6 +118,8 @@ class AsyncDDFS:
     exists = _awaited(DDFS.exists)
     delete = _awaited(DDFS.delete)
     undelete = _awaited(DDFS.undelete)
+    revert = _awaited(DDFS.revert)
+    drop_versions = _awaited(DDFS.drop_versions)
     attrs = _awaited(DDFS.attrs)
     getattr = _awaited(DDFS.getattr)
     setattr = _awaited(DDFS.setattr)

@@ -8,10 +8,11 @@ import secrets
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from numbers import Integral
 from types import NoneType
 from urllib.parse import quote
 
-from peerdisco.client.earlier_nodes import filtered, newer_release
+from peerdisco.client.earlier_nodes import filtered, newer_release, newer_route
 from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.names import owner, unique_job_name
 from peerdisco.client.storage.chunks import size_for
@@ -52,6 +53,7 @@ from peerdisco_common.rest.messages import (
     MemberView,
     PauseRequest,
     Replace,
+    Revert,
     TagHistory,
     TagPage,
     TagToken,
@@ -564,9 +566,17 @@ class Cluster:
             return False
         return True
 
-    def tag(self, name: str, *, token: str | None = None) -> TagView:
-        """Read a tag. All methods for tags raise TokenNeeded if a protected one gets no token."""
-        return self.session.call("GET", _tag_path(name), TagView, headers=_token_header(token))
+    def tag(self, name: str, *, token: str | None = None, version: int | None = None) -> TagView:
+        """Read a tag, or a `version` of it; raises NotFound if that is not kept.
+
+        All methods for tags raise TokenNeeded if a protected one gets no token.
+        """
+        path, headers = _tag_path(name), _token_header(token)
+        if version is None:
+            return self.session.call("GET", path, TagView, headers=headers)
+        path += f"/versions/{_check_version(version)}"
+        with newer_route("versions of tags"):
+            return self.session.call("GET", path, TagView, headers=headers)
 
     def attributes(self, name: str, *, token: str | None = None) -> dict[str, str]:
         """All attributes of a tag, without fetching its entries."""
@@ -580,10 +590,49 @@ class Cluster:
         query = {"prefix": prefix, "after": after, "limit": limit, "deleted": int(deleted)}
         return self.session.call("GET", "/api/v1/tags", TagPage, query=query)
 
-    def tag_history(self, name: str, *, token: str | None = None) -> TagHistory:
-        """The latest changes of a tag, newest first."""
-        path = f"{_tag_path(name)}/history"
-        return self.session.call("GET", path, TagHistory, headers=_token_header(token))
+    def tag_history(
+        self, name: str, *, token: str | None = None, complete: bool = False
+    ) -> TagHistory:
+        """The latest changes of a tag since it was created, newest first.
+
+        With `complete`, all older versions that are kept follow, including those of deleted tags of
+        the same name.
+        """
+        path, headers = f"{_tag_path(name)}/history", _token_header(token)
+        page = self.session.call("GET", path, TagHistory, headers=headers)
+        events = list(page.events)
+        while complete and (before := page.next):
+            query = {"before": before}
+            page = self.session.call("GET", path, TagHistory, query=query, headers=headers)
+            # After a failover, a node of an earlier release may repeat the latest changes.
+            events += [event for event in page.events if event.version < before]
+        return TagHistory(name=page.name, owner=page.owner, events=tuple(events), next=page.next)
+
+    def revert_tag(
+        self,
+        name: str,
+        version: int | None = None,
+        *,
+        if_version: int | None = None,
+        token: str | None = None,
+    ) -> TagView:
+        """Restore a version of a tag as a new change; by default undo its last change."""
+        if version is not None:
+            version = _check_version(version)
+        elif if_version is None:
+            # A request that is delayed or repeated must not undo somebody's later change.
+            events = self.tag_history(name, token=token).events
+            if_version = events[0].version if events else None
+        change = Revert(version=version, if_version=if_version)
+        path, headers = f"{_tag_path(name)}/revert", self._change_headers(token)
+        with newer_route("versions of tags"):
+            return self.session.call("POST", path, TagView, value=change, headers=headers)
+
+    def drop_tag_versions(self, name: str, *, token: str | None = None) -> None:
+        """Release the earlier versions of a tag permanently."""
+        path, headers = f"{_tag_path(name)}/versions", self._change_headers(token)
+        with newer_route("versions of tags"):
+            self.session.command("DELETE", path, headers=headers)
 
     def append(
         self,
@@ -626,9 +675,14 @@ class Cluster:
         if_version: int | None = None,
         token: str | None = None,
         user: str = "",
+        as_append: bool | None = None,
     ) -> TagView:
-        """Replace all URLs of a tag. A new one belongs to `user`, by default to this one."""
-        change = Replace(urls=tuple(map(tuple, urls)), if_version=if_version)
+        """Replace all URLs of a tag. A new one belongs to `user`, by default to this one.
+
+        With `as_append` the history calls the change an append if it removes nothing. That is the
+        default if `if_version` names an existing version.
+        """
+        change = Replace(urls=tuple(map(tuple, urls)), if_version=if_version, as_append=as_append)
         headers = self._change_headers(token) | _as_user(user)
         return self.session.call("PUT", _tag_path(name), TagView, value=change, headers=headers)
 
@@ -724,6 +778,12 @@ def _blob_path(blob: str) -> str:
 
 def _raft_path(name: str) -> str:
     return f"/api/v1/raft/{quote(name, safe='')}"
+
+
+def _check_version(version: object) -> int:
+    if isinstance(version, bool) or not isinstance(version, Integral) or int(version) < 1:
+        raise BadInput(f"invalid version {version!r}: use a number from the tag's history")
+    return int(version)
 
 
 def _tag_path(name: str) -> str:

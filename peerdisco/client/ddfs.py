@@ -411,16 +411,40 @@ class DDFS:
             token=self.write_token(ref, token),
         )
 
-    def get(self, tag: TagLike, token: str | None = None) -> Tag:
-        """Read a tag: its entries, attributes and version."""
+    def get(self, tag: TagLike, token: str | None = None, *, version: int | None = None) -> Tag:
+        """Read a tag: its entries, attributes and version. `version` selects earlier entries."""
         ref = parse_tag(tag)
-        view = self.cluster.tag(ref.name, token=self.read_token(ref, token))
+        view = self.cluster.tag(ref.name, token=self.read_token(ref, token), version=version)
         return msgspec.convert(view, Tag, from_attributes=True)
 
     def history(self, tag: TagLike, *, token: str | None = None) -> TagHistory:
-        """The latest changes of a tag, with their times and authors."""
+        """The latest changes of a tag and all its kept versions, with their times and authors."""
         ref = parse_tag(tag)
-        return self.cluster.tag_history(ref.name, token=self.read_token(ref, token))
+        return self.cluster.tag_history(ref.name, token=self.read_token(ref, token), complete=True)
+
+    def revert(
+        self,
+        tag: TagLike,
+        version: int | None = None,
+        *,
+        if_version: int | None = None,
+        token: str | None = None,
+    ) -> TagView:
+        """Restore the entries of a version as a new change; by default undo their last change.
+
+        This also works for a deleted tag, and after a new tag has taken its name. Raises NotFound
+        if the version is not kept, and Refused if the newest version is not `if_version`.
+        """
+        ref = parse_tag(tag)
+        sent_token = self.write_token(ref, token)
+        if sent_token is None:  # a revert reads the tag, which may have only a read token
+            sent_token = self.read_token(ref, token)
+        return self.cluster.revert_tag(ref.name, version, if_version=if_version, token=sent_token)
+
+    def drop_versions(self, tag: TagLike, *, token: str | None = None) -> None:
+        """Drop the earlier versions of a tag permanently. Its current entries stay."""
+        ref = parse_tag(tag)
+        self.cluster.drop_tag_versions(ref.name, token=self.write_token(ref, token))
 
     def urls(self, tag: TagLike, token: str | None = None) -> list[list[str]]:
         """The entries of a tag, newest first, without expanding other tags."""
@@ -488,9 +512,9 @@ class DDFS:
     def delete(self, tag: TagLike, token: str | None = None, *, now: bool = False) -> None:
         """Delete a tag, if it exists.
 
-        It can be restored for a week, unless the cluster is configured otherwise or a new tag takes
-        its name. After that, or at once with `now`, garbage collection deletes its blobs, except
-        those that another tag refers to.
+        It can be restored for a week, unless the cluster is configured otherwise. After that, or at
+        once with `now`, garbage collection deletes the blobs of all its versions, except those that
+        another tag refers to.
         """
         ref = parse_tag(tag)
         self.cluster.delete_tag(ref.name, now=now, token=self.write_token(ref, token))

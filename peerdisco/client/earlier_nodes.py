@@ -11,6 +11,7 @@ from peerdisco.client.errors import NotFound, Refused
 from peerdisco_common.rest.jobs import JobPage, JobState, is_owner
 
 _REMEDY = "upgrade it, or ask an upgraded node"
+_UNKNOWN_ROUTE = ("page not found", "there is nothing at this address")
 
 
 @contextmanager
@@ -20,6 +21,17 @@ def newer_release(feature: str) -> Iterator[None]:
         yield
     except NotFound:
         raise NotFound(404, f"the release of this node has no {feature}: {_REMEDY}") from None
+
+
+@contextmanager
+def newer_route(feature: str) -> Iterator[None]:
+    """Like `newer_release`, for routes that also report missing things with a 404."""
+    try:
+        yield
+    except NotFound as error:
+        if not error.message.endswith(_UNKNOWN_ROUTE):
+            raise
+        raise Refused(400, f"the release of this node has no {feature}: {_REMEDY}") from None
 
 
 def filtered(page: JobPage, state: str, owner: str, name: str) -> JobPage:

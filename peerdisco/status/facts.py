@@ -174,6 +174,18 @@ def lacks_forgetting(member: Member) -> bool:
     return not supports(facts_of(member.metadata.get(FACTS_KEY)).wire[1], Feature.FORGETTING)
 
 
+def all_keep_versions(members: Iterable[Member], layout: Layout) -> bool:
+    """Whether no member is known to run a release that keeps no versions of tags.
+
+    A member that is down counts while it is expected back.
+    """
+    return all(
+        supports(facts_of(member.metadata[FACTS_KEY]).wire[1], Feature.TAG_VERSIONS)
+        for member in members
+        if FACTS_KEY in member.metadata and not has_left(member, layout)
+    )
+
+
 def has_vanished(member: Member) -> bool:
     """Whether a member is ephemeral and gone; gossip remembers it for a moment."""
     return member.is_ephemeral and member.state >= MemberState.DEAD

@@ -332,10 +332,13 @@ class TagEvent(View, frozen=True, kw_only=True):
     Attributes:
         version: The tag's version after the change.
         by: The author, as the client stated.
-        what: `append`, `replace`, `attribute`, `token`, `delete` or `undelete`.
-        entries: How many entries were added.
+        what: `append`, `replace`, `revert`, `attribute`, `token`, `delete` or `undelete`.
+        entries: How many entries an append added, or the tag had after a replace or a revert.
         detail: The attribute or token that was set; with a minus in front when it was removed.
-        job: The job whose output has replaced the entries; empty for other changes.
+            For a revert, the restored version.
+        job: The job whose output has changed the entries; empty for other changes.
+        removed: How many entries a replace or a revert removed.
+        readable: Whether this version can still be read and restored.
     """
 
     version: int
@@ -345,14 +348,21 @@ class TagEvent(View, frozen=True, kw_only=True):
     entries: int = 0
     detail: str = ""
     job: str = ""
+    removed: int = 0
+    readable: bool = False
 
 
 class TagHistory(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/tags/{name}/history`: the last changes, newest first."""
+    """The response to `GET /api/v1/tags/{name}/history`: the last changes, newest first.
+
+    Attributes:
+        next: Pass as `before` to list the older versions that are kept; 0 at the end.
+    """
 
     name: str
     owner: str = ""
     events: tuple[TagEvent, ...] = ()
+    next: int = 0
 
 
 class Durability(enum.StrEnum):
@@ -428,9 +438,27 @@ class Append(View, frozen=True, kw_only=True):
 
 
 class Replace(View, frozen=True, kw_only=True):
-    """Body of `PUT /api/v1/tags/{name}`; with `if_version` it fails if the tag has changed."""
+    """Body of `PUT /api/v1/tags/{name}`; with `if_version` it fails if the tag has changed.
+
+    Attributes:
+        as_append: Whether the history calls the change an append if it removes nothing. By default
+            it does if `if_version` names an existing version.
+    """
 
     urls: tuple[tuple[str, ...], ...]
+    if_version: int | None = None
+    as_append: bool | None = None
+
+
+class Revert(View, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Body of `POST /api/v1/tags/{name}/revert`.
+
+    Attributes:
+        version: The version to restore; by default the one before the last change of the entries.
+        if_version: Refuse unless this is the newest version in the tag's history.
+    """
+
+    version: int | None = None
     if_version: int | None = None
 
 

@@ -6,7 +6,9 @@ their replicas, or by one node while there are few registers), and then lets eve
 own copies. Any failure ends the generation early: it marks nothing for deletion, or less than it
 could. The first live node of the layout starts one when it is due.
 
-Safety does not depend on the collector: see `participant.py` and `rules.py`.
+Releases before 0.6.0 do not mark the earlier versions of tags. So a collector chooses other nodes
+as markers, and these refuse a collector of such a release while any version needs a blob. Apart
+from that, safety does not depend on the collector: see `participant.py` and `rules.py`.
 """
 
 from __future__ import annotations
@@ -66,11 +68,22 @@ class Aborted(Exception):
 
 
 class Collector:
-    """Starts, watches and holds garbage collections."""
+    """Starts, watches and holds garbage collections.
+
+    Args:
+        objection: Returns why nodes that know no versions of tags must not mark; empty if they may.
+    """
 
     def __init__(
-        self, site: Site, registers: Registers, is_low: Callable[[], Awaitable[bool]]
+        self,
+        site: Site,
+        registers: Registers,
+        is_low: Callable[[], Awaitable[bool]],
+        objection: Callable[[], Awaitable[str]],
     ) -> None:
+        self._objection = objection
+        self._stands_in = False
+        """Whether this node has refused a collector, and so has to start the collection itself."""
         self._site = site
         self._registers = registers
         self._is_low = is_low
@@ -89,9 +102,10 @@ class Collector:
         while True:
             await asyncio.sleep(pause_s)
             pause_s = usual_s
-            if self.is_first():
+            if self.is_first() or self._stands_in:
                 try:
                     if not await self._due():
+                        self._stands_in = False
                         continue
                     if (await self.collect()).failed:
                         pause_s = retries.next()
@@ -99,6 +113,12 @@ class Collector:
                         retries.reset()
                 except (Unavailable, Conflict) as error:
                     logger.info(f"event=collection_delayed {error=}")
+
+    async def object_to_earlier_release(self) -> str:
+        """Return why this node refuses a collector that knows no versions; empty if it does not."""
+        reason = await self._objection()
+        self._stands_in = bool(reason)
+        return reason
 
     async def start(self, *, dry_run: bool = False) -> None:
         """Start a collection in the background.
@@ -227,8 +247,8 @@ class Collector:
     async def _run(self, generation: int, *, dry_run: bool) -> None:
         self._progress = CollectionProgress(generation, "begin", dry_run)
         try:
-            participants = await self._begin(generation)
-            await self._mark(generation, participants, dry_run=dry_run)
+            participants, markers = await self._begin(generation)
+            await self._mark(generation, participants, markers, dry_run=dry_run)
             await self._sweep(generation, participants, dry_run=dry_run)
         except (Aborted, StorageError) as error:
             self._note(failed=str(error))
@@ -249,8 +269,8 @@ class Collector:
             except Unavailable as error:
                 logger.info(f"event=collection_unrecorded {error=}")
 
-    async def _begin(self, generation: int) -> tuple[NodeId, ...]:
-        """Open the generation on every live storage node; return the nodes that take part."""
+    async def _begin(self, generation: int) -> tuple[tuple[NodeId, ...], Sequence[NodeId]]:
+        """Open the generation on every live storage node; return the participants and markers."""
         if self._site.layouts.layout.previous:
             raise Aborted(
                 "the storage layout is changing; garbage collection starts when this is complete"
@@ -258,8 +278,9 @@ class Collector:
         nodes = [candidate.id for candidate in self._site.layouts.layout.placement.candidates()]
         alive = dict.fromkeys(self._site.members.alive())
         asked = [node for node in nodes if node in alive]
-        began = []
-        responses = await ask_all(asked, lambda node: self._call(node, BEGIN, Begin(generation)))
+        began, markers = [], []
+        request = Begin(generation, knows_versions=True)
+        responses = await ask_all(asked, lambda node: self._call(node, BEGIN, request))
         for node, response in responses.items():
             if isinstance(response, Exception):
                 logger.info(f"event=collection_without node={node} reason={response!r}")
@@ -267,20 +288,29 @@ class Collector:
             if response.refused:
                 raise Aborted(f"{node}: {response.refused}")
             began.append(node)
+            if response.knows_versions:
+                markers.append(node)
         if not began:
             raise Aborted("no node takes part in the garbage collection")
+        if not markers and (reason := await self._objection()):
+            raise Aborted(reason)
         self._note(phase="mark", participants=len(began))
-        return tuple(began)
+        return tuple(began), markers or began
 
     async def _mark(
-        self, generation: int, participants: tuple[NodeId, ...], *, dry_run: bool
+        self,
+        generation: int,
+        participants: tuple[NodeId, ...],
+        markers: Sequence[NodeId],
+        *,
+        dry_run: bool,
     ) -> None:
         """Let all partitions report what their registers name."""
-        work = self._divide(participants)
+        work = self._divide(participants, markers)
         first_size = PARTITIONS_AT_A_TIME
         if await self._has_few_registers():
             # Each marker asks all replicas and reports to all participants, so use only one.
-            marker = self._site.me if self._site.me in participants else participants[0]
+            marker = self._site.me if self._site.me in markers else markers[0]
             work, first_size = {marker: list(range(PARTITIONS))}, PARTITIONS
         await self._check(generation)
 
@@ -306,17 +336,19 @@ class Collector:
 
         _abort_on_failure(await ask_all(list(work), drive))
 
-    def _divide(self, participants: Sequence[NodeId]) -> dict[NodeId, list[int]]:
-        """Assign each partition to the first of its replicas that takes part."""
+    def _divide(
+        self, participants: Sequence[NodeId], markers: Sequence[NodeId]
+    ) -> dict[NodeId, list[int]]:
+        """Assign each partition to a marker, if possible to the first among its replicas."""
         alike: dict[tuple[NodeId, ...], list[int]] = {}
         for partition in range(PARTITIONS):
             alike.setdefault(self._site.layouts.register_set(partition), []).append(partition)
         work: dict[NodeId, list[int]] = {}
         # Keeps partitions with equal replicas together.
         for replica_set in sorted(alike, key=sorted):
-            marker = next((node for node in replica_set if node in participants), None)
-            if marker is None:
+            if not any(node in participants for node in replica_set):
                 raise Aborted(f"no replica of partition {alike[replica_set][0]} takes part")
+            marker = next((node for node in replica_set if node in markers), markers[0])
             work.setdefault(marker, []).extend(alike[replica_set])
         return work
 

@@ -12,9 +12,14 @@ IDS_MAX = 4096
 
 
 class Begin(Message, frozen=True, array_like=True):
-    """A generation begins: from now on record which blobs are accessed, and collect marks."""
+    """A generation begins: from now on record which blobs are accessed, and collect marks.
+
+    Attributes:
+        knows_versions: Whether the collector chooses markers that know the versions of tags.
+    """
 
     generation: int
+    knows_versions: bool = False
 
 
 class MarkPartitions(Message, frozen=True, array_like=True):
@@ -61,9 +66,14 @@ class Marks(Message, frozen=True, array_like=True):
 
 
 class Ack(Message, frozen=True, array_like=True):
-    """The response to Begin and Marks: why it was refused, or empty."""
+    """The response to Begin and Marks: why it was refused, or empty.
+
+    Attributes:
+        knows_versions: In response to Begin, whether the node marks the earlier versions of tags.
+    """
 
     refused: str = ""
+    knows_versions: bool = False
 
 
 class Sweep(Message, frozen=True, array_like=True):

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 import msgspec
@@ -63,7 +64,11 @@ class _OpenGeneration:
 
 
 class Participant:
-    """Serves the collector and the markers on this node."""
+    """Serves the collector and the markers on this node.
+
+    Args:
+        objection: Returns why a collector that knows no versions of tags is refused, if it is.
+    """
 
     def __init__(
         self,
@@ -73,7 +78,9 @@ class Participant:
         replica_sets: ReplicaSets,
         repair: Repair,
         disk_space: DiskSpace,
+        objection: Callable[[], Awaitable[str]],
     ) -> None:
+        self._objection = objection
         self._site = site
         self._blob_store = blob_store
         self._leases = leases
@@ -91,6 +98,8 @@ class Participant:
         site.epochs.serve(SWEEP, self._sweep)
 
     async def _begin(self, peer: NodeId, request: Begin) -> Ack:
+        if not request.knows_versions and (reason := await self._objection()):
+            return Ack(reason)
         number = request.generation
         newest = self._leases.generation
         if number <= newest:
@@ -112,7 +121,7 @@ class Participant:
         since = self._site.layouts.layout.since
         self._open = _OpenGeneration(terms, since, BloomFilter(expected, seed=number))
         logger.info(f"event=collection_begins generation={number} collector={peer} rows={expected}")
-        return Ack()
+        return Ack(knows_versions=True)
 
     async def _marks(self, _peer: NodeId, marks: Marks) -> Ack:
         current = self._current(marks.generation)

@@ -6,11 +6,12 @@ so that an append never rewrites the whole tag. `Compact` replaces a run of entr
 segments, by a segment with the same content; users cannot see it.
 
 A deleted tag keeps its head for a quarantine, in which `Undelete` restores it; for all other
-requests it does not exist. A new tag of its name replaces it. The quarantine ends by a change of
+requests it does not exist. A new tag of its name supersedes it. The quarantine ends by a change of
 the head, `EndQuarantine`, which two generations of the garbage collection must request when its
 time is over; until then the head names its blobs.
 
-`tags.py` sends these actions, and `compaction.py` decides when a tag is compacted.
+`tags.py` sends these actions, and `compaction.py` decides when a tag is compacted. The head's log
+of earlier versions is maintained by `versions/rules.py`.
 """
 
 from __future__ import annotations
@@ -86,10 +87,13 @@ class Event(Message, frozen=True, array_like=True):
         version: The tag's version after the change.
         at: Wall time, for display.
         by: The author, as given by the caller.
-        what: `append`, `replace`, `attribute`, `token`, `delete` or `undelete`.
+        what: `append`, `replace`, `revert`, `attribute`, `token`, `delete` or `undelete`.
         entries: How many entries were added.
         detail: The attribute or token that was set; with a leading minus if it was removed.
-            For `replace`, what has made the entries, if the caller has said so.
+            For `append` and `replace`, what has made the entries, if the caller has said so. For
+            `revert`, the restored version.
+        removed: How many entries the tag had before the change, and no longer has.
+        creates: Whether the change created the tag.
     """
 
     version: int
@@ -98,6 +102,102 @@ class Event(Message, frozen=True, array_like=True):
     what: str
     entries: int = 0
     detail: str = ""
+    removed: int = 0
+    creates: bool = False
+
+
+Range = tuple[int, int | None]
+"""The start and the stop of a slice."""
+
+
+class Delta(Message, frozen=True, array_like=True):
+    """The entries of a version, described relative to those of the next version.
+
+    Attributes:
+        items: The entries that the next version lacks. Without `ranges`, all entries.
+        ranges: The slices of `[*items, *next version]` that form the version. They count entries,
+            so compaction does not affect them.
+    """
+
+    items: tuple[Item, ...] = ()
+    ranges: tuple[Range, ...] = ()
+
+
+class DeletedTag(Message, frozen=True, array_like=True):
+    """The properties of a deleted tag whose name a new tag has taken."""
+
+    owner: str
+    attributes: dict[str, str]
+    read_token: Secret | None
+    write_token: Secret | None
+
+
+class KeptVersion(Message, frozen=True, array_like=True):
+    """An earlier version of a tag.
+
+    Attributes:
+        event: The change that created it.
+        until: The wall time at which it was superseded.
+        delta: Its entries; None if they equal those of the next version.
+        deleted: Set for a deletion and the version before it, if a new tag has taken the name.
+            The tokens in it also protect the older versions.
+    """
+
+    event: Event
+    until: float
+    delta: Delta | None = None
+    deleted: DeletedTag | None = None
+
+
+class LogPage(Message, frozen=True, array_like=True):
+    """A run of earlier versions that is stored in a blob.
+
+    Attributes:
+        newest: The highest version number in it.
+        newest_deleted: The highest number of a version with `deleted`; 0 for none.
+        until: The latest `until` of its versions.
+        size: Its estimated size in bytes.
+    """
+
+    blob: str
+    newest: int
+    newest_deleted: int
+    until: float
+    size: int
+
+
+class VersionLog(Message, frozen=True, array_like=True):
+    """The earlier versions of a tag, newest first: `recent`, followed by those in `pages`.
+
+    Attributes:
+        first: All versions from this number on are kept.
+        first_deleted: Versions with `deleted` are kept from this number on. The space budget does
+            not apply to them, so it may be lower than `first`.
+        recent_bytes: The estimated size of `recent`.
+        due_before: The versions below this number were found expired by generation `due_in`.
+    """
+
+    first: int
+    first_deleted: int
+    recent: tuple[KeptVersion, ...] = ()
+    recent_bytes: int = 0
+    pages: tuple[LogPage, ...] = ()
+    due_before: int = 0
+    due_in: int = 0
+
+
+class Comparison(Message, frozen=True, array_like=True):
+    """How new entries differ from a version of the tag. The proposer cannot read segments.
+
+    Attributes:
+        removed: How many entries of that version the new ones lack.
+        delta: That version relative to the new entries; None if it has to be kept whole.
+    """
+
+    version: int
+    removed: int = 0
+    is_equal: bool = False
+    delta: Delta | None = None
 
 
 class TagHead(Message, frozen=True, array_like=True):
@@ -112,6 +212,7 @@ class TagHead(Message, frozen=True, array_like=True):
         history: The last changes, newest first.
         deleted: Whether the tag is in quarantine, since `modified`.
         over_in: The latest generation that found the quarantine over; 0 for none.
+        log: The earlier versions; None if none is kept.
     """
 
     items: tuple[Item, ...] = ()
@@ -123,6 +224,7 @@ class TagHead(Message, frozen=True, array_like=True):
     history: tuple[Event, ...] = ()
     deleted: bool = False
     over_in: int = 0
+    log: VersionLog | None = None
 
 
 class Append(Message, frozen=True, array_like=True, tag="append"):
@@ -136,6 +238,7 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
             so a condition that fails once fails permanently.
         replicas: Requested minimum number of copies of what the tag names; USUAL for none.
         usual: The layout's number of copies, which a tag has without a request.
+        is_internal: Whether the system makes the change for itself, and keeps no versions.
     """
 
     items: tuple[Item, ...]
@@ -145,16 +248,27 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
     seen: int | None = None
     replicas: int = USUAL
     usual: int = USUAL
+    is_internal: bool = False
 
 
 class Replace(Message, frozen=True, array_like=True, tag="replace"):
-    """Replace all items; creates the tag and keeps its attributes. `source` is for its history."""
+    """Replace all items; creates the tag and keeps its attributes.
+
+    Attributes:
+        source: What has made the entries, for the history.
+        comparison: Ignored if the tag has changed since it was made.
+        as_append: Whether the history calls the change an append if it removes nothing.
+        is_internal: As for `Append`.
+    """
 
     items: tuple[Item, ...]
     at: float
     if_version: int | None = None
     claim: Claim = NO_CLAIM
     source: str = ""
+    comparison: Comparison | None = None
+    as_append: bool = False
+    is_internal: bool = False
 
 
 class DeleteTag(Message, frozen=True, array_like=True, tag="delete"):
@@ -289,7 +403,10 @@ class TagKind:
 
     def apply(self, content: object | None, version: int, action: bytes) -> Decision:
         assert content is None or isinstance(content, TagHead)
-        request = convert([load(action)], _Request).action
+        return self.decide(content, version, convert([load(action)], _Request).action)
+
+    def decide(self, content: TagHead | None, version: int, request: Action) -> Decision:
+        """Decide what a decoded action does to the head."""
         head = content if content is None or _concerns(content, request) else None
         if head is not None and not _allowed(head, request):
             return Refuse(DENIED)
@@ -335,11 +452,12 @@ def _append(head: TagHead | None, version: int, request: Append) -> Decision:
         return NoChange()
     if attributes != current and len(attributes) > ATTRIBUTES_MAX:
         return Refuse(TOO_MANY_ATTRIBUTES)
+    creates = head is None
     head = head or _created(request.claim)
     items = (*request.items, *head.items)
     if len(items) > ITEMS_MAX:
         return Refuse(f"{LIMIT}: too many appends in a short time; retry in a moment")
-    event = _event(version, request, "append", entries=count(request.items))
+    event = _event(version, request, "append", entries=count(request.items), creates=creates)
     return _changed(head, event, items=items, attributes=attributes)
 
 
@@ -349,7 +467,14 @@ def _replace(head: TagHead | None, version: int, request: Replace) -> Decision:
         return refusal
     if len(request.items) > ITEMS_MAX:
         return Refuse(f"{LIMIT}: too many items")
-    event = _event(version, request, "replace", entries=count(request.items), detail=request.source)
+    what, entries = "replace", count(request.items)
+    removed = present = count(head.items) if head is not None else 0
+    if request.comparison is not None and request.comparison.version == version:
+        removed = request.comparison.removed
+    if request.as_append and not removed:
+        what, entries = "append", entries - present
+    author, creates = request.claim.name, head is None
+    event = Event(version + 1, request.at, author, what, entries, request.source, removed, creates)
     return _changed(head or _created(request.claim), event, items=request.items)
 
 
@@ -399,8 +524,9 @@ def _event(
     *,
     entries: int = 0,
     detail: str = "",
+    creates: bool = False,
 ) -> Event:
-    return Event(version + 1, request.at, request.claim.name, what, entries, detail)
+    return Event(version + 1, request.at, request.claim.name, what, entries, detail, 0, creates)
 
 
 def _changed(head: TagHead, event: Event, **fields: object) -> Change:

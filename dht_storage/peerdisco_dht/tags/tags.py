@@ -17,7 +17,7 @@ from typing import Protocol
 
 import msgspec
 
-from peerdisco_common.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht.blobs.identity import is_id
 from peerdisco_dht.blobs.pins import TAG_OWNER
@@ -29,6 +29,7 @@ from peerdisco_dht.errors import (
     Limit,
     NoSuchTag,
     StorageError,
+    TagDeleted,
     Unavailable,
 )
 from peerdisco_dht.fanout import ask_all
@@ -44,6 +45,7 @@ from peerdisco_dht.registers.messages import (
 )
 from peerdisco_dht.registers.router import Router
 from peerdisco_dht.site import Site
+from peerdisco_dht.tags.deltas import RANGES_MAX, subtract
 from peerdisco_dht.tags.head import (
     CONFLICT,
     DENIED,
@@ -51,7 +53,9 @@ from peerdisco_dht.tags.head import (
     NO_SUCH_TAG,
     TAIL_MAX,
     Append,
+    Comparison,
     DeleteTag,
+    Delta,
     Entry,
     Event,
     Item,
@@ -63,7 +67,6 @@ from peerdisco_dht.tags.head import (
     TagHead,
     Undelete,
     Urls,
-    WriteAction,
     check_attribute,
     check_name,
     count,
@@ -96,6 +99,8 @@ TAIL_CHARACTERS_MAX = 1 << 18
 UNIQUE_TRIES_MAX = 16
 """Maximum number of conflicts before an append of unique entries fails."""
 RACE_PAUSE_S = 0.02
+UNKNOWN_ACTION = "invalid _Request"
+"""How the refusal begins when a proposer of an earlier release does not know an action."""
 
 OpId = tuple[str, int]
 """A client's session, and the number of the operation within it."""
@@ -215,6 +220,7 @@ class Tags:
         owner: str = TAG_OWNER,
         missing_ok: bool = False,
         caller: Caller = ANONYMOUS,
+        is_internal: bool = False,
     ) -> TagInfo:
         """Prepend entries, in the given order; creates the tag.
 
@@ -227,7 +233,8 @@ class Tags:
         end up reversed. Raises Conflict when the tag does not have version `if_version` (0: does
         not exist). Giving the same `op_id` again never appends twice.
 
-        With `replicas` the tag has at least that number of copies from now on.
+        With `replicas` the tag has at least that number of copies from now on. With `is_internal`
+        it keeps no earlier versions.
         """
         check_name(name)
         if replicas != USUAL:
@@ -237,6 +244,7 @@ class Tags:
         await self._pinner.pin_urls(entries, owner, missing_ok=missing_ok)
         usual = self._site.layouts.layout.replicas
         base = Append((), self._site.wall_time(), if_version, claim, replicas=replicas, usual=usual)
+        base = msgspec.structs.replace(base, is_internal=is_internal)
         if unique:
             return await self._append_unique(name, entries, base, op_id)
         action = msgspec.structs.replace(base, items=await self._items(entries))
@@ -253,19 +261,31 @@ class Tags:
         missing_ok: bool = False,
         caller: Caller = ANONYMOUS,
         source: str = "",
+        as_append: bool | None = None,
     ) -> TagInfo:
         """Replace all entries; creates the tag. Its history notes the `source` of the entries.
 
         Blobs are pinned as by `append`; with `missing_ok` missing ones are accepted. Raises
         Conflict when the tag does not have version `if_version` (0: does not exist).
+
+        With `as_append` the history calls the change an append if it removes nothing. That is the
+        default if the caller has read the tag, which `if_version` shows.
         """
         check_name(name)
         claim = self._claim(caller)
         await self._pinner.pin_urls(urls, owner, missing_ok=missing_ok)
-        items = await self._items([tuple(entry) for entry in urls])
-        return await self._write(
-            name, Replace(items, self._site.wall_time(), if_version, claim, source), op_id
-        )
+        entries = [tuple(entry) for entry in urls]
+        items = await self._items(entries)
+        comparison = None
+        if if_version != 0 and not self._site.is_internal_tag(name):
+            version, head = await self._head(name, stale_ok=False)
+            if head is not None and if_version in (None, version) and may_write(head, claim.token):
+                comparison = await self._compare(head, version, entries)
+        if as_append is None:
+            as_append = bool(if_version)
+        now = self._site.wall_time()
+        action = Replace(items, now, if_version, claim, source, comparison, as_append)
+        return await self._write(name, action, op_id)
 
     async def rewrite(
         self, name: str, urls: Sequence[Urls], version: int, *, caller: Caller = ANONYMOUS
@@ -273,11 +293,10 @@ class Tags:
         """Replace a version of a tag with entries that name only blobs which it names already.
 
         The blobs stay referenced throughout, so they need no pins. Raises Conflict if the tag has
-        changed.
+        changed. This is for tags that the system manages, so no earlier version is kept.
         """
-        action = Replace(
-            await self._items(urls), self._site.wall_time(), version, self._claim(caller)
-        )
+        items, claim = await self._items(urls), self._claim(caller)
+        action = Replace(items, self._site.wall_time(), version, claim, is_internal=True)
         return await self._write(check_name(name), action, None)
 
     async def record(self, name: str, urls: Sequence[Sequence[str]], *, owner: str) -> TagInfo:
@@ -509,7 +528,19 @@ class Tags:
                 await asyncio.sleep(self._site.rng.uniform(0, RACE_PAUSE_S))
         raise Unavailable(f"too many concurrent changes of tag {name}; retry")
 
-    async def _write(self, name: str, action: WriteAction, op_id: OpId | None) -> TagInfo:
+    async def _compare(self, head: TagHead, version: int, entries: Sequence[Urls]) -> Comparison:
+        """Compare a head with the entries that will replace its own."""
+        try:
+            present = await self._expand(head.items)
+            removed, ranges = await subtract(present, entries)
+            delta = None
+            if len(removed) < len(present) and len(ranges) <= RANGES_MAX:
+                delta = Delta(await self._items(removed), tuple(ranges))
+        except StorageError:  # a tag whose segments are lost can still be replaced
+            return Comparison(version, count(head.items))
+        return Comparison(version, len(removed), present == tuple(entries), delta)
+
+    async def _write(self, name: str, action: Message, op_id: OpId | None) -> TagInfo:
         encoded, at = encode(action), int(self._site.wall_time())
         operation = Operation(encoded, *op_id, at) if op_id else self._router.numbered(encoded, at)
         response = await self._router.submit(PREFIX + name, operation)
@@ -526,8 +557,12 @@ class Tags:
         return keep(token, self._site.entropy(SALT_BYTES), self._site.token_key)
 
     async def _readable(self, name: str, caller: Caller, *, stale_ok: bool) -> tuple[int, TagHead]:
-        version, head = await self._head(check_name(name), stale_ok=stale_ok)
-        return version, _readable(name, head, caller)
+        read = self._router.read_stale if stale_ok else self._router.read
+        value = await read(PREFIX + check_name(name))
+        head = open_content(name, value)
+        if head is not None and head.deleted:
+            raise TagDeleted(name)
+        return value.version, _readable(name, head, caller)
 
     async def _head(self, name: str, *, stale_ok: bool) -> tuple[int, TagHead | None]:
         """Read a tag's version and head; the head is None if the tag is missing or deleted."""
@@ -605,4 +640,9 @@ def _raise_refusal(name: str, response: OperationResponse) -> None:
                 raise _may_not_write(name)
             if reason.startswith(CONFLICT):
                 raise Conflict(f"tag {name}: {reason}")
+            if reason.startswith(UNKNOWN_ACTION):
+                raise Conflict(
+                    f"a node that stores tag {name!r} runs a release without this operation: "
+                    "upgrade all nodes"
+                )
             raise Limit(f"tag {name}: {reason.removeprefix(LIMIT)}")

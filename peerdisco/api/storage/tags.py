@@ -31,6 +31,7 @@ from peerdisco_common.rest.messages import (
     AttributeValue,
     Chunked,
     Replace,
+    Revert,
     TagEvent,
     TagHistory,
     TagPage,
@@ -50,6 +51,7 @@ from peerdisco_dht import (
     Unavailable,
 )
 from peerdisco_dht import Caller as StorageCaller
+from peerdisco_dht import Conflict as StorageConflict
 from peerdisco_webui.http.conditions import check_match, expected_version, not_modified
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -71,6 +73,7 @@ FRESH_TIMEOUT_S = 1.0
 """The timeout of a quorum read where a stale tag, or none, is acceptable."""
 LIST_DEFAULT, LIST_MAX = 1000, 10_000
 CHANGES_MAX = 200
+VERSION_MAX = 10**18
 ATTRIBUTE_NAME_MAX = 1024
 ATTRIBUTE_BYTES_MAX = 4096
 ENTRY_CHARACTERS_MAX = 16384
@@ -109,6 +112,9 @@ class TagsApi:
             Route("POST", f"{tag}/chunks", self._chunk, Access.WRITE),
             Route("POST", f"{tag}/undelete", self._undelete, Access.WRITE),
             Route("GET", f"{tag}/history", self._history, Access.READ),
+            Route("POST", f"{tag}/revert", self._revert, Access.WRITE),
+            Route("GET", f"{tag}/versions/{{version}}", self._show_version, Access.READ),
+            Route("DELETE", f"{tag}/versions", self._drop_versions, Access.WRITE),
             Route("GET", token, self._get_token, Access.WRITE),
             Route("PUT", token, self._set_token, Access.WRITE),
             Route("DELETE", token, self._set_token, Access.WRITE),
@@ -130,13 +136,52 @@ class TagsApi:
 
     async def _show(self, request: web.Request) -> web.Response:
         """Respond with a tag; `stale_ok` accepts a read from a minority of its replicas."""
+        if "version" in request.query:
+            raise BadRequest("to read a version, request /api/v1/tags/{name}/versions/{version}")
         stale_ok = query_flag(request, "stale_ok")
         tag = await self.tag(tag_name(request), stale_ok=stale_ok, caller=caller_of(request))
         return _conditional(request, tag)
 
     async def _history(self, request: web.Request) -> web.Response:
-        history = await self.history(tag_name(request), caller=caller_of(request))
+        before = query_int(request, "before", 0, most=VERSION_MAX)
+        history = await self.history(tag_name(request), before=before, caller=caller_of(request))
         return json_response(history)
+
+    async def _show_version(self, request: web.Request) -> web.Response:
+        """Respond with the entries that the tag had in a version."""
+        name, version = tag_name(request), request.match_info["version"]
+        if not re.fullmatch("[0-9]{1,18}", version):
+            raise BadRequest(f"invalid version {version[:40]!r}: expected a whole number")
+        who = _caller(caller_of(request))
+        with translated(f"tag {name!r}"):
+            tag = await self._storage.tags.get_version(name, int(version), caller=who)
+        return json_response(_view(tag))
+
+    async def _revert(self, request: web.Request) -> web.Response:
+        """Restore a version as a new change, if `If-Match` or `if_version` in the body hold."""
+        name, caller = tag_name(request), caller_of(request)
+        change = await read_json(request, Revert) if request.body_exists else Revert()
+        expected, who = expected_version(request.headers), _caller(caller)
+        with _precondition(expected), translated(f"tag {name!r}"):
+            info = await self._storage.tags.revert(
+                name,
+                change.version,
+                if_version=change.if_version if expected is None else expected,
+                op_id=caller.operation,
+                caller=who,
+                admit=partial(self._storage.admit, name, who.name),
+            )
+        return _tag_response(await self._written(info, who))
+
+    async def _drop_versions(self, request: web.Request) -> web.Response:
+        """Release the earlier versions of the tag."""
+        if expected_version(request.headers) is not None:
+            raise BadRequest("versions cannot be dropped conditionally: remove If-Match")
+        name, caller = tag_name(request), caller_of(request)
+        who = _caller(caller)
+        with translated(f"tag {name!r}"):
+            await self._storage.tags.drop_versions(name, op_id=caller.operation, caller=who)
+        return web.Response(status=204)
 
     async def _append(self, request: web.Request) -> web.Response:
         """Prepend URLs, if `If-Match` or `if_version` in the body hold."""
@@ -278,9 +323,12 @@ class TagsApi:
                 tag = await self._storage.tags.get(name, stale_ok=stale, caller=who)
             return _view(tag, stale=stale)
 
-    async def history(self, name: str, *, caller: Caller = ANONYMOUS) -> TagHistory:
+    async def history(
+        self, name: str, *, before: int = 0, caller: Caller = ANONYMOUS
+    ) -> TagHistory:
+        """List the latest changes of a tag, or with `before` its kept versions below that."""
         with translated(f"tag {name!r}"):
-            history = await self._storage.tags.history(name, caller=_caller(caller))
+            history = await self._storage.tags.versions(name, before=before, caller=_caller(caller))
         events = tuple(
             TagEvent(
                 version=event.version,
@@ -288,12 +336,14 @@ class TagsApi:
                 by=event.by,
                 what=event.what,
                 entries=event.entries,
-                detail="" if event.what == "replace" else event.detail,
-                job=event.detail if event.what == "replace" else "",
+                detail="" if event.what in ("append", "replace") else event.detail,
+                job=event.detail if event.what in ("append", "replace") else "",
+                removed=event.removed,
+                readable=readable,
             )
-            for event in history.events
+            for event, readable in history.versions
         )
-        return TagHistory(name=name, owner=history.owner, events=events)
+        return TagHistory(name=name, owner=history.owner, events=events, next=history.next)
 
     async def append(self, name: str, change: Append, *, caller: Caller = ANONYMOUS) -> TagView:
         """Prepend URLs, creating the tag if it does not exist.
@@ -329,6 +379,7 @@ class TagsApi:
                 if_version=change.if_version,
                 op_id=caller.operation,
                 caller=who,
+                as_append=change.as_append,
             )
             return await self._written(info, who)
 
@@ -359,6 +410,11 @@ class TagsApi:
                 raise NotFound(
                     f"no deleted tag {name!r} to restore: it never existed, was "
                     "purged, or was deleted too long ago"
+                ) from None
+            except StorageConflict as error:
+                raise Conflict(
+                    f"{error}; `peerdisco ddfs history {name}` lists the versions that "
+                    "`peerdisco ddfs revert` can restore"
                 ) from None
             return await self._written(info, who)
 

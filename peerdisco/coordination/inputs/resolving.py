@@ -18,6 +18,7 @@ from peerdisco.messages import INPUTS_MAX, ErrorKind, Input, JobSpec, TaskError
 from peerdisco_common.rest.file_names import file_name, readable
 from peerdisco_common.urls import BLOB, JOB, SEGMENT, TAG, WEB, blob_id, split_token, tag_name
 from peerdisco_dht import Tag
+from peerdisco_dht.errors import TagDeleted
 
 INPUTS_BYTES_MAX = 12 << 20
 """Maximum size of all URLs and origins: a job's log has each twice, in entries of limited size."""
@@ -146,6 +147,8 @@ async def _read(urls: Sequence[str], get_tag: GetTag) -> _Contents:
         async with semaphore:
             try:
                 tag = await get_tag(name)
+            except TagDeleted:
+                failed[url] = _unresolvable(TagDeleted.describe(name), shown)
             except LookupError:
                 failed[url] = _unresolvable(f"tag {name!r} does not exist", shown)
             except ValueError as error:

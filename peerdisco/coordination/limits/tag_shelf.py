@@ -50,7 +50,9 @@ class TagShelf:
                 changed = await self._tags.rewrite(name, entries, version, caller=caller)
             else:
                 await self._storage.admit(name, caller.name, entries := [self._entry(run)])
-                changed = await self._tags.append(name, entries, if_version=version, caller=caller)
+                changed = await self._tags.append(
+                    name, entries, if_version=version, caller=caller, is_internal=True
+                )
         except Conflict:
             return None
         return Listing(runs, known.code, changed.version)

@@ -1,0 +1,59 @@
+"""Describes one list of entries relative to another, and rebuilds it. See `head.Delta`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from peerdisco_dht.pacing import in_steps
+from peerdisco_dht.tags.head import Range, Urls
+
+RANGES_MAX = 8192
+"""A list that would need more ranges, such as a shuffled one, is kept whole instead."""
+
+
+async def subtract(old: Sequence[Urls], new: Sequence[Urls]) -> tuple[list[Urls], list[Range]]:
+    """Return the entries that `new` lacks, and the ranges of `[*those, *new]` that form `old`."""
+    unmatched: dict[Urls, list[int]] = {}
+    async for position in in_steps(reversed(range(len(new)))):
+        unmatched.setdefault(new[position], []).append(position)
+    removed: list[Urls] = []
+    sources: list[tuple[bool, int]] = []
+    async for entry in in_steps(old):
+        if positions := unmatched.get(entry):
+            sources.append((True, positions.pop()))
+        else:
+            sources.append((False, len(removed)))
+            removed.append(entry)
+    ranges: list[Range] = []
+    async for is_in_new, index in in_steps(sources):
+        position = index + len(removed) if is_in_new else index
+        start = ranges.pop()[0] if ranges and ranges[-1][1] == position else position
+        ranges.append((start, position + 1))
+    return removed, ranges
+
+
+class Rewinder:
+    """A list of entries that is turned back version by version.
+
+    Undoing an append only narrows a window, so many appends cost no copies of a long list.
+    """
+
+    def __init__(self, entries: Sequence[Urls]) -> None:
+        self._entries = entries
+        self._window = range(len(entries))
+
+    @property
+    def entries(self) -> tuple[Urls, ...]:
+        return tuple(self._entries[self._window.start : self._window.stop])
+
+    def undo(self, removed: Sequence[Urls], ranges: Sequence[Range]) -> None:
+        """Apply a delta whose items are the entries `removed`."""
+        if not removed and len(ranges) == 1:
+            self._window = self._window[slice(*ranges[0])]
+            return
+        source = (*removed, *self.entries)
+        entries: list[Urls] = []
+        for start, stop in ranges:
+            entries += source[start:stop]
+        self._entries = entries
+        self._window = range(len(entries))

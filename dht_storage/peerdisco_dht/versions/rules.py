@@ -1,0 +1,293 @@
+"""How the actions on a tag change its log of earlier versions: pure.
+
+`VersionedKind` lets `TagKind` decide an action, and adds the version that the action supersedes to
+the head's log. Both are one change of one register, so there is no moment at which the garbage
+collection could find a removed entry in neither place.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from msgspec.structs import replace
+
+from peerdisco_common.codec import Message, convert, load
+from peerdisco_dht.registers.value import Change, Decision, NoChange, Refuse
+from peerdisco_dht.tags.head import (
+    CONFLICT,
+    DENIED,
+    GENERATIONS_APART_MAX,
+    HISTORY_MAX,
+    LIMIT,
+    NO_SUCH_TAG,
+    Action,
+    Append,
+    Comparison,
+    DeletedTag,
+    Delta,
+    Entry,
+    Event,
+    Item,
+    KeptVersion,
+    LogPage,
+    Replace,
+    TagHead,
+    TagKind,
+    VersionLog,
+    count,
+)
+from peerdisco_dht.tags.tokens import Claim, may_write
+
+RECENT_BYTES_MAX = 16 << 20
+"""A head with this many bytes of versions refuses changes until they have moved into a page."""
+VERSIONS_MAX = 100_000
+LOG_BYTES_MAX = 256 << 20
+"""Beyond this size of a tag's pages, or VERSIONS_MAX, its oldest replaced versions are released."""
+FIELD_BYTES = 16
+"""The estimated size of a range, and of the framing of an entry."""
+RECORD_BYTES = 128
+"""The estimated size of a version without its delta, and of a reference to a segment."""
+
+
+class Revert(Message, frozen=True, array_like=True, tag="revert"):
+    """Give a tag, even a deleted one, the entries of an earlier version.
+
+    Attributes:
+        target: The number of the restored version.
+        comparison: How `items` differ from the tag. The register must still have that version.
+        origin: The deleted tag to which the restored version belonged, if any.
+    """
+
+    items: tuple[Item, ...]
+    at: float
+    claim: Claim
+    target: int
+    comparison: Comparison
+    origin: DeletedTag | None = None
+
+
+class DropVersions(Message, frozen=True, array_like=True, tag="drop-versions"):
+    """Release all earlier versions at once."""
+
+    claim: Claim
+
+
+class AddPage(Message, frozen=True, array_like=True, tag="page"):
+    """Replace versions in the head, and the `merged` newest pages, by a page that contains them.
+
+    Attributes:
+        pages: The pages that the log must still have.
+    """
+
+    page: LogPage
+    pages: tuple[LogPage, ...]
+    merged: int
+
+
+class Expire(Message, frozen=True, array_like=True, tag="expire"):
+    """A garbage collection finds that the versions below `before` have been kept long enough.
+
+    They are released when a later generation agrees, so one jump of a clock releases nothing.
+    """
+
+    before: int
+    generation: int
+
+
+class Release(Message, frozen=True, array_like=True, tag="release"):
+    """Release the replaced versions below `before`, because they exceed the space budget."""
+
+    before: int
+
+
+class _Request(Message, frozen=True, array_like=True):
+    """An action as a field: the codec would analyse a bare union again for every message."""
+
+    action: Action | Revert | DropVersions | AddPage | Expire | Release
+
+
+class VersionedKind(TagKind):
+    """The `Kind` of the registers of tags, with their earlier versions.
+
+    Args:
+        starts_logs: Whether a tag without a log gets one. An existing log is always continued,
+            because each of its versions is described relative to the next.
+    """
+
+    def __init__(self, starts_logs: Callable[[], bool]) -> None:
+        self._starts_logs = starts_logs
+
+    def apply(self, content: object | None, version: int, action: bytes) -> Decision:
+        assert content is None or isinstance(content, TagHead)
+        request = convert([load(action)], _Request).action
+        if isinstance(request, DropVersions):
+            return _drop(content, request)
+        if isinstance(request, AddPage | Expire | Release):
+            return _maintain(content, request)
+        if isinstance(request, Revert):
+            decision = _revert(content, version, request)
+        else:
+            decision = self.decide(content, version, request)
+        if content is None or not isinstance(decision, Change) or decision.quiet:
+            return decision
+        changed = decision.content
+        # A deleted head still has its entries. They are logged when its name is used again.
+        if not isinstance(changed, TagHead) or changed.deleted:
+            return decision
+        if content.log is None and not self._starts_logs():
+            return decision
+        if content.log is not None and content.log.recent_bytes > RECENT_BYTES_MAX:
+            return Refuse(f"{LIMIT}: cannot store its earlier versions yet; retry, or drop them")
+        log = _extend(content, version, changed, request)
+        if isinstance(request, Append | Replace) and request.is_internal:
+            return Change(replace(changed, log=_prune(replace(log, first=version + 1))))
+        return Change(replace(changed, log=log))
+
+
+def latest_versions(head: TagHead, version: int, until: float) -> list[KeptVersion]:
+    """Return the versions that have the head's own entries, newest first.
+
+    These are the current version, or a deletion and the version before it.
+    """
+    unrecorded = Event(version, head.modified, head.owner, "replace")
+    events = head.history[: 2 if head.deleted else 1] or (unrecorded,)
+    return [KeptVersion(event, until) for event in events]
+
+
+def is_kept(log: VersionLog, kept: KeptVersion) -> bool:
+    """Return whether a version is still kept. Pages also contain released versions."""
+    return kept.event.version >= (log.first if kept.deleted is None else log.first_deleted)
+
+
+def estimate_bytes(versions: Sequence[KeptVersion]) -> int:
+    """Estimate the encoded size of versions."""
+    size = RECORD_BYTES * len(versions)
+    for kept in versions:
+        if kept.deleted is not None:
+            size += sum(len(key) + len(value) for key, value in kept.deleted.attributes.items())
+        if kept.delta is not None:
+            size += FIELD_BYTES * len(kept.delta.ranges)
+            size += sum(map(_item_bytes, kept.delta.items))
+    return size
+
+
+def _item_bytes(item: Item) -> int:
+    return FIELD_BYTES + sum(map(len, item.urls)) if isinstance(item, Entry) else RECORD_BYTES
+
+
+def _extend(head: TagHead, version: int, changed: TagHead, request: Action | Revert) -> VersionLog:
+    """Return the log of `head` with the versions that `changed` supersedes."""
+    delta: Delta | None
+    if head.deleted and isinstance(request, Append | Replace):
+        deleted = DeletedTag(head.owner, head.attributes, head.read_token, head.write_token)
+        latest = latest_versions(head, version, head.modified)
+        added = [replace(kept, deleted=deleted) for kept in latest]
+        delta = Delta(head.items)
+    else:
+        added = latest_versions(head, version, changed.modified)
+        delta = _delta(head, version, request)
+    added[-1] = replace(added[-1], delta=delta)
+    oldest = added[-1].event.version
+    log = head.log or VersionLog(oldest, oldest)
+    size = log.recent_bytes + estimate_bytes(added)
+    return replace(log, recent=(*added, *log.recent), recent_bytes=size)
+
+
+def _delta(head: TagHead, version: int, request: Action | Revert) -> Delta | None:
+    """Describe the head's entries relative to those after the request; None if they are equal."""
+    if isinstance(request, Append) and request.items:
+        return Delta(ranges=((count(request.items), None),))
+    if not isinstance(request, Replace | Revert) or request.items == head.items:
+        return None
+    comparison = request.comparison
+    if comparison is None or comparison.version != version:
+        return Delta(head.items)
+    return None if comparison.is_equal else comparison.delta or Delta(head.items)
+
+
+def _revert(head: TagHead | None, version: int, request: Revert) -> Decision:
+    comparison, origin = request.comparison, request.origin
+    if head is None or version != comparison.version:
+        return Refuse(f"{CONFLICT}: the tag has changed meanwhile", permanent=True)
+    token = request.claim.token
+    if not may_write(head, token) or (origin is not None and not may_write(origin, token)):
+        return Refuse(DENIED)
+    if origin is not None:
+        # The entries of a protected tag must not come back unprotected.
+        head = replace(
+            head,
+            attributes=origin.attributes | head.attributes,
+            read_token=head.read_token or origin.read_token,
+            write_token=head.write_token or origin.write_token,
+        )
+    event = Event(
+        version + 1,
+        request.at,
+        request.claim.name,
+        "revert",
+        count(request.items),
+        str(request.target),
+        comparison.removed,
+    )
+    history = (event, *head.history[: HISTORY_MAX - 1])
+    restored = replace(head, items=request.items, deleted=False, over_in=0)
+    return Change(replace(restored, modified=request.at, history=history))
+
+
+def _drop(head: TagHead | None, request: DropVersions) -> Decision:
+    if head is None:
+        return Refuse(NO_SUCH_TAG)
+    if not may_write(head, request.claim.token):
+        return Refuse(DENIED)
+    return Change(replace(head, log=None), quiet=True)
+
+
+def _maintain(head: TagHead | None, request: AddPage | Expire | Release) -> Decision:
+    if head is None or head.log is None:
+        return NoChange()
+    match request:
+        case AddPage():
+            log = _add_page(head.log, request)
+        case Expire():
+            log = _expire(head.log, request)
+        case Release():
+            log = replace(head.log, first=max(head.log.first, request.before))
+    return Change(replace(head, log=_prune(log)), quiet=True)
+
+
+def _add_page(log: VersionLog, request: AddPage) -> VersionLog:
+    recent = tuple(kept for kept in log.recent if kept.event.version > request.page.newest)
+    if log.pages != request.pages or len(recent) == len(log.recent):
+        return log
+    pages = (request.page, *log.pages[request.merged :])
+    first = max(log.first, request.page.newest + 1 - VERSIONS_MAX)
+    size = 0
+    for page in pages:
+        size += page.size
+        if size > LOG_BYTES_MAX:
+            first = max(first, page.newest + 1)
+    return replace(log, recent=recent, pages=pages, first=first)
+
+
+def _expire(log: VersionLog, request: Expire) -> VersionLog:
+    if request.generation <= log.due_in:
+        return log
+    if request.generation <= log.due_in + GENERATIONS_APART_MAX:
+        agreed = min(log.due_before, request.before)
+        log = replace(
+            log, first=max(log.first, agreed), first_deleted=max(log.first_deleted, agreed)
+        )
+    return replace(log, due_before=request.before, due_in=request.generation)
+
+
+def _prune(log: VersionLog) -> VersionLog | None:
+    """Remove released versions, and pages that contain no others; None if nothing is left."""
+    recent = tuple(kept for kept in log.recent if is_kept(log, kept))
+    pages = tuple(
+        page
+        for page in log.pages
+        if page.newest >= log.first or page.newest_deleted >= log.first_deleted
+    )
+    if not recent and not pages:
+        return None
+    return replace(log, recent=recent, recent_bytes=estimate_bytes(recent), pages=pages)

@@ -1,0 +1,66 @@
+"""Makes the storage of a simulated node treat the versions of tags as release 0.5.0 does.
+
+That release ignores the fields that it does not know. So it marks no blob of an earlier version,
+lets any node mark, and drops the log of every head that it proposes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from peerdisco_common.codec import decode
+from peerdisco_dht.collection.participant import BEGIN
+from peerdisco_dht.tags.head import TagHead, TagKind
+from peerdisco_dht.tags.tags import PREFIX
+from peerdisco_dht.versions.retention import KeptBlobs
+
+
+class _UnversionedKind(TagKind):
+    def load(self, data: bytes) -> object:
+        return replace(decode(data, TagHead), log=None)
+
+
+class _NoRetention:
+    async def release(self, _register: str, head: TagHead, _generation: int) -> TagHead:
+        return head
+
+    async def kept_blobs(self, _head: TagHead) -> KeptBlobs:
+        return KeptBlobs()
+
+    async def objection(self) -> str:
+        return ""
+
+
+def imitate_unversioned(storage: Any) -> None:
+    """Patch the `Storage` of a node that stands for the earlier release."""
+    proposer, collector = storage.tags._router._proposer, storage.collector
+    kind_of, call = proposer._kind_of, collector._call
+
+    async def call_unaware(node: str, method: object, request: Any) -> object:
+        if method is not BEGIN:
+            return await call(node, method, request)
+        response = await call(node, method, replace(request, knows_versions=False))
+        return replace(response, knows_versions=True)
+
+    proposer._kind_of = lambda name: (
+        _UnversionedKind() if name.startswith(PREFIX) else kind_of(name)
+    )
+    storage._retention = _NoRetention()
+    collector._objection = storage._retention.objection
+    collector._call = call_unaware
+
+
+def recognise_unversioned(storage: Any, is_unversioned: Callable[[str], bool]) -> None:
+    """Let the `Storage` of a current node receive what nodes of the earlier release would send."""
+    call = storage.collector._call
+
+    async def call_aware(node: str, method: object, request: object) -> object:
+        response = await call(node, method, request)
+        if method is BEGIN and is_unversioned(node):
+            return replace(response, knows_versions=False)
+        return response
+
+    storage.collector._call = call_aware
