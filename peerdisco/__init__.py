@@ -40,6 +40,7 @@ if TYPE_CHECKING:
         TimedOut,
         TokenNeeded,
         Unavailable,
+        WriteConflict,
         as_completed,
         connect,
         result_iterator,
@@ -90,6 +91,7 @@ __all__ = [
     "InvalidTag",
     "BadInput",
     "BadJob",
+    "WriteConflict",
     "Incomplete",
     "__version__",
 ]

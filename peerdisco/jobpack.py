@@ -162,6 +162,8 @@ def new_spec(
     }
     wire = max(wire_version(values), wire_of_stages(stages), fields.pop("wire", 1))
     wire = max(wire, wire_of_plan(stages))
+    if change := values.get("output_change"):
+        wire = max(wire, change.wire)
     if "pipeline" in values and derived["partitions"]:
         wire = max(wire, Feature.DATASETS.since)
     if derived["partitions"] == AUTO:

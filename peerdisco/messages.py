@@ -371,19 +371,44 @@ class Cut(Message, frozen=True, array_like=True):
     split_bytes: int | None = None
 
 
+class TableSnapshot(Message, frozen=True, array_like=True):
+    """The version of a table from which a write has computed its rows.
+
+    Attributes:
+        listed: The paths of its parts.
+        partly_listed: Those that one of the query's reads has listed, and another one has not.
+        rewritten: For an upsert or `replace_where`, the parts to remove.
+        within: For these, folder names that the path of every part with a matching row contains.
+    """
+
+    listed: tuple[str, ...]
+    partly_listed: tuple[str, ...] = ()
+    rewritten: tuple[str, ...] = ()
+    within: tuple[str, ...] = ()
+
+
 class TableChange(Message, frozen=True, array_like=True):
     """How a job changes the table in its `output`; see `spec/table_changes.py`.
 
     Attributes:
-        kind: The kind of parts that the client has asked for; empty if it could not know.
-        fitting: The kinds that the client has found in the target, and that fit this one.
+        kind: The kind that the new parts have unless they change the table's schema; empty if the
+            client could not know.
+        fitting: The kinds in the target that have the same schema as `kind`.
         earlier: The jobs that this one resumes, from the first on.
+        wire: The lowest wire version whose nodes apply this change correctly.
+        checked: If the schema may evolve, the marks of the parts that the client has checked.
+        depends_on_values: Whether a new schema is right only for the values in those parts.
+        snapshot: What the write has read of its target; None if it has not read it.
     """
 
     mode: str = "replace"
     kind: str = ""
     fitting: tuple[str, ...] = ()
     earlier: tuple[str, ...] = ()
+    wire: int = 1
+    checked: tuple[str, ...] | None = None
+    depends_on_values: bool = False
+    snapshot: TableSnapshot | None = None
 
 
 class JobSpec(Message, frozen=True, array_like=True):

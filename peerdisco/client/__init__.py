@@ -20,6 +20,7 @@ from peerdisco.client.errors import (
     TimedOut,
     TokenNeeded,
     Unavailable,
+    WriteConflict,
 )
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.future import as_completed
@@ -49,6 +50,7 @@ __all__ = [
     "InvalidTag",
     "BadInput",
     "BadJob",
+    "WriteConflict",
 ]
 
 keep_importable(

@@ -140,6 +140,16 @@ class BadJob(PeerdiscoError):
     exit_code = 2
 
 
+class WriteConflict(JobError, BadJob):
+    """Another write has changed the table, so this write was refused and has changed nothing.
+
+    Read the table again, and repeat the write. `job` is empty if no job ran on the cluster.
+    """
+
+    def _text(self) -> str:
+        return self.message
+
+
 class WrongCluster(PeerdiscoError):
     """The peer cannot prove that it belongs to the cluster of the client string."""
 
@@ -175,6 +185,7 @@ __all__ = [
     "Unavailable",
     "BadInput",
     "BadJob",
+    "WriteConflict",
     "WrongCluster",
     "Incomplete",
 ]

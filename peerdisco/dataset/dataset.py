@@ -39,7 +39,7 @@ from peerdisco.dataset.arguments import (
     unique,
     with_constants,
 )
-from peerdisco.dataset.execution.running import Run, explained, with_sources
+from peerdisco.dataset.execution.running import Run, explained, with_listings, with_sources
 from peerdisco.dataset.habits import DATASET_WAYS, GROUPS_WAYS, refuse_attribute, showing_ways
 from peerdisco.dataset.plan.binding import node_of
 from peerdisco.dataset.plan.nodes import Node, has_unseen, walk
@@ -91,7 +91,8 @@ from peerdisco.dataset.sql.expressions import (
 from peerdisco.dataset.summary import Cells, Summary, summary_of
 from peerdisco.dataset.tables.rows import chunk_of, table_of
 from peerdisco.dataset.tables.schemas import HIDDEN, UNKNOWN, lowered, names_of, unified, visible
-from peerdisco.dataset.writing import write
+from peerdisco.dataset.writes.request import DEFAULT_MODE, checked_request
+from peerdisco.dataset.writes.writing import write
 from peerdisco.errors import BadQuery
 from peerdisco.spec.asynchrony import defined
 from peerdisco.spec.call_options import CALL_OPTIONS
@@ -121,6 +122,7 @@ def read(
     skip: int | None = None,
     quoting: bool | None = None,
     filename: bool | str = False,
+    version: int | None = None,
     peer: Peer = None,
 ) -> Dataset:
     """A dataset of the rows in some files. It reads only their headers, and a sample of CSV.
@@ -141,6 +143,7 @@ def read(
         quoting: For CSV, False if quotes are ordinary characters.
         filename: True adds the column `filename`, with the path, URL or stored name of each row's
             file. A string is another name for that column.
+        version: An earlier version of a tag, as `peerdisco ddfs history` lists them.
         peer: The cluster; see `connect`.
 
     Raises BadInput, NotFound, and BadQuery if a column has no one type.
@@ -149,10 +152,10 @@ def read(
         raise TypeError(f"header is a list of the columns' names, or True; got {header!r:.100}")
     dialect = {"header": header, "delimiter": delimiter, "skip": skip, "quoting": quoting}
     given = {name: value for name, value in dialect.items() if value is not None}
-    found = None if format else remembered_source(source, peer)
+    found = None if format or version is not None else remembered_source(source, peer)
     if found and filename:
         raise BadQuery(f"{found.name} holds remembered results, not files: leave out filename=")
-    found = found or source_of(LazyCluster(peer), source, format, schema, encoding, given)
+    found = found or source_of(LazyCluster(peer), source, format, schema, encoding, given, version)
     if filename:
         found = with_filename(found, filename)
     return _reading(found, peer, schema if found.schema is None else None)
@@ -397,7 +400,10 @@ class Dataset:
         format: Literal["parquet", "csv", "jsonl", "text"] | None = None,
         *,
         partition_by: str | Sequence[str] | None = None,
-        mode: Literal["replace", "replace_partitions", "append"] = "replace",
+        mode: Literal["replace", "replace_partitions", "append", "upsert"] = DEFAULT_MODE,
+        key: str | Sequence[str] | None = None,
+        replace_where: str | Sql | None = None,
+        evolve_schema: bool = False,
         **options: Any,
     ) -> Job:
         """Write the rows, and return the job that has done it.
@@ -406,11 +412,21 @@ class Dataset:
             target: A `tag://` or the URL of a folder, for parts; a path is one local file.
             format: By default that of the target's extension; without any, Parquet.
             partition_by: Columns whose values become folders of Parquet, as in `day=2026-01-01/`.
-            mode: What the rows replace: all, the partitions that get rows, or nothing.
+            mode: What the rows replace: everything (`replace`), the partitions that receive rows
+                (`replace_partitions`), nothing (`append`), or the rows with their keys (`upsert`).
+            key: For an upsert, the columns that identify a row in the whole table.
+            replace_where: A SQL condition. The write replaces only the rows that match it, and all
+                new rows must match it. With no new rows, it deletes the matching rows.
+            evolve_schema: Whether the write may add columns and struct fields, and widen types.
             options: Those of all actions.
+
+        Raises WriteConflict, and changes nothing, if a concurrent write would otherwise be lost.
         """
         _note_draws(self._table)
-        return write(self._table, self._peer, str(target), format, partition_by, mode, options)
+        request = checked_request(
+            str(target), format, partition_by, mode, key, replace_where, evolve_schema
+        )
+        return write(self._table, self._peer, request, options)
 
     def collect(self, **options: Any) -> Rows:
         """Compute all rows, to iterate over them or to get pandas, polars or Arrow."""
@@ -446,8 +462,10 @@ class Dataset:
     def persist(self, **options: Any) -> Dataset:
         """Compute the rows now, and return a dataset that reads them, until their job is purged."""
         _note_draws(self._table)
-        result = Run(self._peer, options).result(self._table)
-        return _reading(result.source(), options.get("peer") or self._peer)
+        run = Run(self._peer, options)
+        query, listings = with_listings(self._table, run.cluster, None)
+        source = replace(run.result(query).source(), listings=listings)
+        return _reading(source, options.get("peer") or self._peer)
 
     def describe(self, **options: Any) -> Summary:
         """For each column its `type`, its `count` of values, `nulls`, `distinct`, `min` and `max`.

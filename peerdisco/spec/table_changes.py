@@ -5,23 +5,33 @@ The path of each part says all that a commit must know of it, so a tag needs not
     day=2026-01-01/part-00001-MARK-WRITE-KIND.parquet
 
 MARK stands for the job, WRITE for the job and those that resume it, and KIND for the columns and
-the partitioning. Number 0 is the part without rows that keeps the columns of an empty table. The
-parts of a plain `output` have only a mark, which is also their kind.
+the partitioning. Number 0 is a part without rows, which keeps the table's columns while no other
+part has them all. The parts of a plain `output` have only a mark, which is also their kind.
+
+A write that has read its target brings a *snapshot*, and removes only parts that are listed there.
+If a rewrite has listed A and B and finds A, B and C, then C stays. If it finds only B, another
+write has replaced A, and the rewrite is refused, since it would bring back the old rows of A.
 
 Next: `coordination/leader/output_tag.py` for tags, and `stores/ledger.py` for folders.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import blake2b
 from typing import NamedTuple
+from urllib.parse import unquote
 
-from peerdisco.messages import TableChange
-from peerdisco.spec.table_folders import is_partition, name_in_table
+from peerdisco.messages import TableChange, TableSnapshot
+from peerdisco.spec.table_folders import NULL, is_partition, name_in_table
 from peerdisco.spec.written_output import DIGITS_MIN, FORMATS, is_part, mark_of
 
 REPLACE, REPLACE_PARTITIONS, APPEND = MODES = "replace", "replace_partitions", "append"
+UPSERT, REPLACE_WHERE = MERGES = "upsert", "replace_where"
+"""The writes that replace single rows; the client finds the parts that contain them."""
+CONFLICT = "conflict with another write"
+"""Clients recognize the error of a conflict by these words."""
 FOLDERS_MAX = 10_000
 """The most partitions of one write. Each is a file to move, or an output in the job's log."""
 TOO_MANY_FOLDERS = (
@@ -29,9 +39,17 @@ TOO_MANY_FOLDERS = (
     "with fewer values, such as a month in place of a day"
 )
 
+_TRAILING_ZEROS = re.compile(r"(\.\d*[1-9])0+(?=Z?$)|\.0+(?=Z?$)")
+
 
 class Misfit(ValueError):
-    """The target has parts beside which the new ones would not be one table."""
+    """Another write has changed the target, so that this one would lose or mix up rows."""
+
+    def __init__(self, difference: str) -> None:
+        super().__init__(
+            f"{CONFLICT}: the table has changed since the write began or read it, and "
+            f"{difference}. Nothing was written. Read the table again, and repeat the write"
+        )
 
 
 class PartName(NamedTuple):
@@ -45,7 +63,7 @@ class PartName(NamedTuple):
 
     @property
     def keeps_columns(self) -> bool:
-        """Whether the part has no rows, and is only there because the table has no other."""
+        """Whether the part has no rows, and is only there to keep the table's columns."""
         return bool(self.write) and not self.number
 
 
@@ -64,6 +82,41 @@ def parsed(path: str) -> PartName | None:
 def kind_of(columns: bytes) -> str:
     """The short hash of what all parts of a table have in common."""
     return blake2b(columns, digest_size=4).hexdigest()
+
+
+def trim_fraction(timestamp: str) -> str:
+    """Remove the trailing zeros from the fraction of a second."""
+    return _TRAILING_ZEROS.sub(r"\1", timestamp)
+
+
+def in_partitions(folders: Iterable[str], partitions: Collection[str]) -> set[str]:
+    """Return the folders that belong to one of the partitions, in this or in 0.5.0's spelling.
+
+    A partition may name only some of the columns, as `day=1/` does for `shop=a/day=1/`.
+    """
+    folders = list(folders)
+    # Only a timestamp is written with an unescaped space. In a string, trailing zeros count.
+    pairs = (pair for folder in (*folders, *partitions) for pair in _split(folder))
+    timestamps = {column for column, value in pairs if " " in value}
+    columns = {column for folder in partitions for column, _ in _split(folder)}
+
+    def values(folder: str) -> frozenset[tuple[str, str | None]]:
+        return frozenset(
+            (column, _decode(trim_fraction(value) if column in timestamps else value))
+            for column, value in _split(folder)
+            if column in columns
+        )
+
+    wanted = set(map(values, partitions))
+    return {folder for folder in folders if values(folder) in wanted}
+
+
+def _split(folder: str) -> list[tuple[str, str]]:
+    return [name.partition("=")[::2] for name in folder.split("/") if name]
+
+
+def _decode(value: str) -> str | None:
+    return None if value == NULL else unquote(value)
 
 
 class Write(NamedTuple):
@@ -85,9 +138,19 @@ class Write(NamedTuple):
         """It is longer than a mark, since an append with a known id is left out."""
         return blake2b(self.first_job.encode(), digest_size=8).hexdigest()
 
+    @property
+    def applies_once(self) -> bool:
+        """Whether jobs that resume this write must not repeat it. Replacing twice is safe."""
+        return self.change.mode == APPEND or self.change.snapshot is not None
+
+    @property
+    def replaces_all(self) -> bool:
+        """Whether it removes whatever the table contains when it commits."""
+        return self.change.mode == REPLACE and self.change.snapshot is None
+
     def is_done_by(self, mark: str, write: str) -> bool:
-        """Whether a commit of that job leaves this one nothing to do. Replacing twice is safe."""
-        return write == self.id and (mark == self.mark or self.change.mode == APPEND)
+        """Whether a commit of that job leaves this one nothing to do."""
+        return write == self.id and (mark == self.mark or self.applies_once)
 
     def paths(self, form: str, kind: str, folders: Sequence[str], *, has_rows: bool) -> list[str]:
         """The paths of its parts, given the folder of each."""
@@ -96,34 +159,74 @@ class Write(NamedTuple):
         numbered = enumerate(folders, int(has_rows))
         return [f"{folder}part-{number:0{digits}}-{end}" for number, folder in numbered]
 
-    def replaces(self, folder: str, new: Container[str]) -> bool:
-        """Whether it removes the earlier parts of a folder, given the folders of its own."""
-        mode = self.change.mode
-        return mode == REPLACE or (mode == REPLACE_PARTITIONS and folder in new)
+    def replaced(self, folders: Iterable[str], own: Collection[str]) -> set[str]:
+        """Return the folders in which it may replace rows, given the folders of its own parts."""
+        mode, snapshot = self.change.mode, self.change.snapshot
+        if mode in MERGES and snapshot is not None:
+            return in_partitions(folders, ["/".join(snapshot.within)])
+        if mode == REPLACE_PARTITIONS:
+            return in_partitions(folders, own)
+        return set(folders if mode == REPLACE else ())
 
     def applied(self, present: Sequence[str], new: Sequence[str]) -> tuple[set[str], list[str]]:
         """Which of a table's paths go, and which of the new ones come. Raises Misfit."""
-        if self.change.mode == REPLACE:
+        if self.replaces_all:
             return set(present), list(new)
-        own = [one for one in map(parsed, new) if one]
-        kinds = {own[0].kind}
-        if own[0].kind == self.change.kind:  # not so if a resumed job has written the parts
-            kinds.update(self.change.fitting)
-        parts = {path: parsed(path) for path in present}
-        for path, part in parts.items():
-            if part is None or part.kind not in kinds:
-                raise Misfit(
-                    f"it has changed since the write began, and now has {path or 'a blob'}, which "
-                    "may have other columns or partitions. Nothing was written: run it again"
-                )
-        if own[0].keeps_columns:
-            return set(), [] if present else list(new)
-        folders = {one.folder for one in own}
+        own = list(_parts(new).values())
+        parts = _parts(present)
+        own_folders = {part.folder for part in own if not part.keeps_columns}
+        removed = self._affected(parts, own_folders)
+        if self.change.snapshot is not None:
+            removed = self._limit_to_snapshot(removed, self.change.snapshot, own_folders)
+        without_rows = {path for path, part in parts.items() if part.keeps_columns}
+        if self.change.mode == REPLACE:
+            removed |= without_rows
+            self._check_fit(parts, removed, own[0].kind)
+        else:
+            self._check_fit(parts, (), own[0].kind)
+        kinds_left = {part.kind for path, part in parts.items() if path not in removed}
+        if own[0].keeps_columns and kinds_left & self._kinds_equal_to(own[0].kind):
+            return removed, []
+        return removed | without_rows, list(new)
+
+    def _affected(self, parts: Mapping[str, PartName], own_folders: Collection[str]) -> set[str]:
+        folders = self.replaced({part.folder for part in parts.values()}, own_folders)
         return {
             path
             for path, part in parts.items()
-            if part and (part.keeps_columns or self.replaces(part.folder, folders))
-        }, list(new)
+            if part.folder in folders and not part.keeps_columns
+        }
+
+    def _limit_to_snapshot(
+        self, affected: set[str], snapshot: TableSnapshot, own_folders: Collection[str]
+    ) -> set[str]:
+        """Return those of the affected parts that the write removes. Raises Misfit."""
+        listed = self._affected(_parts(snapshot.listed), own_folders)
+        if gone := listed - affected:
+            raise Misfit(f"{min(gone)} was removed")
+        if unsure := listed.intersection(snapshot.partly_listed):
+            raise Misfit(f"only some of the query's reads have seen {min(unsure)}")
+        if self.change.mode not in MERGES:
+            return listed
+        if added := affected - listed:
+            raise Misfit(f"{min(added)} was added, which might contain matching rows")
+        return set(snapshot.rewritten)
+
+    def _check_fit(
+        self, parts: Mapping[str, PartName], ignored: Collection[str], kind: str
+    ) -> None:
+        """Raise Misfit unless the parts form one table with new parts of this kind."""
+        kinds = self._kinds_equal_to(kind)
+        if self.change.checked is not None and not self.change.depends_on_values:
+            kinds.update(self.change.fitting)  # the new schema extends theirs
+        marks = set(self.change.checked or ())
+        for path, part in parts.items():
+            if not (path in ignored or part.kind in kinds or part.mark in marks):
+                raise Misfit(f"{path} was added, which may have other columns or partitions")
+
+    def _kinds_equal_to(self, kind: str) -> set[str]:
+        # The kind differs if the schema has evolved, or if a resumed job has written the parts.
+        return {kind, *self.change.fitting} if kind == self.change.kind else {kind}
 
     def in_tag(self, present: Sequence[str], new: Sequence[str]) -> tuple[set[str], list[str]]:
         """Like `applied`, for the names in a tag, and changing nothing if the write is there."""
@@ -131,3 +234,12 @@ class Write(NamedTuple):
             return set(), []
         removed, added = self.applied(present, new)
         return removed, list(map(name_in_table, added))
+
+
+def _parts(paths: Iterable[str]) -> dict[str, PartName]:
+    parts = {}
+    for path in paths:
+        if (part := parsed(path)) is None:
+            raise Misfit(f"it contains {path or 'a blob'}, which no job has written")
+        parts[path] = part
+    return parts

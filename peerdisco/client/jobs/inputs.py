@@ -33,7 +33,7 @@ from peerdisco.client.warnings import did_you_mean
 from peerdisco.messages import Cut
 from peerdisco.spec.job_options import BYTES
 from peerdisco.spec.table_folders import name_in_table
-from peerdisco.spec.written_output import SUCCESS, is_part
+from peerdisco.spec.written_output import SUCCESS, WRITES, is_part
 from peerdisco_common.rest.disco_urls import blob_of
 from peerdisco_common.rest.file_names import Part, file_name, printable_name, readable
 from peerdisco_common.rest.messages import BlobView
@@ -72,6 +72,14 @@ OnTableFile = Callable[[str], object]
 
 class TableFile(str):
     """The path or URL of one file in the folder of a table, which keeps its partition columns."""
+
+
+class ProtectedEntry(list[str]):
+    """The URLs of one entry of a tag that needs a read token; the job must record that `tag`."""
+
+    def __init__(self, urls: Iterable[str], tag: str) -> None:
+        super().__init__(urls)
+        self.tag = tag
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,6 +275,8 @@ def _find(
     cluster: Cluster, entry: Input, protected: OnProtectedTag, in_table: OnTableFile
 ) -> list[Location]:
     """Resolve one input to local files, or to the URLs of inputs elsewhere."""
+    if isinstance(entry, ProtectedEntry):
+        protected(entry.tag)
     if isinstance(entry, TableFile):
         in_table(entry := str(entry))
         if is_foreign(entry):  # no pattern, whatever its folders are called
@@ -300,6 +310,7 @@ def _find(
     if "/" not in entry and _tag_exists(cluster, entry):
         return _find_tag(cluster, entry, protected)
     if found := sorted(glob(entry, recursive=True)):
+        found = [one for one in found if not (Path(one).name == WRITES and Path(one).is_dir())]
         # `**` matches both a folder and its files, so duplicates are dropped.
         return list(
             dict.fromkeys(file for one in found for file in _local_files(Path(one), in_table))

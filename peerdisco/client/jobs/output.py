@@ -24,7 +24,7 @@ from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import WRITE_TOKEN_VARIABLE, default_token
 from peerdisco.client.warnings import warn
 from peerdisco.messages import Grouping, Input, JobSpec, StageSpec
-from peerdisco.spec.table_changes import Misfit, Write, parsed
+from peerdisco.spec.table_changes import APPEND, Misfit, Write, parsed
 from peerdisco.spec.table_folders import PARQUET, partition_folders
 from peerdisco.spec.written_output import (
     COMMIT,
@@ -131,7 +131,12 @@ def store_parts(
             raise BadJob(f"cannot write the output {spec.output}: {error}") from None
         kept = [one for one, path in zip(entries, names, strict=True) if path not in removed]
         try:
-            cluster.replace(name, [*kept, *map(entry_of, blobs, added)], if_version=version)
+            cluster.replace(
+                name,
+                [*kept, *map(entry_of, blobs, added)],
+                if_version=version,
+                as_append=spec.output_change.mode == APPEND,
+            )
             return
         except Refused as refusal:
             if refusal.status != CONFLICT:
@@ -159,6 +164,31 @@ def parts_in(cluster: Cluster, output: str) -> dict[str, Sequence[str]]:
     return {path: (_within(output, path),) for path in ledger.parts}
 
 
+def committed_parts(folder: str) -> list[str]:
+    """Return the paths of the parts that form the table in a folder. Raises BadInput."""
+    return _ledger(folder).parts
+
+
+def parts_by_table(names: Iterable[str]) -> dict[str, list[str]]:
+    """Group the parts among some paths or URLs by the folder that their job has written."""
+    has_ledger = cache(lambda root: WRITES in _files(root)[0])
+    tables: dict[str, list[str]] = {}
+    for name in names:
+        if part := parsed(name.rpartition("/")[2]):
+            *outer, innermost = _possible_roots(name)
+            root = next(filter(has_ledger, outer if part.write else ()), innermost)
+            path = name.removeprefix(root)
+            tables.setdefault(root, []).append(unquote(path) if name.startswith(FILE) else path)
+    return tables
+
+
+def _possible_roots(name: str) -> list[str]:
+    """Return the folders above a part that may be its table, the outermost first."""
+    folders = name.split("/")[:-1]
+    depths = range(len(folders) - len(partition_folders(name)), len(folders) + 1)
+    return ["".join(f"{one}/" for one in folders[:depth]) for depth in depths]
+
+
 def written_table(entry: str | Path) -> list[str] | None:
     """The paths or URLs of the parts in a folder; None unless it has a ledger. Raises BadInput."""
     folder = str(entry)
@@ -175,7 +205,7 @@ def written_table(entry: str | Path) -> list[str] | None:
         raise BadInput(f"{shown(folder)} has {others[0]}, which no job has written: move it away")
     if not ledger.parts:
         raise BadInput(f"{shown(folder)} has no committed part: write it again")
-    _warn_of_uncommitted(folder, len(ledger.uncommitted))
+    _warn_of_uncommitted(folder, ledger.uncommitted)
     return [_within(folder, path) for path in ledger.parts]
 
 
@@ -196,8 +226,20 @@ def _within(folder: str, path: str) -> str:
     return f"{first.rstrip('/')}/{path}{chain}{archive}"
 
 
-def _warn_of_uncommitted(folder: str, count: int) -> None:
-    if count:
+def _warn_of_uncommitted(folder: str, paths: Sequence[str]) -> None:
+    if not paths:
+        return
+    # A job that is committing, or has failed at it, still has its temporary folder.
+    marks = _files(f"{folder.rstrip('/') or '.'}/{TEMPORARY}/")[0]
+    unowned = [path for path in paths if (part := parsed(path)) and part.mark not in marks]
+    still_uncommitted = set(_ledger(folder).uncommitted) if unowned else set()
+    if copied := [path for path in unowned if path in still_uncommitted]:
+        warn(
+            f"left out {plural(len(copied), 'part')} in {shown(folder) or '.'}, such as "
+            f"{copied[0]}. Parts that are moved or copied in from another table do not count. To "
+            "add their rows, move them out again, read them, and write them with mode='append'"
+        )
+    if count := len(paths) - len(unowned):
         warn(
             f"left out {plural(count, 'part')} in {shown(folder) or '.'} of a job that has not "
             "committed. Other programs would read them: if it has failed, resume or purge it"
@@ -208,23 +250,24 @@ def _uncommitted(names: Iterable[str]) -> set[str]:
     """Those of some paths or URLs that lie in a folder with a ledger, but not in its table."""
     files, ledgers = cache(lambda root: _files(root)[0]), cache(_ledger)
     tables = cache(lambda root: set(ledgers(root).parts))
-    dropped, uncommitted = set(), Counter[str]()
+    dropped = set()
+    uncommitted: dict[str, list[str]] = {}
     for name in names:
-        *folders, file = name.split("/")
-        if not ((part := parsed(file)) and part.write):
+        if not ((part := parsed(name.rpartition("/")[2])) and part.write):
             continue
-        for depth in range(len(folders) - len(partition_folders(name)), len(folders) + 1):
-            root = "".join(f"{one}/" for one in folders[:depth])
+        for root in _possible_roots(name):
             if WRITES in files(root):
                 path = name.removeprefix(root)
-                if (unquote(path) if name.startswith(FILE) else path) not in tables(root):
+                path = unquote(path) if name.startswith(FILE) else path
+                if path not in tables(root):
                     dropped.add(name)
-                    uncommitted[root] += f"{part.mark}-{part.write}" not in ledgers(root).records
+                    if f"{part.mark}-{part.write}" not in ledgers(root).records:
+                        uncommitted.setdefault(root, []).append(path)
                 break
             if TEMPORARY in files(root):
                 raise _not_ended(root)
-    for root, count in uncommitted.items():
-        _warn_of_uncommitted(root, count)
+    for root, paths in uncommitted.items():
+        _warn_of_uncommitted(root, paths)
     return dropped
 
 

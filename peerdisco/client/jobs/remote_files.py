@@ -12,6 +12,7 @@ from glob import has_magic
 
 from peerdisco.client.errors import BadInput
 from peerdisco.client.storage.folders import table_files
+from peerdisco.spec.written_output import WRITES
 from peerdisco.stores.urls import locate
 from peerdisco_common.urls import split_chain
 
@@ -40,6 +41,8 @@ def _matching(pattern: str, in_table: Callable[[str], object]) -> list[str]:
         url = _url_of(name, pattern, path) or str(system.unstrip_protocol(name))
         if info.get("type") != "directory" and not name.endswith("/"):
             urls.append(url)
+        elif name.rstrip("/").endswith(f"/{WRITES}"):
+            continue
         elif not path.endswith(("**", "**/*")):  # these also match all that is in the folder
             urls += _table(url, in_table)
     if not urls:

@@ -111,6 +111,15 @@ class ResumedJob:
         return ranges
 
 
+def ended_job_spec(cluster: Cluster, name: str) -> JobSpec:
+    """Return the spec of a job that has failed or was killed. Raises BadJob for any other."""
+    try:
+        _check_ended(cluster.job(name))
+        return jobpack.parse(cluster.job_pack(name), python=None).spec
+    except NotFound:
+        raise _refusal(name, _why_unknown(cluster, name)) from None
+
+
 def obstacle_of(cluster: Cluster, view: JobView) -> str:
     """Why this program could take over none of the tasks that a job has left; else empty."""
     may_be_query = any(stage.description for stage in view.stages)  # a pack may be large

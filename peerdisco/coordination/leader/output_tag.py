@@ -29,7 +29,7 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
 
     Every coordinator of the job sends the same operation, which the tag applies or refuses once. So
     a repetition does not undo what others have written since. So do all jobs that resume one
-    append, which its parts alone would not prevent once they are replaced.
+    append or rewrite, which its parts alone would not prevent once they are replaced.
     """
     spec = state.spec
     assert spec is not None
@@ -48,7 +48,7 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
         (listing,) = (blob_id(one.urls[0]) for one in committed if one.label == PATHS)
         paths = decode(await ports.blobs.read(listing, limit_bytes=PATHS_BYTES_MAX), list[str])
         write = Write(spec.name, spec.output_change)
-        if write.change.mode == APPEND and write.change.earlier:
+        if write.applies_once and write.change.earlier:
             with suppress(Denied, Limit):  # perhaps only remembered from an earlier job
                 await _change(ports.tags, spec, write, paths, entries, write.first_job)
                 return None
@@ -68,33 +68,41 @@ async def _change(
 ) -> None:
     """Replace the version of the tag that was read, so that no other write is lost or misfits."""
     name = tag_name(spec.output)
-    for tries in range(1, RACES_MAX + 1):
-        version, present = await _read(tags, name, spec.owner)
+    for _ in range(RACES_MAX):
+        version, present = await _read(tags, name)
         names = [file.name if (file := file_name(one)) else "" for one in present]
         try:
             removed, added = write.in_tag(names, paths)
         except Misfit:
-            if any(one.detail == spec.name for one in (await tags.history(name)).events):
+            if await _has_written(tags, name, spec.name):
                 return  # an earlier coordinator has written it, before another job replaced it
             raise
+        if not version:  # the tag would remember for good that a write of version 0 has lost
+            await tags.append(name, (), caller=Caller(name=spec.owner))
+            continue
         kept = [one for one, path in zip(present, names, strict=True) if path not in removed]
         new = entries(added) if added else ()
-        try:
+        with suppress(Conflict):
             await _replace(tags, spec, [*kept, *new], version, session)
             return
-        except Conflict:
-            if tries == RACES_MAX:
-                raise
+    raise Conflict(f"tag {name}: other writes keep changing it")
 
 
-async def _read(tags: Tags, name: str, owner: str) -> tuple[int, Entries]:
-    """Read a tag, or create it: it would remember for good that a write of version 0 has lost."""
+async def _read(tags: Tags, name: str) -> tuple[int, Entries]:
+    """Return the version and the entries of a tag; the version of a missing tag is 0."""
     try:
         tag = await tags.get(name)
     except NoSuchTag:
-        await tags.append(name, (), caller=Caller(name=owner))
-        tag = await tags.get(name)
+        return 0, ()
     return tag.version, tag.urls
+
+
+async def _has_written(tags: Tags, name: str, job: str) -> bool:
+    try:
+        history = await tags.history(name)
+    except NoSuchTag:
+        return False
+    return any(event.detail == job for event in history.events)
 
 
 async def _replace(
@@ -107,4 +115,5 @@ async def _replace(
         op_id=(session, 1),
         caller=Caller(name=spec.owner),
         source=spec.name,
+        as_append=spec.output_change is not None and spec.output_change.mode == APPEND,
     )

@@ -1,7 +1,7 @@
 """The partition columns of written tables: values as names of folders, and back, with their types.
 
 The files lack these columns, as Hive has it. Their footers have a *note*: the schema of the whole
-table, which names the partition columns. Next: `peerdisco/dataset/writing.py`.
+table, which names the partition columns. Next: `peerdisco/dataset/writes/table.py`.
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from peerdisco.dataflow.errors import BadRow
+from peerdisco.spec.table_changes import trim_fraction
 from peerdisco.spec.table_folders import NULL, partition_folders
 from peerdisco.spec.written_output import is_part
+from peerdisco_common.rest.file_names import printable_name
 
 pa: Any = import_module("pyarrow")
 
@@ -44,12 +46,22 @@ def folder_of(column: str, value: Any) -> str:
         text = format(value.as_py(), "f")
     else:
         text = value.cast(_in_utc(value.type)).cast(pa.string()).as_py()
-    spelled = quote(text, safe="")
+    if pa.types.is_timestamp(value.type):
+        # Spark takes `05:00:00.000000` for a string. `in_partitions` relies on the plain space.
+        spelled = quote(trim_fraction(text), safe=" ")
+    else:
+        spelled = "".join(map(_escape, text))
     if text == NULL or text.lower() == "null":  # DuckDB would read the second as a null, too
         spelled = f"%{ord(text[0]):02X}{text[1:]}"
     if not _value(spelled, value.type).equals(value):
         raise ValueError(text)
     return f"{column}={spelled}"
+
+
+def _escape(character: str) -> str:
+    """Leave visible characters beyond ASCII alone: Spark reads each `%XX` as one character."""
+    is_kept = not character.isascii() and printable_name(character) == character
+    return character if is_kept else quote(character, safe="")
 
 
 def written_columns(stored: Any, name: str) -> tuple[dict[str, Any], list[str]]:
@@ -61,7 +73,13 @@ def written_columns(stored: Any, name: str) -> tuple[dict[str, Any], list[str]]:
     note = (stored.metadata or {}).get(NOTE)
     if note is None or not is_part(name.rpartition("/")[2]):
         return {}, []
-    (schema, partition_by), values = noted(note), {}
+    schema, partition_by = noted(note)
+    return folder_values(name, schema, partition_by), schema.names
+
+
+def folder_values(name: str, schema: Any, partition_by: Sequence[str]) -> dict[str, Any]:
+    """Return the scalar for each partition column in a part's path. Raises BadRow."""
+    values = {}
     for folder in partition_folders(name)[-len(partition_by) :]:
         column, _, spelled = folder.partition("=")
         if column in partition_by:
@@ -70,7 +88,7 @@ def written_columns(stored: Any, name: str) -> tuple[dict[str, Any], list[str]]:
                 values[column] = _value(spelled, kind)
             except (ValueError, pa.ArrowException):
                 raise BadRow(f"{name} lies in {folder}, but its {column} is {kind}") from None
-    return values, schema.names
+    return values
 
 
 def _value(spelled: str, kind: Any) -> Any:

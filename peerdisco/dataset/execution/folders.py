@@ -13,18 +13,18 @@ from pyarrow import compute, parquet, types
 
 from peerdisco.dataflow.columns.folders import folder_of, note_of, noted
 from peerdisco.dataflow.columns.tables import for_parquet
+from peerdisco.dataset.tables.evolution import Evolution, fit_rows
 from peerdisco.dataset.tables.schemas import (
     UNKNOWN,
-    common_of,
     conformed,
     empty,
     field_of,
     lowered,
-    names_of,
     unified,
     visible,
 )
 from peerdisco.errors import BadQuery
+from peerdisco.functions.task import Task
 
 FOLDER_BYTES_MAX = 255
 """The longest name that file systems take."""
@@ -40,14 +40,20 @@ class Layout:
 
     partition_by: tuple[str, ...]
     target: bytes = b""
+    rules: Evolution | None = None
+    """None for the default rules, so that nodes of 0.5.0 can load the job of a plain append."""
+
+    @property
+    def evolution(self) -> Evolution:
+        return self.rules or Evolution()
 
     def note(self, schema: pa.Schema, *, has_rows: bool) -> bytes:
         """The note of the parts for rows of a schema. Raises BadQuery."""
         own = _as_stored(visible(schema), lowered(self.partition_by))
         if self.target:
-            if UNKNOWN not in schema.names:
-                _check_fits(own, noted(self.target)[0])
-            return self.target
+            table, keys = noted(self.target)
+            evolved = table if UNKNOWN in schema.names else self.evolution.apply(table, own)
+            return self.target if evolved == table else note_of(evolved, keys)
         fields = [field_of(own, name) for name in self.partition_by]
         if len(fields) == len(own):
             if UNKNOWN not in schema.names:
@@ -65,7 +71,7 @@ class Layout:
         """Cut a table into runs of one partition: each one's folder, note and other columns."""
         note = self.note(table.schema, has_rows=bool(len(table)))
         schema, keys = noted(note)
-        table = conformed(table, schema)
+        table = fit_rows(table, schema, self.evolution) if self.target else conformed(table, schema)
         others, ends = table.drop_columns(list(keys)), {0, len(table)}
         for key in keys:
             ends.update(compute.run_end_encode(table[key].combine_chunks()).run_ends.to_pylist())
@@ -108,31 +114,9 @@ def _folder(column: str, value: pa.Scalar) -> str:
             f"the folder {name:.60}... would have a name of more than {FOLDER_BYTES_MAX} bytes: "
             "partition by shorter values"
         )
+    if name.endswith("=") and Task.unasked is not None:
+        Task.unasked.warn(
+            f"the partition column {column!r} contains an empty string, and Spark refuses a table "
+            f"with such a folder. If Spark must read it, write nullif({column}, '') instead"
+        )
     return name
-
-
-def _check_fits(own: pa.Schema, target: pa.Schema) -> None:
-    remedy = "Nothing was written. To change the table's columns, write all of it anew"
-    for one, other, words in ((own, target, "the target lacks"), (target, own, "the rows lack")):
-        if missing := [name for name in names_of(one) if name.lower() not in lowered(other.names)]:
-            raise BadQuery(
-                f"{words} {', '.join(map(repr, missing))}: make the columns the same, with select "
-                f"or with_columns. {remedy}"
-            )
-    for wanted in target:
-        kind = field_of(own, wanted.name).type
-        try:
-            fits = common_of(wanted.name, [wanted.type, kind]) == wanted.type
-        except BadQuery:
-            fits = False
-        if not fits and wanted.type == pa.null():
-            raise BadQuery(
-                f"the column {wanted.name!r} is {kind}, but has no type in the target, whose first "
-                "rows had only nulls there. Nothing was written: read the target, cast that column "
-                "with with_columns, and write all of it anew"
-            )
-        if not fits:
-            raise BadQuery(
-                f"the column {wanted.name!r} is {kind}, and {wanted.type} in the target: convert "
-                f"it with with_columns. {remedy}"
-            )

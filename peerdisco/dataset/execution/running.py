@@ -41,6 +41,7 @@ from peerdisco.dataset.plan.sql_steps import Group
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage, lower
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.files import files_of
+from peerdisco.dataset.sources.listing import Lister, Listing, table_id
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.sources.statistics import of_size
 from peerdisco.dataset.sql.engine import planning_engine
@@ -123,6 +124,16 @@ def with_sources(query: Node, change: Callable[[Source], Source]) -> Node:
         return replace(node, source=change(node.source))
 
     return rewritten(query, rewrite)
+
+
+def with_listings(query: Node, cluster: Cluster, target: str | None) -> tuple[Node, list[Listing]]:
+    """Fix the parts that a query reads of one table, or of all tables; also return their lists."""
+    lister = Lister(cluster, target)
+    query = with_sources(query, lambda source: source.listed(cluster, lister))
+    listings = dict.fromkeys(
+        listing for node in walk(query) if node.source for listing in node.source.listings
+    )
+    return query, [one for one in listings if target is None or one.table == table_id(target)]
 
 
 class Run:

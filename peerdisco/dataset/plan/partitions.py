@@ -60,7 +60,7 @@ def skip_folders(root: Node, listed: Callable[[Source], list[File]]) -> Node:
         conditions: list[Expression] = []
         following = readers[node]
         while len(following) == 1 and isinstance(step := following[0].step, Filter):
-            if step.is_moved and (source.read.declared or node.is_guessed):
+            if step.is_moved and (set(source.read.declared) - known or node.is_guessed):
                 break  # the skipped rows might have been bad records, or have widened a type
             conditions += (
                 one
@@ -71,7 +71,10 @@ def skip_folders(root: Node, listed: Callable[[Source], list[File]]) -> Node:
         if not conditions:
             return node
         schema = pa.schema(one for one in source.read.schema or () if one.name in known)
-        excluded = _excluded(source.folders, schema, conjunction(conditions))
+        try:
+            excluded = excluded_files(source.folders, schema, conjunction(conditions))
+        except BadQuery:  # the tasks will report it
+            return node
         files = listed(source)  # as for any action; those that have come since `read` are kept
         kept = [file.given for file in files if file.name not in excluded]
         if len(kept) == len(files):
@@ -83,23 +86,20 @@ def skip_folders(root: Node, listed: Callable[[Source], list[File]]) -> Node:
     return rewritten(root, rewrite)
 
 
-def _excluded(
+def excluded_files(
     folders: Mapping[str, Mapping[str, Any]], schema: pa.Schema, condition: Expression
 ) -> set[str]:
-    """The names of the files whose values fail a condition; none if it raises, as tasks will."""
+    """The names of the files whose values fail a condition. Raises BadQuery."""
     engine, numbered = planning_engine(), schema.append(pa.field(NUMBER, pa.int64()))
     node = Node(Filter(condition), (Node(Read(list, False, numbered)),))
-    try:
-        rows = (
-            pa.table({name: pa.repeat(value, 1) for name, value in {**one, NUMBER: at}.items()})
-            for at, one in enumerate(folders.values())
-        )
-        table = pa.concat_tables(conformed(row, numbered) for row in rows).combine_chunks()
-        binding = bound(node, engine, lambda _: numbered)
-        assert binding is not None
-        streams = {"t": Stream(binding.inputs[0], [table])}
-        found = engine.run(Query(binding.schema, over(binding.statement, ["t"]), streams))
-        passing = {number for some in found for number in some[NUMBER].to_pylist()}
-    except BadQuery:
-        return set()
+    rows = (
+        pa.table({name: pa.repeat(value, 1) for name, value in {**one, NUMBER: at}.items()})
+        for at, one in enumerate(folders.values())
+    )
+    table = pa.concat_tables(conformed(row, numbered) for row in rows).combine_chunks()
+    binding = bound(node, engine, lambda _: numbered)
+    assert binding is not None
+    streams = {"t": Stream(binding.inputs[0], [table])}
+    found = engine.run(Query(binding.schema, over(binding.statement, ["t"]), streams))
+    passing = {number for some in found for number in some[NUMBER].to_pylist()}
     return {name for number, name in enumerate(folders) if number not in passing}

@@ -26,6 +26,7 @@ from peerdisco.dataset.sources.declared import Columns, declared_schema, types_o
 from peerdisco.dataset.sources.files import File, files_of, warn_of_folders
 from peerdisco.dataset.sources.json_files import with_documents
 from peerdisco.dataset.sources.json_lines import json_tables
+from peerdisco.dataset.sources.listing import list_version
 from peerdisco.dataset.sources.parquet import parquet_source
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import VALUE
@@ -72,15 +73,21 @@ def source_of(
     columns: Columns | None,
     encoding: str | None,
     dialect: Mapping[str, Any],
+    version: int | None = None,
 ) -> Source:
     """Look at what `read` was given. Raises BadInput, BadQuery and NotFound."""
     inputs = [given] if isinstance(given, str | Path) else list(given)
     if url := next((one for one in map(str, inputs) if one.startswith("ddfs://")), None):
         tag = url.removeprefix("ddfs://").strip("/").replace("/", ":")
         raise BadInput(f"{url} is for other libraries: read the tag, as in 'tag://{tag}'")
-    files = files_of(cluster, inputs, 1 if form in ("text", "jsonl", "files") else None)
     is_one = len(inputs) == 1 and isinstance(inputs[0], str | Path)
     name = shown(str(inputs[0])).partition("?")[0] if is_one else plural(len(inputs), "input")
+    listings = []
+    if version is not None:
+        entries, listing = list_version(cluster, inputs[0] if is_one else inputs, version)
+        inputs, listings = list(entries), [listing]
+        name = f"{name} (version {version})"
+    files = files_of(cluster, inputs, 1 if form in ("text", "jsonl", "files") else None)
     form = form or _format(name, files)
     if form not in FORMATS:
         raise BadInput(f"unknown format {form!r}: use one of {', '.join(FORMATS)}")
@@ -88,7 +95,9 @@ def source_of(
         raise BadInput(f"{' and '.join(dialect)} is for the format csv, and {name} is {form}")
     if dialect.get("header") is True:
         dialect = {"skip": 0} | {key: one for key, one in dialect.items() if key != "header"}
-    source = Source(name, inputs, Read(decoding.as_read, True), encoding=encoding or "")
+    source = Source(
+        name, inputs, Read(decoding.as_read, True), encoding=encoding or "", listings=listings
+    )
     source = replace(source, is_stored=not any(isinstance(file.place, Path) for file in files))
     declared = types_of({} if columns is None else columns)
     if form == "csv":

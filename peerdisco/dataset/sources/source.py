@@ -12,11 +12,14 @@ import pyarrow as pa
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.warnings import warn
 from peerdisco.dataflow.formats import text_of
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
+from peerdisco.dataset.sources.drift import Drift
 from peerdisco.dataset.sources.files import File, files_of, pinned
+from peerdisco.dataset.sources.listing import Lister, Listing
 from peerdisco.dataset.sources.statistics import Statistics, lines_of, of_files, of_footers
 from peerdisco.dataset.tables.schemas import Wanted, is_wanted, names_of
 
@@ -40,6 +43,8 @@ class Source:
         folders: The values that each file gets from its folders, by its name.
         skipped: Says which files `inputs` leaves out for these values.
         may_widen: Whether some types are guessed from a part of its rows.
+        drift: Finds out whether its files still have the columns that `read` has found.
+        listings: The versions of the tables that its rows come from, once these are fixed.
     """
 
     name: str
@@ -58,6 +63,8 @@ class Source:
     folders: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     skipped: str = ""
     may_widen: bool = False
+    drift: Drift | None = None
+    listings: Sequence[Listing] = ()
 
     def reader_for(self, wanted: Wanted) -> Callable[..., Any] | None:
         if not self.selects or self.reader is None:
@@ -77,9 +84,21 @@ class Source:
         skipping = "".join(f"; {one}" for one in skips if one)
         return f"read {self.name}: {', '.join(self._columns(wanted)) or 'no column'}{skipping}"
 
-    def listed(self, cluster: Cluster) -> Source:
-        """The source with the files that it has now: all steps of one action see the same."""
-        return replace(self, inputs=pinned(cluster, self.inputs)) if self.is_files else self
+    def listed(self, cluster: Cluster, lister: Lister | None = None) -> Source:
+        """The source with the files that it has now: all steps of one action see the same.
+
+        With a `lister` it also records their tables' versions. It warns if columns have changed.
+        """
+        if not self.is_files:
+            return self
+        inputs, listings = lister.pin(self.inputs) if lister else (pinned(cluster, self.inputs), [])
+        if self.drift and (changes := self.drift.describe(cluster, inputs)):
+            warn(
+                f"the columns of {self.name} have changed since read was called: {changes}. This "
+                "dataset still has the earlier columns. Call read again"
+            )
+            listings = [replace(one, changed_columns=changes) for one in listings]
+        return replace(self, inputs=inputs, drift=None, listings=[*self.listings, *listings])
 
     def measured(self, cluster: Cluster, compared: Collection[str]) -> Source:
         """The source with its statistics, which have the extremes of the `compared` columns."""

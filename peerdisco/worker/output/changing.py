@@ -14,7 +14,18 @@ from contextlib import suppress
 from itertools import count
 from typing import NamedTuple
 
-from peerdisco.spec.table_changes import APPEND, REPLACE, Misfit, PartName, Write, parsed
+from msgspec.structs import replace
+
+from peerdisco.spec.table_changes import (
+    APPEND,
+    CONFLICT,
+    REPLACE,
+    Misfit,
+    PartName,
+    Write,
+    in_partitions,
+    parsed,
+)
 from peerdisco.spec.written_output import SUCCESS, TEMPORARY, WRITES, is_mark, mark_of, shown
 from peerdisco.stores.ledger import COPIED, Ledger, read_ledger
 from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed
@@ -23,6 +34,7 @@ from peerdisco_common.codec import Message, decode, encode
 
 CLAIM = "_claim-"
 ALREADY_DONE = "the job that this one resumes has appended the rows already, so nothing is added"
+ALREADY_REWRITTEN = "the job that this one resumes has committed already, so nothing is changed"
 REFUSED_BEFORE = "another attempt of this job was refused. Nothing was written: run it again"
 
 
@@ -38,7 +50,7 @@ class Claim(Message, frozen=True, array_like=True):
         modes = {self.write.change.mode, other.write.change.mode}
         if self.kind != other.kind or self.write.id == other.write.id:
             return True
-        overlap = REPLACE in modes or not set(self.folders).isdisjoint(other.folders)
+        overlap = REPLACE in modes or bool(in_partitions(self.folders, other.folders))
         return overlap and APPEND not in modes
 
 
@@ -67,9 +79,11 @@ class ChangedFolder(Folder):
         warn: Callable[[str], None] = lambda _: None,
     ) -> Iterator[None]:
         new = [one for one in map(parsed, parts) if one]
-        claim = Claim(self._write, new[0].kind, tuple(dict.fromkeys(one.folder for one in new)))
+        # Other jobs need only the mode and the id, and not the list of all parts.
+        brief = Write(self._write.job, replace(self._write.change, checked=None, snapshot=None))
+        claim = Claim(brief, new[0].kind, tuple(dict.fromkeys(one.folder for one in new)))
         # Listed before the record, after which the folder may have the next job's files.
-        unclaimed = self._unclaimed() if self._write.change.mode == REPLACE else []
+        unclaimed = self._unclaimed() if self._write.replaces_all else []
         if self._is_done():
             unclaimed = []
         try:
@@ -83,7 +97,7 @@ class ChangedFolder(Folder):
                 raise
         ledger = self._ledger()
         if self._record not in ledger.records:
-            warn(ALREADY_DONE)
+            warn(ALREADY_DONE if self._write.change.mode == APPEND else ALREADY_REWRITTEN)
         yield from self._tidy(ledger, attempt)
         try:
             self._clear([*self._earlier, *unclaimed, self._mark])
@@ -126,6 +140,7 @@ class ChangedFolder(Folder):
             return Plan(set(), [], objections[0] or self._cannot(str(error)))
         committed = {name.partition("-")[0] for name in ledger.records}
         objections += (
+            f"{CONFLICT}: "
             f"job {other.write.job} is committing to {shown(self._url)}, and both writes "
             "cannot last. Nothing was written: run this one again when that has ended. If "
             f"it has died, resume or purge it, or delete {TEMPORARY}/{mark} in the folder"
@@ -167,7 +182,7 @@ class ChangedFolder(Folder):
 
     def _is_stale(self, part: PartName, claim: Claim) -> bool:
         """Whether this write removes a part that a failed commit has left."""
-        is_replaced = self._write.replaces(part.folder, claim.folders)
+        is_replaced = bool(self._write.replaced([part.folder], claim.folders))
         return part.mark != self._mark and (part.write == self._write.id or is_replaced)
 
     def _tidy(self, ledger: Ledger, attempt: int) -> Iterator[None]:

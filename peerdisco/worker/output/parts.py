@@ -99,7 +99,11 @@ class Parts:
         if not is_tag(url := options.output):
             self.folder = ChangedFolder(url, self.write) if self.write else Folder(url, job)
         place = "" if self.folder is None else shown_url(options.output)
-        settings = blake2b(encode([place, self.form, self.columns]), digest_size=16).hexdigest()
+        basis: list[object] = [place, self.form, self.columns]
+        if change is not None and change.checked is not None:
+            # The commit accepts any evolved schema, so the parts must be made for today's table.
+            basis += [change.kind, change.checked if change.depends_on_values else ()]
+        settings = blake2b(encode(basis), digest_size=16).hexdigest()
         self.settings = (IN_FOLDER if place else "") + settings
         """A hash of the output's settings; another job's parts are reused only if it is equal."""
         self._formulas = Formulas(as_text=False)

@@ -17,6 +17,8 @@ from pyarrow import dataset, parquet
 from peerdisco import BadInput, BadJob, BadQuery, from_items, read
 from peerdisco.spec import table_changes
 
+pytestmark = pytest.mark.filterwarnings("ignore:.*contains an empty string")
+
 INLINE = {"runner": "inline"}
 TEXTS = ["007", "7", "null", "NULL", "", None, "a/b", " a b ", "50%", "%41", "a=b", "Tromsø 東京"]
 TEXTS += ["..", "a\nb", "a::b", "*?[x]#", "a+b", "a\\b"]
@@ -149,7 +151,7 @@ def test_parts_that_were_copied_into_a_folder_are_not_hidden_by_an_append(tmp_pa
     ("row", "by", "words"),
     [
         ({"day": DAYS[0], "n": 0.5}, "day", "'n' is double, and int64 in the target"),
-        ({"day": "2026-01-01", "n": 1}, "day", "'day' is string, and date32"),
+        ({"day": "1.1.2026", "n": 1}, "day", "'day' is string, and date32"),
         ({"day": DAYS[0], "m": 1}, "day", "the target lacks 'm'"),
         ({"day": DAYS[0], "n": 1}, "n", "is partitioned by day: pass partition_by=\\['day'\\]"),
         ({"day": DAYS[0], "n": 1}, None, "is partitioned by day"),
@@ -236,15 +238,6 @@ def test_a_sort_that_a_limit_has_used_is_not_refused(tmp_path):
     assert [1] == numbers(tmp_path)
 
 
-def test_a_column_that_began_with_nulls_gets_its_type_as_the_error_says(tmp_path):
-    write(days((0, None)), tmp_path, mode="append")
-    with pytest.raises(BadQuery, match=r"only nulls there.*cast that column"):
-        write(days((1, 2)), tmp_path, mode="append")
-    write(read(tmp_path).with_columns(n="n::bigint"), tmp_path)
-    write(days((1, 2)), tmp_path, mode="append")
-    assert days((0, None), (1, 2)) == list(read(tmp_path).collect(**INLINE))
-
-
 @pytest.mark.parametrize(
     ("condition", "skipped", "expected"),
     [
@@ -289,6 +282,7 @@ def test_parts_without_a_commit_are_left_out_and_foreign_files_refused(tmp_path)
             warnings.simplefilter("always")
             assert [2] == numbers(source)
         assert "left out 1 part" in str(caught[0].message)
+        assert "moved or copied in from another table" in str(caught[0].message)
     parquet.write_table(pa.table({"n": [3]}), tmp_path / "day=2026-01-01/mine.parquet")
     with pytest.raises(BadInput, match=r"mine\.parquet, which no job has written"):
         read(tmp_path)

@@ -131,4 +131,4 @@ def test_an_append_to_a_tag_is_not_resumed_again_once_its_rows_are_replaced(clus
         with pytest.warns(UserWarning, match="has finished no task"):
             rows.write(tag, **options, resume=failure.value.__cause__.job)
         assert expected == numbers(cluster, tag)
-        days(cluster, (0, 2)).write(tag, partition_by="day", runner="inline")
+        days(cluster, (0, 2)).write(tag, partition_by="day", mode="replace", runner="inline")

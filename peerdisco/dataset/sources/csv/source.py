@@ -40,6 +40,7 @@ from peerdisco.dataset.sources.declared import (
     check_declared,
     declared_schema,
 )
+from peerdisco.dataset.sources.drift import Drift, stamps_of
 from peerdisco.dataset.sources.files import File, of_each, warn_of_folders
 from peerdisco.dataset.sources.source import Source
 from peerdisco.spec.written_output import is_part
@@ -79,6 +80,7 @@ def csv_source(
 ) -> Source:
     """Give a source the reader and the columns of its CSV files. Raises BadInput and BadQuery."""
     chunked = {file for file, above in (origin_of(one.name) for one in files) if above}
+    stamps = stamps_of(files)
     firsts = [file for file in files if not origin_of(file.name)[1]]
     found = of_each(cluster, firsts, partial(_sample, source.encoding, options, len(firsts)))
     if isinstance(found, Exception):
@@ -108,8 +110,23 @@ def csv_source(
     read = Read(decoding.tables, False, guess.schema, guess)
     reader = partial(csv_tables, guess=guess, **{**options, "delimiter": delimiter, "skip": skip})
     may_widen = any(not (one.is_whole or name in kinds) for name, one in columns.items())
-    source = replace(source, may_widen=may_widen)
+    find_columns = partial(_find_columns, source.encoding, options)
+    drift = Drift(_column_names(samples), stamps, find_columns)
+    source = replace(source, may_widen=may_widen, drift=drift)
     return replace(source, read=read, reader=reader, schema=guess.schema, selects=True)
+
+
+def _find_columns(
+    encoding: str | None, options: Mapping[str, Any], cluster: Cluster, files: Sequence[File]
+) -> pa.Schema | None:
+    firsts = [file for file in files if not origin_of(file.name)[1]]
+    found = of_each(cluster, firsts, partial(_sample, encoding, options, len(firsts)))
+    return None if isinstance(found, Exception) else _column_names(list(filter(None, found)))
+
+
+def _column_names(samples: Sequence[_Sample]) -> pa.Schema:
+    """Return the columns without types, since tasks check each value against its type."""
+    return pa.schema({name: pa.null() for one in samples for name in one.texts.column_names})
 
 
 def _declared(name: str, kind: Any) -> Column | pa.DataType:

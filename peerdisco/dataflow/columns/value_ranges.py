@@ -1,0 +1,64 @@
+"""What the statistics in a Parquet footer prove about the values of its columns."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+EXACT_FLOAT_MAX = 1 << 53
+"""A double holds every integer up to this magnitude."""
+_NANOSECONDS_MAX = (1 << 63) - 1
+_NANOSECONDS_PER_UNIT = {"milliseconds": 10**6, "microseconds": 10**3}
+
+
+def empty_columns(metadata: Any) -> set[str]:
+    """Return the lower-case names of the flat columns that contain nothing but nulls."""
+    empty = set()
+    for number, column in enumerate(metadata.schema):
+        is_flat = column.path == column.name
+        if is_flat and all(map(_is_all_null, _chunks(metadata, number))):
+            empty.add(column.name.lower())
+    return empty
+
+
+def columns_with_large_values(metadata: Any) -> set[str]:
+    """Return the paths, such as `home.zip`, of the columns that a wider type might not hold.
+
+    These contain integers that a double would round, or timestamps beyond the range of
+    nanoseconds. List items have the path of their list.
+    """
+    paths = set()
+    for number, column in enumerate(metadata.schema):
+        if column.physical_type != "INT64":
+            continue
+        least, most = _safe_range(str(column.logical_type))
+        if not all(_is_within(chunk, least, most) for chunk in _chunks(metadata, number)):
+            paths.add(column.path.replace(".list.element", ""))
+    return paths
+
+
+def _safe_range(logical_type: str) -> tuple[int, int]:
+    most = EXACT_FLOAT_MAX
+    for unit, nanoseconds in _NANOSECONDS_PER_UNIT.items():
+        if unit in logical_type:
+            most = _NANOSECONDS_MAX // nanoseconds
+    # The largest unsigned integers are stored as negative ones.
+    return (0 if "isSigned=false" in logical_type else -most), most
+
+
+def _is_within(chunk: Any, least: int, most: int) -> bool:
+    statistics = chunk.statistics
+    if statistics is None or not statistics.has_min_max:
+        return _is_all_null(chunk)
+    return all(least <= value <= most for value in (statistics.min_raw, statistics.max_raw))
+
+
+def _is_all_null(chunk: Any) -> bool:
+    statistics = chunk.statistics
+    nulls = 0 if statistics is None else statistics.null_count
+    return bool(nulls == chunk.num_values)
+
+
+def _chunks(metadata: Any, column: int) -> Iterator[Any]:
+    for group in range(metadata.num_row_groups):
+        yield metadata.row_group(group).column(column)

@@ -1,0 +1,170 @@
+"""`Listing`: the parts that a table had when a query read it.
+
+A write that has read its own target may remove only those parts. The query must therefore read
+exactly the listed parts, instead of leaving the expansion of the tag to the nodes.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadInput
+from peerdisco.client.jobs.inputs import Input, ProtectedEntry, find_inputs
+from peerdisco.client.jobs.output import committed_parts, parts_by_table
+from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
+from peerdisco.dataset.sources.files import pinned
+from peerdisco.spec.table_changes import parsed
+from peerdisco.spec.written_output import is_tag, shown
+from peerdisco_common.rest.file_names import file_name
+from peerdisco_common.urls import FILE, TAG, file_path, is_foreign
+
+Entries = Sequence[Sequence[str]]
+
+_TAG_NAME = re.compile(r"[\w@:-]+")
+
+
+@dataclass(frozen=True)
+class Listing:
+    """One version of a tag or a folder.
+
+    Attributes:
+        table: The `table_id` of the tag or folder.
+        paths: The paths of all its parts, including those that the query has skipped.
+        version: The version that the user has asked for; None for the version that was current.
+        changed_columns: How its columns differ from those that the query was built with, if so.
+    """
+
+    table: str
+    paths: frozenset[str]
+    version: int | None = None
+    changed_columns: str = ""
+
+
+def table_id(location: str) -> str:
+    """Return the same string for all spellings of one tag or folder."""
+    if is_tag(location):
+        return TAG + parse_tag(location).name
+    if is_foreign(location):
+        return shown(location).rstrip("/")
+    return os.path.realpath(file_path(location) if location.startswith(FILE) else location)
+
+
+def list_version(cluster: Cluster, tag: object, version: int) -> tuple[Entries, Listing]:
+    """Return the entries and the listing of a tag's version. Raises BadInput and NotFound."""
+    if isinstance(version, bool) or not isinstance(version, int):
+        raise TypeError(f"version is a number that `peerdisco ddfs history` lists; got {version!r}")
+    tag = _as_url(tag)
+    if not (isinstance(tag, str) and is_tag(tag)):
+        raise BadInput(
+            f"version= needs one tag, as in read('tag://orders', version={version}). Folders and "
+            "files keep no earlier versions"
+        )
+    reference = parse_tag(tag)
+    entries = read_entries(cluster, reference.name, reference.token, version)
+    if not entries:
+        raise BadInput(f"version {version} of the tag {reference.name} is empty")
+    return entries, Listing(TAG + reference.name, _paths_in(entries), version)
+
+
+def read_entries(
+    cluster: Cluster, name: str, token: str | None = None, version: int | None = None
+) -> Entries:
+    """Return the entries of a tag as inputs of a job. Raises NotFound and TokenNeeded."""
+    tag = cluster.tag(name, token=token or default_token(write=False), version=version)
+    return [ProtectedEntry(urls, name) for urls in tag.urls] if tag.read_protected else tag.urls
+
+
+class Lister:
+    """Lists the tables that the sources of one action read.
+
+    Args:
+        target: The only table of interest. None stands for all tables, since the result of
+            `persist` may later be written anywhere.
+    """
+
+    def __init__(self, cluster: Cluster, target: str | None) -> None:
+        self._cluster = cluster
+        self._target = target and table_id(target)
+        self._tags: dict[str, Entries] = {}
+
+    def pin(self, given: Sequence[Input]) -> tuple[Sequence[Input], list[Listing]]:
+        """Replace these tables among some inputs by their parts; also return their listings."""
+        inputs, listings = self._pin_folders(given)
+        if self._target and not is_tag(self._target):
+            return inputs, listings
+        visited: dict[str, None] = {}
+        expanded = list(self._expand(map(_as_url, inputs), visited, (), None))
+        tags = [
+            Listing(TAG + name, _paths_in(self._tags[name]))
+            for name in visited
+            if self._target in (None, TAG + name) and _is_table(self._tags[name])
+        ]
+        return (expanded if tags else inputs), [*listings, *tags]
+
+    def _pin_folders(self, given: Sequence[Input]) -> tuple[Sequence[Input], list[Listing]]:
+        inputs = pinned(self._cluster, given)
+        if self._target and is_tag(self._target):
+            return inputs, []
+        roots = [root for root in self._by_folder(inputs) if self._target in (None, table_id(root))]
+        if not roots:
+            return inputs, []
+        # The source is listed again after the folders. A part that is committed in between is then
+        # read. In the other order it would count as listed, and be removed without being read.
+        parts = {root: frozenset(committed_parts(root)) for root in roots}
+        inputs = pinned(self._cluster, given)
+        read = self._by_folder(inputs)
+        return inputs, [
+            Listing(table_id(root), parts[root].union(read.get(root, ()))) for root in roots
+        ]
+
+    def _by_folder(self, inputs: Sequence[Input]) -> dict[str, list[str]]:
+        """Return the paths of the parts among some inputs, by the folder of their table."""
+        places = find_inputs(self._cluster, inputs)
+        paths = [str(place.absolute()) for place in places if isinstance(place, Path)]
+        urls = [place[0] for place in places if not isinstance(place, Path)]
+        in_folders = [url for url in urls if is_foreign(url) or url.startswith(FILE)]
+        return parts_by_table([*paths, *in_folders])
+
+    def _expand(
+        self,
+        inputs: Iterable[Input],
+        visited: dict[str, None],
+        ancestors: tuple[str, ...],
+        token: str | None,
+    ) -> Iterator[Input]:
+        """Replace tags by their entries, as the nodes would, and record their names."""
+        for given in inputs:
+            url = str(given) if isinstance(given, str | Path) else next(iter(given), "")
+            if not istag(url):
+                yield given
+                continue
+            tag = parse_tag(url)
+            if tag.name in ancestors:
+                continue
+            inner_token = tag.token or token
+            if tag.name not in self._tags:
+                self._tags[tag.name] = read_entries(self._cluster, tag.name, inner_token)
+            visited[tag.name] = None
+            yield from self._expand(
+                self._tags[tag.name], visited, (*ancestors, tag.name), inner_token
+            )
+
+
+def _as_url(given: object) -> Any:
+    """Turn the bare name of a tag into its URL, as `pinned` does not for a protected tag."""
+    is_name = isinstance(given, str) and _TAG_NAME.fullmatch(given) and not os.path.exists(given)
+    return f"{TAG}{given}" if is_name else given
+
+
+def _is_table(entries: Entries) -> bool:
+    return all(file and parsed(file.name) for file in map(file_name, entries))
+
+
+def _paths_in(entries: Entries) -> frozenset[str]:
+    return frozenset(file.name for file in map(file_name, entries) if file)

@@ -1,0 +1,168 @@
+"""Schema evolution: the columns that a table has after rows are added to it.
+
+The new schema follows from types alone, so every task computes the same one. `fit_rows` then
+converts the values, and refuses any that would change. Old files are never rewritten: the new
+schema is always what `uniting.py` makes of the old files together with the new ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import pyarrow as pa
+from pyarrow import types
+
+from peerdisco.client.warnings import did_you_mean
+from peerdisco.dataflow.columns.conversion import Misfit
+from peerdisco.dataflow.columns.json_types import NO_KEYS
+from peerdisco.dataflow.columns.nesting import inner_types, is_list, types_within, with_inner_types
+from peerdisco.dataflow.columns.round_trip import convert_reversibly
+from peerdisco.dataflow.columns.widening import NoCommonType, common_type
+from peerdisco.dataset.tables.schemas import UNKNOWN, common_of, conformed, lowered
+from peerdisco.errors import BadQuery
+
+PLACEHOLDER_TYPES = (pa.string(), pa.float64())
+"""The types that CSV and pandas give to a column without values."""
+
+
+@dataclass(frozen=True)
+class Evolution:
+    """How a write may change the schema of its table.
+
+    Attributes:
+        is_allowed: Whether the write may add columns and widen types (`evolve_schema=True`).
+        empty_columns: The columns that have a placeholder type, and contain only nulls.
+        fixed_paths: The columns and struct fields that must keep their types, because a wider
+            type would not hold their stored values, or would rename their partitions.
+    """
+
+    is_allowed: bool = False
+    empty_columns: tuple[str, ...] = ()
+    fixed_paths: tuple[str, ...] = ()
+
+    def apply(self, table: pa.Schema, rows: pa.Schema) -> pa.Schema:
+        """Return the schema of a table after rows are added. Raises BadQuery."""
+        incoming = {field.name.lower(): field for field in rows}
+        fields = []
+        for field in table:
+            given = incoming.pop(field.name.lower(), field)
+            fields.append(field.with_type(self._column_type(field, given.type)))
+        self._check_new([field.name for field in incoming.values()], table.names)
+        return pa.schema([*fields, *incoming.values()])
+
+    def _column_type(self, column: pa.Field, given: pa.DataType) -> pa.DataType:
+        if column.name in self.empty_columns:
+            wider = _common(column.type, given)
+            return given if wider is None else wider
+        return common_of(column.name, [column.type, self._type(column.name, column.type, given)])
+
+    def _type(self, path: str, stored: pa.DataType, given: pa.DataType) -> pa.DataType:
+        both = stored, given
+        if stored == given or types.is_null(given):
+            return stored
+        if types.is_null(stored):
+            return given
+        if all(map(types.is_struct, both)):
+            return self._struct_type(path, stored, given)
+        if all(map(is_list, both)) or all(map(types.is_map, both)):
+            pairs = zip(inner_types(stored), inner_types(given), strict=True)
+            return with_inner_types(stored, [self._type(path, *pair) for pair in pairs])
+        may_widen = self.is_allowed or stored == NO_KEYS
+        is_fixed = any(f"{fixed}.".startswith(f"{path}.") for fixed in self.fixed_paths)
+        return _widen(stored, given) if may_widen and not is_fixed else stored
+
+    def _struct_type(self, path: str, stored: pa.DataType, given: pa.DataType) -> pa.DataType:
+        incoming = {field.name: field.type for field in given}
+        fields = {}
+        for field in stored:
+            given_type = incoming.pop(field.name, field.type)
+            fields[field.name] = self._type(f"{path}.{field.name}", field.type, given_type)
+        for name in incoming:
+            if name.lower() in lowered(fields):
+                raise BadQuery(
+                    f"the field {name!r} of {path!r} has another letter case in the table. "
+                    "Nothing was written. Spell the field as the table does"
+                )
+        self._check_new([f"{path}.{name}" for name in incoming], [])
+        return pa.struct(fields | incoming)
+
+    def _check_new(self, names: list[str], known: list[str]) -> None:
+        if names and not self.is_allowed:
+            raise BadQuery(
+                f"the target lacks {', '.join(map(repr, names))}"
+                f"{did_you_mean(names[0], known) or '.'} Nothing was written. Pass "
+                "evolve_schema=True to extend the table, or drop or rename what is new"
+            )
+
+
+def has_untyped_values(schema: pa.Schema) -> bool:
+    """Return True if a column, a struct field or a list's items still wait for their type."""
+    return any(
+        inner in (pa.null(), NO_KEYS) for kind in schema.types for inner in types_within(kind)
+    )
+
+
+def missing_columns(table: pa.Schema, rows: pa.Schema) -> list[str]:
+    """Return the columns of a table that new rows lack. A dataset without rows may lack any."""
+    given = lowered(rows.names)
+    return [] if UNKNOWN in given else [name for name in table.names if name.lower() not in given]
+
+
+def fit_rows(rows: pa.Table, schema: pa.Schema, evolution: Evolution) -> pa.Table:
+    """Convert rows to the schema that `evolution` has returned for them. Raises BadQuery."""
+    fields = {field.name.lower(): field for field in schema}
+    for number, given in enumerate(rows.schema):
+        field = fields.get(given.name.lower())
+        if field is None or field.type == given.type:
+            continue
+        try:
+            rows = rows.set_column(number, field, convert_reversibly(rows[number], field.type))
+        except Misfit as misfit:
+            raise BadQuery(
+                f"the column {field.name!r} is {given.type}, and {field.type} in the target, which "
+                f"cannot hold {misfit}. Nothing was written. {_remedy(field, given, evolution)}"
+            ) from None
+    return conformed(rows, schema)
+
+
+def fit_batches(
+    schema: pa.Schema, evolution: Evolution, batches: Iterator[pa.RecordBatch]
+) -> Iterator[pa.Table]:
+    """Apply `fit_rows` to the batches that a source reads."""
+    for batch in batches:
+        yield fit_rows(pa.Table.from_batches([batch]), schema, evolution)
+
+
+def _remedy(stored: pa.Field, given: pa.Field, evolution: Evolution) -> str:
+    if _widen(stored.type, given.type) == stored.type:
+        reason = "evolve_schema=True has no wider type for both"
+    elif evolution.is_allowed:
+        reason = "evolve_schema=True cannot widen the column without changing its stored values"
+    else:
+        return "Pass evolve_schema=True to widen the column, or convert it with with_columns"
+    return f"Convert it with with_columns, or rewrite the table with another type; {reason}"
+
+
+def _widen(stored: pa.DataType, given: pa.DataType) -> pa.DataType:
+    """Return a type for both in which the stored values stay as they are; else `stored`."""
+    wider = _common(stored, given)
+    if wider is None or types.is_boolean(stored) or common_type(stored, given) == stored:
+        return stored
+    if types.is_decimal(wider) and _whole_digits(wider) < _whole_digits(stored):
+        return stored
+    return wider
+
+
+def _whole_digits(kind: pa.DataType) -> int:
+    if types.is_decimal(kind):
+        return int(kind.precision - kind.scale)
+    return len(str(1 << kind.bit_width))
+
+
+def _common(stored: pa.DataType, given: pa.DataType) -> pa.DataType | None:
+    try:
+        common_type(stored, given)
+        return common_type(stored, given, for_sql=True)
+    except NoCommonType:
+        return None

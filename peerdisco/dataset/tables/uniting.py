@@ -1,0 +1,50 @@
+"""The one schema of several Parquet files, for reading them and for adding to them."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Sequence
+
+import pyarrow as pa
+
+from peerdisco.dataset.tables.schemas import common_of, unified
+from peerdisco.errors import BadQuery
+
+
+def unite_files(
+    schemas: Sequence[pa.Schema], find_empty_columns: Callable[[], Sequence[Collection[str]]]
+) -> pa.Schema:
+    """Return the schema that holds the rows of all files. Raises BadQuery.
+
+    If the types of a column contradict each other, files that contain only nulls in that column
+    do not count: an empty CSV column is stored as strings, whatever it was meant to hold. Only
+    then is `find_empty_columns` called. It returns the lower-case names for each file.
+    """
+    try:
+        return unified(schemas)
+    except BadQuery:
+        disputed = _disputed_columns(schemas)
+        if not disputed:
+            raise
+    files = zip(schemas, find_empty_columns(), strict=True)
+    return unified(_without_types(schema, disputed.intersection(empty)) for schema, empty in files)
+
+
+def _disputed_columns(schemas: Sequence[pa.Schema]) -> set[str]:
+    types_by_column = defaultdict(list)
+    for schema in schemas:
+        for field in schema:
+            types_by_column[field.name.lower()].append(field.type)
+    disputed = set()
+    for name, types in types_by_column.items():
+        try:
+            common_of(name, types)
+        except BadQuery:
+            disputed.add(name)
+    return disputed
+
+
+def _without_types(schema: pa.Schema, names: Collection[str]) -> pa.Schema:
+    return pa.schema(
+        field.with_type(pa.null()) if field.name.lower() in names else field for field in schema
+    )

@@ -1,0 +1,1 @@
+"""What `Dataset.write` does on the client. Start with `writing.py`."""

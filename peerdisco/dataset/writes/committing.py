@@ -1,0 +1,96 @@
+"""Runs the job that changes a table, and reports conflicts with other writes.
+
+Next: `execution/folders.py` for the tasks, and `peerdisco/spec/table_changes.py` for the commit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from peerdisco.client.errors import BadInput, JobError, WriteConflict
+from peerdisco.client.jobs.output import committed_parts
+from peerdisco.dataset.execution.folders import Layout
+from peerdisco.dataset.execution.running import Result, Run
+from peerdisco.dataset.plan.binding import node_of
+from peerdisco.dataset.plan.nodes import Node
+from peerdisco.dataset.plan.partitions import Partition
+from peerdisco.dataset.plan.sql_steps import Sort
+from peerdisco.dataset.sources.listing import Listing
+from peerdisco.dataset.writes.request import Request
+from peerdisco.errors import BadQuery
+from peerdisco.messages import TableChange, TableSnapshot
+from peerdisco.spec.table_changes import CONFLICT, REPLACE_PARTITIONS, Misfit
+from peerdisco.spec.wire_versions import Feature
+from peerdisco.spec.written_output import is_folder, shown
+
+
+def commit(
+    run: Run, rows: Node, request: Request, layout: Layout | None, change: TableChange
+) -> Result:
+    """Write the rows, and apply the change. Raises WriteConflict, and what `Run.result` raises."""
+    # Nodes of 0.5.0 would ignore these fields, and know only one spelling of each partition.
+    if change.snapshot or change.checked is not None or change.mode == REPLACE_PARTITIONS:
+        change = replace(change, wire=Feature.SAFE_WRITES.since)
+    target = request.target
+    try:
+        return run.result(
+            rows, layout, output=target, output_format=request.format, output_change=change
+        )
+    except Exception as error:  # an inline job raises the errors of its tasks as they are
+        failure = error.__cause__ if isinstance(error.__cause__, JobError) else error
+        message = failure.message if isinstance(failure, JobError) else str(failure)
+        if CONFLICT not in message:
+            if not (lost := _removed_while_read(target, change.snapshot, str(failure))):
+                raise
+            message = conflict(target, f"{lost} was removed").message
+        if isinstance(failure, JobError):
+            raise WriteConflict(failure.job, message, failure.error) from None
+        raise WriteConflict("", message) from None
+
+
+def _removed_while_read(target: str, snapshot: TableSnapshot | None, error: str) -> str:
+    """Return a part that an error names, and that another write has deleted from the folder."""
+    if snapshot is not None and is_folder(target):
+        with suppress(BadInput):
+            removed = sorted(set(snapshot.listed).difference(committed_parts(target)))
+            return next((path for path in removed if path.rpartition("/")[2] in error), "")
+    return ""
+
+
+def conflict(target: str, difference: str) -> WriteConflict:
+    """Return the error for a conflict that the client has found by itself."""
+    return WriteConflict("", f"cannot write the output {shown(target)}: {Misfit(difference)}")
+
+
+def snapshot_of(target: str, listings: Sequence[Listing]) -> TableSnapshot | None:
+    """Combine the listings that a query has made of its target. Raises WriteConflict."""
+    # A query that also reads the current version uses an earlier one like any other source.
+    listings = [one for one in listings if one.version is None] or listings
+    if not listings:
+        return None
+    for listing in listings:
+        if listing.changed_columns:
+            raise conflict(target, f"its columns differ: {listing.changed_columns}")
+    in_any = frozenset.union(*(one.paths for one in listings))
+    in_all = frozenset.intersection(*(one.paths for one in listings))
+    return TableSnapshot(tuple(sorted(in_any)), tuple(sorted(in_any - in_all)))
+
+
+def partitioned(rows: Node, keys: tuple[str, ...]) -> Node:
+    """Add the shuffle by the partition columns, in place of a sort at the end."""
+    if not keys:
+        return rows
+    if isinstance(rows.step, Sort) and rows.step.count is None:
+        return node_of(Partition(keys, rows.step.order), *rows.inputs)
+    node = rows
+    while len(node.inputs) == 1 and node.step.shuffle_keys(0) is None:
+        node = node.inputs[0]
+    if isinstance(node.step, Sort):
+        raise BadQuery(
+            "partition_by would lose the order of an earlier sort: make a sort the last step "
+            "before write, which orders the rows within each file"
+        )
+    return node_of(Partition(keys), rows)

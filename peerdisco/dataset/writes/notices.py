@@ -1,0 +1,100 @@
+"""The warnings about a write that succeeds, but may not do what its author has meant."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+import pyarrow as pa
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadInput, BadJob
+from peerdisco.client.jobs.output import parts_in
+from peerdisco.client.resolve import Peer, connect
+from peerdisco.client.tagging.tagnames import default_token
+from peerdisco.client.warnings import warn
+from peerdisco.dataflow.columns.folders import noted
+from peerdisco.dataset.execution.folders import Layout
+from peerdisco.dataset.sources.listing import Listing
+from peerdisco.dataset.tables.evolution import missing_columns
+from peerdisco.dataset.writes.request import Request
+from peerdisco.errors import CommError
+from peerdisco.spec.table_changes import APPEND, REPLACE, parsed
+from peerdisco.spec.written_output import is_tag, shown
+from peerdisco_common.urls import tag_name
+
+
+def warn_if_temporary(request: Request, peer: Peer) -> None:
+    """Warn if a write adds to a tag of the embedded node."""
+    if request.mode != REPLACE and is_tag(request.target) and connect(peer).ends_with_us:
+        warn(
+            f"no cluster was found, so {request.target} disappears when this program exits. To "
+            "keep the table, start a node with `peerdisco start`, or write to a folder (file:///...)"
+        )
+
+
+def warn_of_missing_columns(target: str, layout: Layout, rows: pa.Schema) -> None:
+    """Warn if the new rows lack columns of the table."""
+    if layout.target and (missing := missing_columns(noted(layout.target)[0], rows)):
+        warn(
+            f"the rows lack {', '.join(map(repr, missing))}, which {shown(target)} has. The "
+            "missing values are written as nulls"
+        )
+
+
+def warn_if_later_parts_stay(
+    cluster: Cluster, request: Request, listings: Sequence[Listing]
+) -> None:
+    """Warn if an earlier version is written back, since that does not restore it."""
+    if not listings or any(listing.version is None for listing in listings):
+        return
+    version = listings[0].version
+    if parts_in(cluster, request.target).keys() - listings[0].paths:
+        warn(
+            f"the query reads version {version} of {request.target}, so its write does not remove "
+            "rows that were added later. To restore that version, run: "
+            f"peerdisco ddfs revert {tag_name(request.target)} {version}"
+        )
+
+
+def may_have_forgotten_mode(cluster: Cluster, request: Request) -> bool:
+    """Return True if a write without a mode is about to replace a table that has been added to."""
+    if request.is_mode_given:
+        return False
+    try:
+        parts = [part for part in map(parsed, parts_in(cluster, request.target)) if part]
+    except (BadInput, BadJob):  # perhaps only the nodes can list the folder
+        return False
+    if len({part.mark for part in parts}) > 1:
+        return True
+    if not (is_tag(request.target) and parts and parts[0].write):
+        return False
+    history = cluster.tag_history(tag_name(request.target), token=default_token(write=False))
+    return any(event.what == APPEND and event.entries for event in history.events)
+
+
+def warn_of_replacement(cluster: Cluster, target: str, job: str) -> None:
+    """Say that a job has replaced such a table, and how to undo that."""
+    undo = (
+        _how_to_undo(cluster, tag_name(target), job) if is_tag(target) else "Folders have no undo"
+    )
+    warn(
+        f"{shown(target)} was built by appends, and this write has replaced its rows, because the "
+        "default mode is 'replace'. Pass mode='append' to add rows, or mode='replace' to replace "
+        f"them without this warning. {undo}"
+    )
+
+
+def _how_to_undo(cluster: Cluster, tag: str, job: str) -> str:
+    command = f"To undo the write, run: peerdisco ddfs revert {tag}"
+    with suppress(CommError):  # the write has succeeded, and must not seem to have failed
+        events = cluster.tag_history(tag, token=default_token(write=False)).events
+        # The history does not name an inline job, whose change is the latest replacement.
+        own = [event for event in events if event.job == job]
+        own = own or [event for event in events if event.what == REPLACE]
+        before = next((event for event in events if own and event.version < own[0].version), None)
+        if before is not None and before.readable:
+            return f"{command} {before.version}"
+        if before is not None:
+            return f"The earlier version was not kept; see `peerdisco ddfs history {tag}`"
+    return command

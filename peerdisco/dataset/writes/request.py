@@ -1,0 +1,152 @@
+"""`Request`: the checked arguments of `Dataset.write`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from peerdisco.client.errors import BadJob
+from peerdisco.client.warnings import did_you_mean
+from peerdisco.dataset.arguments import unique
+from peerdisco.dataset.sql.expressions import Expression, Sql, expression
+from peerdisco.dataset.tables.schemas import lowered
+from peerdisco.errors import BadQuery
+from peerdisco.spec.table_changes import (
+    MERGES,
+    MODES,
+    REPLACE,
+    REPLACE_PARTITIONS,
+    REPLACE_WHERE,
+    UPSERT,
+)
+from peerdisco.spec.written_output import EXTENSIONS, FORMATS, PARQUET, is_tag
+from peerdisco_common.urls import has_scheme
+
+_FOLDER_NAME = re.compile(r"[^\W_][\w .-]*")
+"""Other readers skip a folder that begins with `_` or `.`, and differ on quoted column names."""
+
+
+class _Default(str):
+    """A default value that can be told from the same string, passed explicitly."""
+
+
+DEFAULT_MODE: Any = _Default(REPLACE)
+
+
+@dataclass(frozen=True)
+class Request:
+    """What a write is asked to do. With a `condition`, the mode is `REPLACE_WHERE`."""
+
+    target: str
+    format: str
+    partition_by: tuple[str, ...]
+    mode: str
+    is_mode_given: bool
+    key: tuple[str, ...]
+    condition: Expression | None
+    evolve_schema: bool
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether it replaces everything with parts that have no partitions."""
+        return self.mode == REPLACE and not self.partition_by
+
+
+def checked_request(
+    target: str,
+    form: str | None,
+    partition_by: str | Sequence[str] | None,
+    mode: str,
+    key: str | Sequence[str] | None,
+    replace_where: str | Sql | None,
+    evolve_schema: object,
+) -> Request:
+    """Check the arguments of `Dataset.write`. Raises BadJob, BadQuery and TypeError."""
+    _check_mode(mode, key, replace_where)
+    if not isinstance(evolve_schema, bool):
+        raise TypeError(f"evolve_schema is True or False; got {evolve_schema!r:.100}")
+    request = Request(
+        target=target,
+        format=_format(target, form),
+        partition_by=_keys(partition_by),
+        mode=str.__str__(mode) if replace_where is None else REPLACE_WHERE,
+        is_mode_given=mode is not DEFAULT_MODE,
+        key=tuple(unique("key", key)) if key else (),
+        condition=None if replace_where is None else _condition(replace_where),
+        evolve_schema=evolve_schema,
+    )
+    if not request.is_plain:
+        _check_target(request)
+    return request
+
+
+def _format(target: str, given: str | None) -> str:
+    ends = target.rstrip("/").rpartition("/")[2].lower().split(".")[:0:-1] or [PARQUET]
+    form = str(given or "") or next((EXTENSIONS[e] for e in ends if e in EXTENSIONS), ends[0])
+    if form not in FORMATS:
+        raise BadJob(f"unknown format {form!r}: pass one of {', '.join(FORMATS)}")
+    return form
+
+
+def _keys(partition_by: str | Sequence[str] | None) -> tuple[str, ...]:
+    keys = (partition_by,) if isinstance(partition_by, str) else tuple(partition_by or ())
+    for key in keys:
+        if not isinstance(key, str):
+            raise TypeError(f"partition_by takes names of columns; got {key!r:.100}")
+        if not _FOLDER_NAME.fullmatch(key):
+            raise BadQuery(
+                f"cannot partition by {key!r}: name a column that begins with a letter, and has "
+                "only letters, digits, blanks and _ . -, such as with_columns(day='t::date') makes"
+            )
+    if len(lowered(keys)) < len(keys):
+        raise BadQuery(f"partition_by names a column twice: {', '.join(keys)}")
+    return keys
+
+
+def _check_mode(mode: str, key: object, replace_where: object) -> None:
+    modes = (*MODES, UPSERT)
+    if mode not in modes:
+        meant = str(mode).replace("overwrite", REPLACE).replace("merge", UPSERT)
+        hint = did_you_mean(meant, modes) or "."
+        raise BadJob(f"unknown mode {mode!r:.100}{hint} There are {', '.join(modes)}")
+    if replace_where is not None and mode != REPLACE:
+        raise BadJob(f"replace_where says which rows are replaced: leave out mode={mode!r}")
+    if mode == UPSERT and not key:
+        raise BadJob("mode='upsert' needs the columns that identify a row, as in key=['id']")
+    if key is not None and mode != UPSERT:
+        raise BadJob("key= is only for upserts: pass mode='upsert', or leave out the key")
+
+
+def _condition(given: str | Sql) -> Expression:
+    condition = expression(given)
+    if condition.is_random or condition.unnests:
+        raise BadQuery(
+            f"replace_where cannot use {condition.shown!r}, since it must have one fixed answer "
+            "for each row. Remove random() or unnest() from it"
+        )
+    return condition
+
+
+def _check_target(request: Request) -> None:
+    target, mode = request.target, request.mode
+    what = {REPLACE: "partition_by", REPLACE_WHERE: REPLACE_WHERE}.get(mode, f"mode={mode!r}")
+    if mode == REPLACE_PARTITIONS and not request.partition_by:
+        raise BadJob(f"{what} needs partition_by, the columns of the partitions")
+    if mode in MERGES and not is_tag(target):
+        raise BadJob(
+            f"{what} needs a tag: write to tag://name. In a folder, mode='replace_partitions' "
+            "replaces whole partitions"
+        )
+    if not has_scheme(target):
+        raise BadJob(
+            f"{what} needs a tag or a folder, and a path names one file: write to tag://name, or "
+            f"to {Path(target).absolute().as_uri()} if all nodes see that folder"
+        )
+    if request.format != PARQUET:
+        raise BadJob(
+            f"{what} needs Parquet, since {request.format} does not say which types its columns "
+            "have: write Parquet, or each piece to a target of its own"
+        )

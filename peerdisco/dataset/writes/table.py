@@ -1,0 +1,165 @@
+"""`Table`: the parts and the schema that the target of a write has now."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+import pyarrow as pa
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadJob
+from peerdisco.client.jobs.output import parts_in
+from peerdisco.dataflow.columns.folders import NOTE, note_of, noted
+from peerdisco.dataflow.columns.footers import metadata_of
+from peerdisco.dataflow.columns.value_ranges import columns_with_large_values, empty_columns
+from peerdisco.dataset.execution.folders import Layout
+from peerdisco.dataset.sources.files import File, of_each
+from peerdisco.dataset.tables.evolution import PLACEHOLDER_TYPES, Evolution, has_untyped_values
+from peerdisco.dataset.tables.schemas import unified
+from peerdisco.dataset.tables.uniting import unite_files
+from peerdisco.dataset.writes.request import Request
+from peerdisco.errors import BadQuery
+from peerdisco.messages import TableChange
+from peerdisco.spec.table_changes import kind_of, parsed
+from peerdisco.spec.written_output import PARQUET, shown, without_credentials
+
+FOOTERS_AT_ONCE = 256
+"""How many footers are held in memory."""
+
+
+class Table:
+    """One version of a tag or folder of Parquet parts. Its methods raise BadJob.
+
+    Attributes:
+        files: The file of each part, by its path; empty if the table does not exist.
+        parts: What each of these paths says about its part.
+        note: The schema and the partition columns, as the footers of new parts store them.
+    """
+
+    def __init__(self, cluster: Cluster, target: str) -> None:
+        self._cluster, self._target = cluster, target
+        places = parts_in(cluster, target)
+        self.parts = {path: part for path in places if (part := parsed(path))}
+        self.files = {path: File(places[path], path, places[path]) for path in self.parts}
+        if other := next((path for path in self.parts if not path.endswith(PARQUET)), None):
+            raise BadJob(
+                f"{shown(target)} has {other}, and only Parquet can be added to: replace it"
+            )
+        # Parts of one kind have the same note, so one footer stands for all of them.
+        samples = {part.kind: path for path, part in self.parts.items()}
+        notes = map(_note_in, self.footers(samples.values()))
+        self._notes = dict(zip(samples, notes, strict=True))
+        self.note = self._unite_notes() if self.parts else b""
+        self.schema, self.partition_by = noted(self.note) if self.note else (pa.schema([]), ())
+
+    @property
+    def paths_with_rows(self) -> list[str]:
+        return [path for path, part in self.parts.items() if not part.keeps_columns]
+
+    def footers(self, paths: Iterable[str]) -> Iterator[Any]:
+        """Yield the metadata of parts. It reads few at first, since callers often stop early."""
+        files = [self.files[path] for path in paths]
+        start = 0
+        while batch := files[start : start + min(start + 1, FOOTERS_AT_ONCE)]:
+            found = of_each(self._cluster, batch, lambda content, _: metadata_of(content))
+            if isinstance(found, Exception):
+                reason = without_credentials(f"{type(found).__name__}: {found}", self._target)
+                raise BadJob(
+                    f"cannot read the columns of {shown(self._target)}, which rows must fit: "
+                    f"{reason}"
+                )
+            yield from found
+            start += len(batch)
+
+    def check_partitioning(self, partition_by: Sequence[str]) -> None:
+        own = self.partition_by
+        if self.parts and list(map(str.lower, own)) != list(map(str.lower, partition_by)):
+            has = f"is partitioned by {', '.join(own)}" if own else "has no partitions"
+            raise BadJob(
+                f"{shown(self._target)} {has}: pass partition_by={list(own) or None}, or replace "
+                "all of it"
+            )
+
+    def plan_change(self, request: Request, rows: pa.Schema | None) -> tuple[Layout, TableChange]:
+        """Decide how rows join the table. `rows` is None if only the tasks will know their types.
+
+        Raises BadQuery if their types show that they do not fit.
+        """
+        marks = tuple(sorted({part.mark for part in self.parts.values()}))
+        is_blank = not self.paths_with_rows and pa.null() in self.schema.types
+        if is_blank or not self.parts:  # a first write without rows or types fixes no columns
+            layout = Layout(self.partition_by or request.partition_by)
+            note = b"" if rows is None else layout.note(rows, has_rows=False)
+            return layout, TableChange(request.mode, kind_of(note), checked=marks or None)
+        evolution, depends_on_values = self._evolution(request, rows)
+        layout = Layout(
+            self.partition_by, self.note, None if evolution == Evolution() else evolution
+        )
+        if rows is not None:
+            layout.note(rows, has_rows=False)
+        equal = [kind for kind, note in self._notes.items() if noted(note)[0] == self.schema]
+        has_evolved = len(equal) < len(self._notes)
+        may_evolve = layout.rules is not None or has_untyped_values(self.schema)
+        return layout, TableChange(
+            request.mode,
+            kind=kind_of(self.note),
+            fitting=tuple(dict.fromkeys([kind_of(self.note), *equal])),
+            checked=marks if has_evolved or may_evolve else None,
+            depends_on_values=depends_on_values,
+        )
+
+    def _evolution(self, request: Request, rows: pa.Schema | None) -> tuple[Evolution, bool]:
+        """Return the rules for the new schema, and whether they depend on the stored values."""
+        given = {field.name.lower(): field.type for field in rows or ()}
+        differing = [
+            field
+            for field in self.schema
+            if rows is None
+            or given.get(field.name.lower(), field.type) not in (field.type, pa.null())
+        ]
+        empty = self._find_empty(one.name for one in differing if one.type in PLACEHOLDER_TYPES)
+        evolution = Evolution(request.evolve_schema, empty)
+        if not request.evolve_schema:
+            return evolution, bool(empty)
+        fixed = set(self.partition_by)
+        for footer in self.footers(self.parts if differing else ()):
+            fixed |= columns_with_large_values(footer)
+        return replace(evolution, fixed_paths=tuple(sorted(fixed))), bool(differing)
+
+    def _find_empty(self, names: Iterable[str]) -> tuple[str, ...]:
+        """Return those columns that are null in all rows. Types without any rows were declared."""
+        empty = list(names)
+        has_rows = False
+        for footer in self.footers(reversed(self.paths_with_rows) if empty else ()):
+            has_rows |= footer.num_rows > 0
+            empty_here = empty_columns(footer)
+            if not (empty := [name for name in empty if name.lower() in empty_here]):
+                break
+        return tuple(empty) if has_rows else ()
+
+    def _unite_notes(self) -> bytes:
+        schemas, partitionings = zip(*map(noted, self._notes.values()), strict=True)
+        problem = f"the parts of {shown(self._target)} differ in their columns"
+        if len(set(partitionings)) > 1:
+            raise BadJob(f"{problem}: replace it")
+        try:
+            schema = unite_files(schemas, self._empty_columns_by_kind)
+        except BadQuery as error:
+            raise BadJob(f"{problem}: {error}") from None
+        # Another version of pyarrow might encode the same schema as other bytes.
+        stored = (note for note in self._notes.values() if noted(note)[0] == schema)
+        return next(stored, note_of(schema, partitionings[0]))
+
+    def _empty_columns_by_kind(self) -> list[set[str]]:
+        by_kind: dict[str, set[str]] = {}
+        for part, footer in zip(self.parts.values(), self.footers(self.parts), strict=True):
+            empty = empty_columns(footer)
+            by_kind[part.kind] = by_kind.get(part.kind, empty) & empty
+        return [by_kind[kind] for kind in self._notes]
+
+
+def _note_in(footer: Any) -> bytes:
+    stored = footer.schema.to_arrow_schema()
+    return (stored.metadata or {}).get(NOTE) or note_of(unified([stored]), ())

@@ -1,0 +1,113 @@
+"""Runs a write: looks at its target, and submits the job that changes it.
+
+Next: `table.py` for the target's schema, `merging.py` for upserts and `replace_where`, and
+`committing.py` for the job.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+from msgspec.structs import replace
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadJob
+from peerdisco.client.job import Job
+from peerdisco.client.jobs.output import check_target
+from peerdisco.client.resolve import Peer
+from peerdisco.dataflow.columns.folders import noted
+from peerdisco.dataset.execution.folders import Layout
+from peerdisco.dataset.execution.running import Run, with_listings
+from peerdisco.dataset.plan.nodes import Node, has_unseen
+from peerdisco.dataset.results import Rows
+from peerdisco.dataset.sources.listing import Listing
+from peerdisco.dataset.writes import notices
+from peerdisco.dataset.writes.committing import commit, partitioned, snapshot_of
+from peerdisco.dataset.writes.merging import merge
+from peerdisco.dataset.writes.request import Request
+from peerdisco.dataset.writes.table import Table
+from peerdisco.messages import TableChange
+from peerdisco.spec.table_changes import APPEND, MERGES, REPLACE, kind_of
+from peerdisco.spec.written_output import PARQUET
+from peerdisco_common.urls import has_scheme
+
+
+def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) -> Job:
+    """Write the rows of a plan. Raises BadJob, BadQuery, and what `Job.result` raises."""
+    run = Run(peer, options)
+    if not has_scheme(request.target):
+        return _write_file(run, rows, request.target, request.format)
+    check_target(run.cluster, request.target)
+    notices.warn_if_temporary(request, options.get("peer") or peer)
+    listings: Sequence[Listing] = ()
+    if request.mode != APPEND:  # an append removes nothing, whatever it has read
+        rows, listings = with_listings(rows, run.cluster, request.target)
+    if request.mode in MERGES:
+        return merge(rows, peer, request, options, listings)
+    rows = partitioned(rows, request.partition_by)
+    notices.warn_if_later_parts_stay(run.cluster, request, listings)
+    if request.mode != REPLACE:
+        return _add(run, rows, request, listings)
+    is_suspect = notices.may_have_forgotten_mode(run.cluster, request)
+    job = _replace(run, rows, request, listings)
+    if is_suspect:
+        notices.warn_of_replacement(run.cluster, request.target, job.name)
+    return job
+
+
+def _write_file(run: Run, rows: Node, target: str, form: str) -> Job:
+    if target.endswith("/") or Path(target).is_dir() or not Path(target).parent.is_dir():
+        raise BadJob(
+            f"cannot write {target}: a path names one file in an existing folder. For parts, write "
+            "to tag://name, or to file:///folder if all nodes see it"
+        )
+    result = run.result(rows)
+    Rows(result.urls, result.schema, result.job).save(target, form)
+    return result.job
+
+
+def _add(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) -> Job:
+    """Append rows or replace partitions, so that the new parts fit those that stay."""
+    table = Table(run.cluster, request.target)
+    table.check_partitioning(request.partition_by)
+    known = _known_schema(rows)
+    layout, change = table.plan_change(request, known)
+    if known is not None:
+        notices.warn_of_missing_columns(request.target, layout, known)
+    change = replace(change, snapshot=snapshot_of(request.target, listings))
+    result = commit(run, rows, request, layout, change)
+    if known is None:
+        notices.warn_of_missing_columns(request.target, layout, result.schema)
+    return result.job
+
+
+def _replace(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) -> Job:
+    if request.is_plain and not listings:
+        return run.result(rows, output=request.target, output_format=request.format).job
+    change = TableChange(REPLACE, snapshot=snapshot_of(request.target, listings))
+    if request.format != PARQUET:
+        return commit(run, rows, request, None, change).job
+    layout = Layout(request.partition_by)
+    if (known := _known_schema(rows)) is not None:
+        note = layout.note(known, has_rows=False)
+        fitting = _equivalent_kinds(run.cluster, request.target, note) if listings else ()
+        change = replace(change, kind=kind_of(note), fitting=fitting)
+    return commit(run, rows, request, layout, change).job
+
+
+def _equivalent_kinds(cluster: Cluster, target: str, note: bytes) -> tuple[str, ...]:
+    """Return the kind that concurrent appends write, if it has the note's columns in any order."""
+    schema, partition_by = noted(note)
+    with suppress(BadJob):  # a table that takes no appends can still be replaced
+        table = Table(cluster, target)
+        if set(table.schema) == set(schema) and table.partition_by == partition_by:
+            return (kind_of(table.note),)
+    return ()
+
+
+def _known_schema(rows: Node) -> pa.Schema | None:
+    return None if has_unseen(rows) else rows.schema
