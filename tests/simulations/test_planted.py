@@ -23,6 +23,8 @@ ASKED_FOR = (
     "early-acknowledgement",
     "live-blob-collected",
     "marks-ignored",
+    "versions-unmarked",
+    "earlier-collector",
     "resurrection",
     "revenant",
     "no-deduplication",

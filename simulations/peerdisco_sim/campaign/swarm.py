@@ -74,9 +74,11 @@ CALM_FAULTS_EVERY = 5
 """Such a run keeps one in this many faults: forgetting needs all nodes."""
 UPGRADED_SHARE = 0.1
 """The share of the seeds left after that whose work is replaced by jobs amid a quick upgrade."""
+DOWNGRADED_SHARE = 0.5
+"""The share of the seeds with the workload `versions` in which a node returns to release 0.5.0."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
-    *("appends", "limited", "tombstones"),
+    *("appends", "limited", "tombstones", "versions"),
     *ITEM_JOBS,
 )
 """Workloads that are never drawn, and only replace others."""
@@ -256,8 +258,11 @@ def _permanent(
     names = [name for name in workloads if name not in SUBSTITUTES]
     work = _work(stream(seed, "swarm", "work"), names)
     if any(spec.kind == "turnover" for spec in work):
-        # `turnover` runs alone: other workloads expect that untagged blobs are kept for a day.
-        knobs, work = {**knobs, **SHORT_LEASES}, (WorkloadSpec("turnover"),)
+        # Workloads other than `versions` expect that untagged blobs are kept for a day.
+        knobs, work = (
+            {**knobs, **SHORT_LEASES},
+            (WorkloadSpec("turnover"), *_versions(seed, workloads)),
+        )
     if any(spec.kind == "upgrade" for spec in work):
         knobs["coordination.wire"] = 1
     for kind, share in (("scatter", SCATTER_SHARE), ("total_order", TOTAL_ORDER_SHARE)):
@@ -315,6 +320,12 @@ def _permanent(
         return with_tombstones(schedule)
     upgrades = stream(seed, "swarm", "upgraded").random() < UPGRADED_SHARE
     return _with_upgrade(schedule) if upgrades and "upgrade" in workloads else schedule
+
+
+def _versions(seed: int, workloads: Mapping[str, object]) -> list[WorkloadSpec]:
+    """The workload `versions`, if it may be drawn."""
+    downgrades = stream(seed, "swarm", "downgrades").random() < DOWNGRADED_SHARE
+    return [WorkloadSpec("versions", {"downgrades": downgrades})] if "versions" in workloads else []
 
 
 def _with_upgrade(schedule: Schedule) -> Schedule:
@@ -408,7 +419,8 @@ def _with_first(schedule: Schedule, kinds: Sequence[str]) -> Schedule:
     if draws.random() < COLLECTED_SHARE:
         knobs |= SHORT_LEASES
     else:
-        work += [spec for spec in schedule.workloads[1:] if spec.kind != "upgrade"]
+        changing_releases = ("upgrade", "versions")
+        work += [spec for spec in schedule.workloads[1:] if spec.kind not in changing_releases]
     return replace(schedule, knobs=knobs, workloads=tuple(work))
 
 

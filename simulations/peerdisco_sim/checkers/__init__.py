@@ -9,7 +9,8 @@ as an exception into a node's code.
     registers    T1 T2 (acceptors keep their promises, across restarts too); T3 T4 J16 of what is
                  forgotten, by the workload `tombstones`
     tags         B5 R7 R8 of tags
-    blobs        B1 B3 B4 B6 B9; B2 is checked by all clients that read a blob
+    blobs        B1 B3 B4 B6 B9; B2 is checked by all clients that read a blob, B10 of the earlier
+                 versions of tags by the workload `versions`
     fullness     B9, that a full node stays readable
     lookups      B7
     jobs         F1 J2 J3 J4 J5 J6 J7 J8 J9, R7 of jobs; J1, J12 J13 J14 of items, and J17 J18 J19

@@ -209,7 +209,7 @@ class BlobChecker:
 
         taps.around_async(tags, "append", append)
         taps.around_async(tags, "record", record)
-        for change in ("replace", "rewrite", "delete", "undelete"):
+        for change in ("replace", "rewrite", "delete", "undelete", "revert"):
             taps.before(tags, change, lambda tag, *_, **__: self.rules.changed(tag))
         taps.around_async(blob_store, "judge", judge)
 

@@ -9,12 +9,22 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from peerdisco_sim.planted import blobs, calls, items, jobs, raft, registers, reuse, writes
+from peerdisco_sim.planted import (
+    blobs,
+    calls,
+    items,
+    jobs,
+    raft,
+    registers,
+    reuse,
+    versions,
+    writes,
+)
 from peerdisco_sim.planted.bug import Bug
 
 BUGS: Mapping[str, Bug] = {
     bug.name: bug
-    for module in (blobs, registers, raft, jobs, items, calls, reuse, writes)
+    for module in (blobs, registers, raft, jobs, items, calls, reuse, writes, versions)
     for bug in vars(module).values()
     if isinstance(bug, Bug) and bug is not registers.canary
 }

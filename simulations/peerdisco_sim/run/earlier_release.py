@@ -11,11 +11,28 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from peerdisco.node import Node
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.codec import decode
 from peerdisco_dht.collection.participant import BEGIN
 from peerdisco_dht.tags.head import TagHead, TagKind
 from peerdisco_dht.tags.tags import PREFIX
 from peerdisco_dht.versions.retention import KeptBlobs
+
+
+class EarlierReleases:
+    """Patches each node of a cluster at its boot, according to its wire version."""
+
+    def __init__(self) -> None:
+        self._is_unversioned: dict[str, bool] = {}
+
+    def observe(self, _name: str, node: Node) -> None:
+        is_unversioned = not supports(node._wire, Feature.TAG_VERSIONS)
+        self._is_unversioned[node.identity.node_id] = is_unversioned
+        if is_unversioned:
+            imitate_unversioned(node.storage)
+        else:
+            recognise_unversioned(node.storage, self._is_unversioned.__getitem__)
 
 
 class _UnversionedKind(TagKind):

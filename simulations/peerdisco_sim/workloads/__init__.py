@@ -3,6 +3,7 @@
 tags         lists that grow and tags with all operations (`checkers/tags.py` judges)
 blobs        put and read by concurrent clients, named by a tag
 turnover     unreferenced blobs, for the garbage collection
+versions     tags that are replaced, deleted and reverted, while garbage is collected
 tombstones   tags and jobs that are deleted for good, while nodes forget their registers
 wordcount    sort    join    ingest    pagerank    jobs one after the other
 pipeline     jobs of four stages that overlap; their functions fail, and some results are temporary
@@ -56,6 +57,7 @@ from peerdisco_sim.workloads.tags import TagsWork
 from peerdisco_sim.workloads.tombstones import TombstonesWork
 from peerdisco_sim.workloads.total_order import total_order
 from peerdisco_sim.workloads.turnover import TurnoverWork
+from peerdisco_sim.workloads.versions import VersionsWork
 from peerdisco_sim.workloads.written import WrittenWork
 
 Factory = Callable[[Mapping[str, Value]], Workload]
@@ -64,6 +66,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "tags": TagsWork,
     "blobs": BlobsWork,
     "turnover": TurnoverWork,
+    "versions": VersionsWork,
     "tombstones": TombstonesWork,
     **{name: partial(BatchWork, name) for name in PROGRAMS},
     "ingest": IngestWork,

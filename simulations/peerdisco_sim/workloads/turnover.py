@@ -56,6 +56,7 @@ class TurnoverWork(BlobsWork):
             await client.call(
                 "PUT", f"{API}/tags/{NEWEST}", TagView, value=body, retry_for_s=RETRY_FOR_S
             )
+            await client.request("DELETE", f"{API}/tags/{NEWEST}/versions")
         self._short_lived.append(blob)
         if draws.random() < AGAIN:
             await self._name(client, draws.choice(self._short_lived))

@@ -1,0 +1,142 @@
+"""Tags that are replaced, deleted and reverted, in runs with leases of seconds.
+
+Each tag has one writer, which remembers the entries of every version that it has seen. In the end,
+each version that the history calls readable must have these entries, and their blobs must exist
+(B10). With `downgrades`, a node returns to release 0.5.0 while versions are kept.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+
+from peerdisco.spec.wire_versions import Feature
+from peerdisco_common.rest.messages import Append, BlobView, Replace, Revert, TagHistory, TagView
+from peerdisco_common.urls import blob_id
+from peerdisco_sim.run.client import Client, ClientError, Refused
+from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.run.stored import has_intact
+from peerdisco_sim.streams import Stream
+from peerdisco_sim.workloads.churn import stop
+from peerdisco_sim.workloads.tags import RETRY_FOR_S
+from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
+
+DEFAULTS: Mapping[str, Value] = {"tags": 3, "pause_s": 1.5, "downgrades": False}
+CHANGES = ("append", "append", "replace", "replace", "replace", "delete", "revert")
+DOWNGRADE_AFTER_S = 10.0
+PADDING = "raw://" + "x" * 4000
+"""A second URL in each entry, so long that a few versions fill a page of the log."""
+
+Entries = tuple[tuple[str, ...], ...]
+
+
+class VersionsWork(Work):
+    """The workload `versions`."""
+
+    def __init__(self, params: Mapping[str, Value]) -> None:
+        super().__init__("versions", params, DEFAULTS)
+
+    async def work(self) -> None:
+        """Change and check all tags."""
+        async with asyncio.TaskGroup() as group:
+            if self.params["downgrades"]:
+                group.create_task(self._downgrade())
+            for number in range(self.number("tags")):
+                group.create_task(self._use_tag(number))
+
+    async def _downgrade(self) -> None:
+        await asyncio.sleep(DOWNGRADE_AFTER_S)
+        if self.arena.up and not self.stopping:
+            name = self.draws("downgrade").choice(self.arena.up)
+            self.arena.settings[name] = {"coordination.wire": Feature.TAG_VERSIONS.since - 1}
+            stop(self, name)
+
+    async def _use_tag(self, number: int) -> None:
+        client, draws = self.client(), self.draws(number)
+        path = f"{API}/tags/sim:versioned{number}"
+        seen: dict[int, Entries] = {}
+        while not self.stopping:
+            with suppress(ClientError):
+                await self._change(client, draws, path, seen)
+                tag = await client.call("GET", path, TagView, retry_for_s=RETRY_FOR_S)
+                self._compare(path, tag.version, tag.urls, seen)
+                self.operations += 1
+            await self.pause(draws, self.seconds("pause_s"))
+        await self.recovered()
+        if seen:
+            await self._check(client, path, seen)
+
+    async def _change(
+        self, client: Client, draws: Stream, path: str, seen: dict[int, Entries]
+    ) -> None:
+        kind = draws.choice(CHANGES) if seen else "append"
+        if kind == "delete":
+            await client.request("DELETE", path, retry_for_s=RETRY_FOR_S)
+            return
+        if kind == "revert":
+            target = draws.choice(list(seen))
+            tag = await client.call("POST", f"{path}/revert", TagView, value=Revert(version=target))
+            self._compare(path, tag.version, seen[target], seen)
+            return
+        blob = await client.call(
+            "POST", f"{API}/blobs", BlobView, body=draws.randbytes(32), retry_for_s=RETRY_FOR_S
+        )
+        entry = (blob.url, PADDING)
+        if kind == "append":
+            await client.call("POST", path, TagView, value=Append(urls=(entry,)))
+            return
+        entries = (*(old for old in seen[max(seen)] if draws.random() < 0.5), entry)
+        tag = await client.call("PUT", path, TagView, value=Replace(urls=entries))
+        self._compare(path, tag.version, entries, seen)
+
+    def _compare(self, path: str, version: int, entries: Entries, seen: dict[int, Entries]) -> None:
+        if seen.setdefault(version, entries) != entries:
+            self.wrong("B10 version changed", f"version {version} of {path}")
+
+    async def _check(self, client: Client, path: str, seen: dict[int, Entries]) -> None:
+        machines = [self.arena.cluster.node(name) for name in self.arena.cluster.names]
+        # The disks are inspected first: a version that is listed afterwards was kept at that time.
+        freed = [
+            version
+            for version, entries in seen.items()
+            for entry in entries
+            if not any(has_intact(machine, blob_id(entry[0])) for machine in machines)
+        ]
+        try:
+            readable = await _list_readable(client, path)
+            for version in readable:
+                if version in freed:
+                    self.wrong("B10 kept version freed", f"version {version} of {path}")
+                tag = await client.call(
+                    "GET", f"{path}/versions/{version}", TagView, retry_for_s=RECOVERY_TIMEOUT_S
+                )
+                self._compare(path, version, tag.urls, seen)
+        except Refused:
+            readable = []
+        except ClientError as error:
+            self.wrong("B10 kept version unreadable", f"{path}: {error}")
+            return
+        lost = [version for version in seen if version not in readable]
+        if lost and self._must_keep_all():
+            self.wrong("B10 version not kept", f"versions {lost} of {path}")
+
+    def _must_keep_all(self) -> bool:
+        """Whether no earlier release, wrong clock or lack of space can end a version."""
+        schedule = self.arena.schedule
+        if any(fault.kind in ("clock_jump", "disk_low", "disk_full") for fault in schedule.faults):
+            return False
+        return not (self.params["downgrades"] or "coordination.wire" in schedule.knobs)
+
+
+async def _list_readable(client: Client, path: str) -> list[int]:
+    versions: list[int] = []
+    before = 0
+    while True:
+        page = await client.call(
+            "GET", f"{path}/history?before={before}", TagHistory, retry_for_s=RECOVERY_TIMEOUT_S
+        )
+        versions += [event.version for event in page.events if event.readable]
+        before = page.next
+        if not before:
+            return versions
