@@ -208,7 +208,7 @@ async def test_versions_stay_for_the_quarantine_and_count_for_no_quota(cluster):
 
 
 @pytest.mark.usefixtures("small_pages")
-@in_cluster(3, config=replace(COLLECTED, versions_bytes=0, versions_factor=2))
+@in_cluster(3, config=replace(COLLECTED, versions_bytes=2, versions_factor=1))
 async def test_the_budget_releases_the_oldest_versions_but_no_deleted_tag(cluster):
     with_calendar(cluster)
     tags = cluster[0].storage.tags

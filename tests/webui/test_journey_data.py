@@ -72,6 +72,20 @@ def test_people_drop_a_file_look_at_it_delete_its_tag_and_restore_it(site, brows
     assert file.read_bytes() == download(browser, file.name)[0]
 
 
+def test_people_revert_a_tag(site, browser):
+    headers = {"X-Peerdisco": "1", "Content-Type": "application/json"}
+    for url in ("raw://right", "raw://wrong"):
+        body = json.dumps({"urls": [[url]]}).encode()
+        request = Request(f"{site}/api/v1/tags/undone", body, headers, method="PUT")
+        urlopen(request, timeout=60).close()
+    browser.visit(f"{site}/data/undone/history")
+    assert browser.violations() == []
+    browser.click("Revert to this")
+    browser.click("Revert to this", "dialog")
+    browser.wait_for("reverted to version 1")
+    browser.wait_for("raw://right")
+
+
 def test_people_choose_files_and_what_they_skip_in_one_tag_is_stored_in_another(
     site, browser, tmp_path
 ):

@@ -158,8 +158,8 @@ class Tags(Protocol):
     async def list(self, prefix: str, *, after: str, limit: int, deleted: bool = False) -> TagPage:
         """List the tag names with a prefix, in order, starting after the name `after`."""
 
-    async def history(self, name: str) -> TagHistory:
-        """The last changes of a tag, also of a deleted one."""
+    async def history(self, name: str, *, before: int = 0) -> TagHistory:
+        """The last changes of a tag, even a deleted one; with `before`, older kept versions."""
 
 
 class Space(Protocol):

@@ -181,8 +181,8 @@ class Retention:
         config = self._site.config
         if self._was_low[0] != generation:
             self._was_low = generation, await self._is_low()
-        budget = max(config.versions_bytes, config.versions_factor * tag_bytes)
-        return min(budget, tag_bytes) if self._was_low[1] else budget
+        allowance = 0 if self._was_low[1] else config.versions_bytes
+        return max(allowance, config.versions_factor * tag_bytes)
 
 
 def _removed(kept: KeptVersion) -> TagHead:

@@ -94,6 +94,37 @@ def test_deleted_tags_are_listed_and_restored(run):
     assert run("ddfs", "undelete", "a").exit_code == 1
 
 
+def test_changes_are_listed_and_reverted(run):
+    run("ddfs", "tag", "undone", "raw://1")
+    run("ddfs", "put", "undone", "raw://2", "raw://3")
+    assert "undone: 1 entry" in run("ddfs", "revert", "undone").output
+    assert run("ddfs", "revert", "undone", "--if-version", "2").exit_code == 1
+    run("ddfs", "rm", "undone")
+    assert "peerdisco ddfs undelete undone" in run("ddfs", "urls", "undone").output
+    run("ddfs", "tag", "undone", "raw://4")
+    assert "ddfs revert" in run("ddfs", "undelete", "undone").output
+    events = as_json(run("ddfs", "history", "undone", "--json"))["events"]
+    assert [(event["what"], event["readable"]) for event in events] == [
+        ("append", True),
+        ("delete", False),
+        ("revert", True),
+        ("replace", True),
+        ("append", True),
+    ]
+    assert as_json(run("ddfs", "get", "undone", "--version", "3"))["urls"] == [["raw://1"]]
+    assert "has no version 9" in run("ddfs", "revert", "undone", "9").output
+    run("ddfs", "revert", "undone", "2")
+    run("ddfs", "drop-versions", "undone")
+    assert "is not kept" in run("ddfs", "revert", "undone").output
+    assert run("ddfs", "urls", "undone").output == "raw://2\nraw://3\n"
+
+
+def test_internal_tags_keep_no_versions(run):
+    for url in ("raw://1", "raw://2"):
+        run("ddfs", "put", "disco:results:a", url)
+    assert "internal tags keep no" in run("ddfs", "revert", "disco:results:a").output
+
+
 def test_an_empty_prefix_deletes_nothing(run):
     assert run("ddfs", "touch", "a", "b").exit_code == 0
     refused = run("ddfs", "rm", "-p", "a", "")

@@ -1,0 +1,37 @@
+"""The page that lists every kept version of a tag."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from aiohttp import web
+
+from peerdisco_common.rest.errors import NotFound
+from peerdisco_webui.http.wire import query_int, tag_name
+from peerdisco_webui.pages.frame import Page
+from peerdisco_webui.ports import Tags
+
+VERSIONS_PER_PAGE = 100
+VERSION_MAX = 1 << 53
+
+
+async def history_page(tags: Tags, request: web.Request) -> Page:
+    """List the versions of a tag, newest first, from below the number `before`."""
+    name, before = tag_name(request), query_int(request, "before", 0, most=VERSION_MAX)
+    latest = await tags.history(name)
+    events = () if before else latest.events
+    if following := before or latest.next:
+        events += (await tags.history(name, before=following)).events
+    is_protected = False
+    with suppress(NotFound):
+        is_protected = (await tags.tag(name, stale_ok=True, brief=True)).write_protected
+    shown = events[:VERSIONS_PER_PAGE]
+    return Page(
+        "tag_history.html",
+        name=name,
+        events=shown,
+        newest=latest.events[0].version,
+        is_protected=is_protected,
+        before=before,
+        older=shown[-1].version if len(events) > len(shown) else 0,
+    ).still(when=True)
