@@ -127,6 +127,7 @@ class StageSpec(Message, frozen=True, array_like=True):
         tasks_min, divides: How its labels become tasks; see `coordination/state/partitions.py`.
         subject: Of a first stage: what its job reads or writes, shown beside the name in lists.
         calls: Its functions whose calls have limits.
+        beside: The stages whose records also count towards its fraction of bad records.
     """
 
     name: str
@@ -143,6 +144,7 @@ class StageSpec(Message, frozen=True, array_like=True):
     divides: bool = False
     subject: str = ""
     calls: tuple[CallLimits, ...] = ()
+    beside: tuple[int, ...] = ()
 
 
 class RunOptions(Message, frozen=True, array_like=True):

@@ -10,8 +10,9 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import asdict
 
-from peerdisco.messages import JobSpec, StageSpec
+from peerdisco.messages import WIRE, JobSpec, StageSpec
 from peerdisco.spec.counters import INTERNAL
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.codec import Message
 from peerdisco_common.rest.bad_records import BadRecordView
 
@@ -54,10 +55,13 @@ def over_count(limit: float, bad: int) -> str:
     return f"{TOO_MANY}: at least {bad:,}, and max_bad_records is {limit:,.0f}"
 
 
-def over_share(spec: JobSpec, complete: Sequence[Tally]) -> str:
+def over_share(spec: JobSpec, complete: Sequence[Tally], wire: int = WIRE) -> str:
     """The error for a job whose first stages are complete; empty if it may go on."""
     limit = spec.options.max_bad_records
-    for scope, (bad, read) in _scopes(spec.stages, complete).items():
+    scopes = _scopes(spec.stages, complete)
+    if supports(wire, Feature.SAFE_WRITES):  # older voters must reach the same verdict
+        _add_other_branches(scopes, spec.stages, complete)
+    for scope, (bad, read) in scopes.items():
         share = bad / max(read, bad, 1)  # divide: in floating point, 0.29 * 100 is less than 29
         if 0 < limit < share:
             return (
@@ -81,6 +85,19 @@ def _scopes(stages: Sequence[StageSpec], complete: Sequence[Tally]) -> Tally:
                 whose = f"small side {pools[name]}" if name in pools else "inputs"
                 add_to(scopes, f"of the {whose}", bad, read)
     return scopes
+
+
+def _add_other_branches(
+    scopes: Tally, stages: Sequence[StageSpec], complete: Sequence[Tally]
+) -> None:
+    """Judge a stage of a union by the records of all branches, once these have been read."""
+    for stage in stages:
+        if not stage.beside:
+            continue
+        bad, read = scopes.pop(f"in stage {stage.name}", (0, 0))
+        if max(stage.beside) < len(complete):
+            read += sum(count for number in stage.beside for _, count in complete[number].values())
+            scopes[f"in stage {stage.name} and the other branches of its union"] = bad, read
 
 
 def add_to(tally: Tally, name: str | None, bad: int, read: int) -> None:

@@ -206,6 +206,7 @@ class Run:
                 "inputs": tuple(_listed(stage, inputs)),
                 "decisions": tuple(description.decisions(stage)),
                 "tasks_min": self._tasks_min(stage),
+                "beside": tuple(sorted(stage.beside)),
                 "divides": _may_divide(stage),
                 "subject": _subject(plan, target) if is_first else "",
                 "calls": tuple(self._limits[one] for one in _limited_steps(stage)),

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import permutations
 from typing import Any
 
 from peerdisco.dataset.plan.binding import bound_early
@@ -25,7 +26,7 @@ from peerdisco.dataset.plan.exchanges import (
 from peerdisco.dataset.plan.fragments import Fragment, Fragments
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.programs import Operator, Program
-from peerdisco.dataset.plan.python_steps import Read, Settle
+from peerdisco.dataset.plan.python_steps import Read, Settle, Union
 from peerdisco.dataset.plan.sql_steps import Step
 from peerdisco.messages import StageInput
 
@@ -39,12 +40,14 @@ class Stage:
         is_shuffled: Whether a task reads some labels of all tasks before; None if either will do.
         resources: None if it has no fragment.
         inputs: The inputs of the job that it reads, perhaps depending on the sizes of small sides.
+        beside: The other stages that run the other branches of its unions; see `_link_branches`.
     """
 
     nodes: list[Operator] = field(default_factory=list)
     is_shuffled: bool | None = None
     resources: Mapping[str, Any] | None = None
     inputs: list[StageInput] = field(default_factory=list)
+    beside: set[int] = field(default_factory=set)
     program: Program = field(init=False)
 
     def take(self, fragment: Fragment) -> bool:
@@ -94,6 +97,8 @@ class _Lowering:
         for node in self._nodes:
             for number, listed in self._listings(node):
                 self._stages[number].inputs.append(listed)
+            if isinstance(node.step, Union):
+                self._link_branches(node)
         arriving: list[Node] = []
         for number, stage in enumerate(self._stages):
             stage.program, arriving = self._program(number, arriving)
@@ -115,6 +120,16 @@ class _Lowering:
                 height += 1
             heights[fragment] = height
         return stages[::-1], {one: len(stages) - 1 - height for one, height in heights.items()}
+
+    def _link_branches(self, union: Node) -> None:
+        """Let a fraction of bad records count all branches of a union, whatever their depth.
+
+        Branches of equal depth share their stages, so they count together anyway.
+        """
+        branches = {frozenset(map(self._home, walk(branch))) for branch in union.inputs}
+        for own, other in permutations(branches, 2):
+            for number in {*own, self._home(union)} - {0}:  # the first only reads sources
+                self._stages[number].beside |= other - {number}
 
     def _home(self, node: Node) -> int:
         """The stage of a step, or that in which an exchange begins, if every join is a shuffle."""

@@ -199,6 +199,18 @@ def test_a_share_of_bad_records_is_of_all_sources_and_of_a_small_side(cluster, w
         many.join(few, "k", "anti").count(max_bad_records=0.1, **where)
 
 
+@pytest.mark.parametrize("where", [{}, {"runner": "inline"}])
+def test_a_share_after_a_shuffle_counts_all_branches_of_a_union(cluster, where):
+    many = table(cluster, k=range(100, 198))
+    few = table(cluster, 1, k=[7, 8]).distinct().filter(not_seven)
+    deep_few = few.group_by().agg(k="max(k)")
+    deep_many = many.distinct().group_by().agg(k="max(k)")
+    assert 99 == deep_few.union(many).count(max_bad_records=0.01, **where)
+    assert 2 == few.union(deep_many).count(max_bad_records=0.01, **where)
+    with pytest.raises(Exception, match=r"1 of 10\d in stage \w+ and the other branches"):
+        deep_few.union(many).count(max_bad_records=0.009, **where)
+
+
 def test_a_side_with_large_files_fails_among_all_inputs_however_little_is_read(
     cluster, facts, tmp_path
 ):

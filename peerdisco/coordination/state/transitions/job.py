@@ -88,7 +88,7 @@ def check_bad_records(state: JobState) -> None:
     problem = over_count(limit, total)
     if total and limit < 1:
         complete = takewhile(lambda number: state.stages[number].complete, range(len(state.stages)))
-        problem = over_share(state.spec, [_tally(state, number) for number in complete])
+        problem = over_share(state.spec, [_tally(state, number) for number in complete], state.wire)
     if problem:
         message = f"{problem}; `peerdisco job bad-records {state.spec.name}` lists them"
         state.fatal_error = TaskError(ErrorKind.USER, message)
