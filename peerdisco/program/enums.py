@@ -42,7 +42,7 @@ def add_constructor(kind: Any, members: dict[str, Any]) -> None:
     members |= {"__new__": _new, "__init__": _init}
 
 
-def _by_value(function: Callable[..., Any]) -> Callable[..., Any]:
+def by_value(function: Callable[..., Any]) -> Callable[..., Any]:
     """Hide a function's name, which nodes may lack.
 
     A local function would be another one in each pickle, so the class would seem to have changed.
@@ -51,19 +51,19 @@ def _by_value(function: Callable[..., Any]) -> Callable[..., Any]:
     return function
 
 
-@_by_value
+@by_value
 def _new(cls: type, value: object, base: Any, arguments: tuple[Any, ...]) -> Any:
     member = base.__new__(cls, *arguments)
     member._value_ = value
     return member
 
 
-@_by_value
+@by_value
 def _init(*_: object) -> None:
     pass
 
 
-@_by_value
+@by_value
 def set_attributes(kind: Any, attributes: dict[tuple[str, str], Any]) -> None:
     """Give members their attributes, by their names and those of the attributes."""
     members = kind._member_map_

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field
-from enum import Enum
+from enum import Enum, EnumType
 from functools import lru_cache, partial, singledispatch
 from types import CodeType, FunctionType, GetSetDescriptorType, ModuleType, SimpleNamespace
 from typing import Any, ClassVar
@@ -109,6 +109,7 @@ class Contents:
         claims_classes: Whether the job may read records of an earlier run as its own.
         updates_classes: Whether a process may load the pickle over an earlier state of its classes.
         is_trial: Whether the pickle is dropped, so that its classes need not be completed.
+        guarded: The objects, by their ids, that may fail to load (`member_objects.py`).
     """
 
     definitions: dict[int, Any] = field(default_factory=dict)
@@ -118,6 +119,7 @@ class Contents:
     claims_classes: bool = False
     updates_classes: bool = False
     is_trial: bool = False
+    guarded: dict[int, object] = field(default_factory=dict)
     namespaces: Namespaces = field(default_factory=Namespaces)
 
     def own_functions(self) -> list[FunctionType]:
@@ -194,21 +196,16 @@ def new_pickler(
 
     internals.load()
     known = cloudpickle.CloudPickler.dispatch_table
-    ours: dict[type, Callable[[Any], Any]] = {
-        CodeType: partial(_with_file_name, known[CodeType]),
-        ModuleType: partial(_with_label, known[ModuleType], found.namespaces),
-        CachedFunction: partial(_with_cache, tuple(own_names())),
-        **dict.fromkeys((WeakKeyDictionary, WeakValueDictionary), _with_items),
-        **{kind: partial(_new_lock, make) for kind, make in LOCKS.items()},
-    }
     class_names: BoundedDict[int, tuple[type, frozenset[str]]] = BoundedDict(CLASSES_MAX)
 
     class ProgramPickler(enums.Pickler):
-        dispatch_table: ClassVar[Any] = ChainMap(ours, known)
+        dispatch_table: ClassVar[Any] = ChainMap(_own_reducers(known, found), known)
 
         def reducer_override(self, value: Any) -> Any:
             if reducer is not None and (reduced := reducer(value)) is not None:
                 return reduced
+            if id(value) in found.guarded:
+                return _reduce_guarded(value, found)
             kind = type(value)
             if (known := class_names.get(id(kind))) is None:
                 names = (f"{one.__module__}.{one.__name__}" for one in kind.__mro__)
@@ -238,7 +235,7 @@ def new_pickler(
             ):
                 reduced = super().reducer_override(value)
             if _is_skeleton(value, reduced):
-                _complete_class(value, reduced, updates=found.updates_classes)
+                _complete_class(value, reduced, found)
             if kind is FunctionType and reduced is not NotImplemented:
                 found.namespaces.mark(value.__globals__, reduced[1][1])
                 submodules.drop_internal(reduced[2][1])
@@ -250,6 +247,17 @@ def new_pickler(
     if reference is not None:  # Python 3.13.0 refuses it as an attribute of the pickler itself
         ProgramPickler.persistent_id = staticmethod(reference)
     return ProgramPickler(file, buffer_callback=buffer_callback)
+
+
+def _own_reducers(known: Any, found: Contents) -> dict[type, Callable[[Any], Any]]:
+    """The entries that replace or extend the `known` ones of cloudpickle's dispatch table."""
+    return {
+        CodeType: partial(_with_file_name, known[CodeType]),
+        ModuleType: partial(_with_label, known[ModuleType], found.namespaces),
+        CachedFunction: partial(_with_cache, tuple(own_names())),
+        **dict.fromkeys((WeakKeyDictionary, WeakValueDictionary), _with_items),
+        **{kind: partial(_new_lock, make) for kind, make in LOCKS.items()},
+    }
 
 
 def shared_generators() -> Iterator[tuple[object, str, str]]:
@@ -269,25 +277,61 @@ def _is_skeleton(value: object, reduced: Any) -> bool:
     return issubclass(type(value), type) and reduced is not NotImplemented and len(reduced) > 2
 
 
-def _complete_class(kind: type, reduced: tuple[Any, ...], *, updates: bool) -> None:
+def _complete_class(kind: type, reduced: tuple[Any, ...], contents: Contents) -> None:
     """Add what cloudpickle omits."""
     from peerdisco.program import enums
 
     _add_dict_entry(kind, reduced[1][3])
     if issubclass(kind, Enum):
         enums.add_constructor(kind, reduced[1][3])
-        _add_member_attributes(kind, reduced[2][1])
-    if updates or issubclass(kind, Enum):
+        _add_member_attributes(kind, reduced[2][1], contents)
+    if contents.updates_classes or issubclass(kind, Enum):
         _add_equal_overrides(kind, *reduced[2])
 
 
-def _add_member_attributes(kind: type, unused: dict[str, Any]) -> None:
+def _add_member_attributes(kind: type, unused: dict[str, Any], contents: Contents) -> None:
     """Have them set on load: first plain values, by which the others may hash members."""
     from peerdisco.program.enums import set_attributes
 
-    if found := member_attributes(kind):
+    if found := _without_bad_cycles(member_attributes(kind)):
+        _guard_objects(found, contents)
         plain = {at: value for at, value in found.items() if type(value) in _VALUES}
         unused["members"] = [CallOnLoad(set_attributes, (kind, some)) for some in (plain, found)]
+
+
+def _without_bad_cycles(attributes: dict[tuple[str, str], Any]) -> dict[tuple[str, str], Any]:
+    from peerdisco.program.member_objects import has_bad_cycle
+
+    own = own_names()
+    if not has_bad_cycle(list(attributes.values()), own):
+        return attributes
+    return {at: value for at, value in attributes.items() if not has_bad_cycle(value, own)}
+
+
+def _guard_objects(attributes: object, contents: Contents) -> None:
+    """Add to `contents.guarded` what these attributes lead to, other than through an Enum."""
+    from peerdisco.program.member_objects import may_fail_to_load
+
+    own = own_names()
+
+    def note(value: object) -> object:
+        if may_fail_to_load(value, own):
+            contents.guarded[id(value)] = value
+        elif not isinstance(value, EnumType):
+            return None
+        return tuple, ()
+
+    new_pickler(SimpleNamespace(write=id), Contents(is_trial=True), reducer=note).dump(attributes)
+
+
+def _reduce_guarded(value: object, contents: Contents) -> tuple[Any, ...]:
+    from peerdisco.program.member_objects import reduce_guarded
+
+    inner = Contents(generators=contents.generators)
+    reduced = reduce_guarded(value, own_names(), lambda file, ids: new_pickler(file, inner, ids))
+    for module in inner.imports:
+        contents.imports.setdefault(module, False)
+    return reduced
 
 
 def member_attributes(kind: type) -> dict[tuple[str, str], Any]:

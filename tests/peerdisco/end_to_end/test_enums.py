@@ -3,9 +3,13 @@
 import dataclasses
 import enum
 import itertools
+import sys
+import sysconfig
 import threading
+import types
 
 import pytest
+import yarl
 
 import peerdisco
 
@@ -139,3 +143,43 @@ def test_attributes_that_cannot_arrive_fail_only_the_calls_that_use_them(cluster
     if Twin.A is not Twin.B:  # later versions of Python make one an alias
         with pytest.raises(AttributeError, match="text"):
             list(peerdisco.map(lambda _: Twin.A.text, [0], peer=cluster))
+
+
+def test_attributes_that_nodes_cannot_load_fail_only_where_they_are_used(cluster, monkeypatch):
+    library = types.ModuleType("only_on_the_client")
+    library.__file__ = f"{sysconfig.get_path('purelib')}/{library.__name__}.py"
+    library.Codec = type("Codec", (), {"__module__": library.__name__, "level": 1})
+    monkeypatch.setitem(sys.modules, library.__name__, library)
+
+    class Town:
+        def __init__(self, name):
+            self.name = name
+            self.reaches = {self}
+
+        def __hash__(self):
+            return hash(self.name)
+
+    class Connection:
+        def __reduce__(self):
+            return open, ("/no/such/file",)
+
+    class Kind(enum.Enum):
+        A = 1
+
+    Kind.A.codec, Kind.A.classes = library.Codec(), [library.Codec]
+    Kind.A.make = lambda: library.Codec().level
+    Kind.A.town, Kind.A.connection = Town("Oslo"), Connection()
+    Kind.A.url = url = yarl.URL("/path")
+
+    def seen(member):
+        return member.value, member.url.path, Kind.A.url is url
+
+    expected = (1, "/path", True)
+    assert [expected] * 3 == list(peerdisco.map(lambda _: seen(Kind.A), range(3), peer=cluster))
+    assert [Kind.A] == list(peerdisco.map(lambda one: one, [Kind.A], peer=cluster))
+    job = peerdisco.Job("unused", cluster).run(
+        input=["raw://a"], map=lambda *_: [(Kind.A, seen(Kind.A))], cache=True
+    )
+    assert [(Kind.A, expected)] == list(peerdisco.result_iterator(job.wait(), trusted=True))
+    with pytest.raises(RuntimeError, match="No module named 'only_on_the_client'"):
+        list(peerdisco.map(lambda one: one.codec.level, [Kind.A], peer=cluster, retries=0))

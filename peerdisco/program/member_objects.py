@@ -1,0 +1,127 @@
+"""Objects in the attributes of Enum members that a node may be unable to load.
+
+A job sends all these attributes, although it may use none. So an object of a library, or one that
+runs its own code on load, travels as a pickle within the pickle. If loading that fails, a stand-in
+takes its place and raises the error when it is used. Next: `pickling.py`.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+import sys
+from collections.abc import Callable, Collection
+from enum import Enum
+from types import BuiltinFunctionType, FunctionType, ModuleType
+from typing import Any
+
+from peerdisco.program.enums import by_value
+
+MakePickler = Callable[[Any, Callable[[Any], object]], Any]
+"""Creates a pickler from a file and a `persistent_id`."""
+
+_DEFINITIONS = (type, FunctionType, BuiltinFunctionType, ModuleType)
+_LOAD_HOOKS = ("__setstate__", "__reduce__", "__reduce_ex__", "__new__")
+_ON_EVERY_NODE = frozenset({*sys.stdlib_module_names, "cloudpickle", "peerdisco"})
+
+
+def may_fail_to_load(value: object, own_modules: Collection[str]) -> bool:
+    """Whether loading a value imports a library, or runs code of the program."""
+    module = _module_of(value)
+    package = module.partition(".")[0]
+    if package in _ON_EVERY_NODE:
+        return False
+    if module in sys.modules and module not in own_modules and package not in own_modules:
+        return "<" not in getattr(value, "__qualname__", "") if _is_definition(value) else True
+    if _is_definition(value) or isinstance(value, Enum | tuple):
+        return False
+    return any(isinstance(getattr(type(value), hook, None), FunctionType) for hook in _LOAD_HOOKS)
+
+
+def _is_definition(value: object) -> bool:
+    return issubclass(type(value), _DEFINITIONS)
+
+
+def _module_of(value: Any) -> str:
+    if isinstance(value, ModuleType):
+        return value.__name__
+    return str((value if _is_definition(value) else type(value)).__module__)
+
+
+def reduce_guarded(
+    value: object, own_modules: Collection[str], make_pickler: MakePickler
+) -> tuple[Any, ...]:
+    """Reduce a value to a pickle of its own. The program's definitions stay in the outer one."""
+    outer: list[object] = []
+
+    def reference(part: object) -> int | None:
+        package = _module_of(part).partition(".")[0]
+        is_shared = _is_definition(part) or package == "peerdisco"
+        if not is_shared or may_fail_to_load(part, own_modules):
+            return None
+        outer.append(part)
+        return len(outer) - 1
+
+    buffer = io.BytesIO()
+    make_pickler(buffer, reference).dump(value)
+    return _load_or_stand_in, (buffer.getvalue(), tuple(outer))
+
+
+@by_value
+def _load_or_stand_in(data: bytes, outer: tuple[object, ...]) -> object:
+    class Unpickler(pickle.Unpickler):
+        def persistent_load(self, number: int) -> object:
+            return outer[number]
+
+    try:
+        return Unpickler(io.BytesIO(data)).load()
+    except Exception as error:
+        message = f"this node cannot load what an Enum member's attribute holds: {error!r}"
+
+    def fail(*_: object, **__: object) -> None:
+        raise RuntimeError(message)
+
+    def attribute(_: object, name: str) -> None:
+        raise (AttributeError if name.startswith("__") else RuntimeError)(message)
+
+    uses = ("call", "bool", "eq", "str", "repr", "iter", "len", "getitem", "reduce_ex")
+    methods = {f"__{use}__": fail for use in uses}
+    return type("NotLoaded", (), {**methods, "__getattr__": attribute, "__hash__": lambda _: 0})()
+
+
+def has_bad_cycle(value: object, own_modules: Collection[str]) -> bool:
+    """Whether loading fails because an object is hashed before its attributes are restored.
+
+    That happens in a cycle through a set. The trial copies only containers and plain objects.
+    """
+    uncopied: list[object] = []
+
+    class Pickler(pickle.Pickler):
+        def persistent_id(self, part: object) -> int | None:
+            if isinstance(part, list | tuple | set | frozenset | dict | int):
+                is_copied = not isinstance(part, Enum)
+            else:
+                is_copied = _is_plain_object(part) and not hasattr(type(part), "__del__")
+            if is_copied and not may_fail_to_load(part, own_modules):
+                return None
+            uncopied.append(part)
+            return len(uncopied) - 1
+
+    class Unpickler(pickle.Unpickler):
+        def persistent_load(self, number: int) -> object:
+            return uncopied[number]
+
+    buffer = io.BytesIO()
+    try:
+        Pickler(buffer, pickle.HIGHEST_PROTOCOL).dump(value)
+        buffer.seek(0)
+        Unpickler(buffer).load()
+    except Exception:  # a `__hash__` may raise anything
+        return True
+    return False
+
+
+def _is_plain_object(value: object) -> bool:
+    """Whether a value is an instance, but neither of an Enum nor of a standard class."""
+    is_standard = _module_of(value).partition(".")[0] in _ON_EVERY_NODE
+    return not (is_standard or _is_definition(value) or isinstance(value, Enum))
