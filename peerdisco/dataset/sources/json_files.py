@@ -29,6 +29,7 @@ def with_documents(cluster: Cluster, source: Source, files: Sequence[File]) -> S
         encoding = source.encoding if isinstance(file.place, Path) else None  # chunks are UTF-8
         return isinstance(_values(content, file.name, encoding), DocumentItems)
 
+    assert source.reader is not None
     found = of_each(cluster, list(filter(_may_be_cut, files)), has_document)
     reader = whole_json if isinstance(found, Exception) or any(found) else splittable_json
     return replace(source, reader=partial(reader, line_reader=source.reader))
