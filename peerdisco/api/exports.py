@@ -78,6 +78,7 @@ class _Listing(NamedTuple):
         newest: The id of the first file of each name.
         whole: The id of all files together; empty unless they form one text or table.
         blobs: The newest blobs, up to one more than COUNTED_BLOBS_MAX.
+        is_table: Whether the files are the Parquet parts of one table.
     """
 
     ids: Sequence[str]
@@ -86,6 +87,7 @@ class _Listing(NamedTuple):
     whole: str
     blobs: Sequence[str]
     attributes: Mapping[str, str]
+    is_table: bool
 
 
 class ExportsApi:
@@ -163,10 +165,10 @@ class ExportsApi:
         """Download a file or a whole tag as stored; records and Parquet also in a `format`."""
         tag, wanted = tag_name(request), request.match_info.get("file", "")
         key, files = await self._chosen(tag, wanted, caller_of(request))
-        subject = await offload(len(files) * ENTRY_BYTES, _of_files, tag, files)
+        describe = _of_files if wanted else _of_tag
+        subject = await offload(len(files) * ENTRY_BYTES, describe, tag, files)
         subject = _as_asked(request, subject)
-        is_converted = subject.export.form or subject.export.columns
-        if is_converted or len(files) != 1 or _kind(files[0]) is not FileKind.FILE:
+        if subject.export.is_converted or len(files) != 1 or _kind(files[0]) is not FileKind.FILE:
             return await self.exporting.download(request, subject)
         if wanted != key:
             return _redirect(f"/api/v1/tags/{tag}/files/{key}")
@@ -205,9 +207,10 @@ class ExportsApi:
         key, files = await self._chosen(tag, file, caller)
 
         async def subject() -> Exported:
-            return await offload(len(files) * ENTRY_BYTES, _of_files, tag, files)
+            describe = _of_files if file else _of_tag
+            return await offload(len(files) * ENTRY_BYTES, describe, tag, files)
 
-        return await self.exporting.preview(f"{tag} {key}", subject, wait_s)
+        return await self.exporting.preview(f"{tag} {key} {bool(file)}", subject, wait_s)
 
     async def files(
         self, tag: str, *, first: int = 0, limit: int = FILES_DEFAULT, caller: Caller = ANONYMOUS
@@ -222,6 +225,7 @@ class ExportsApi:
             total=len(listing.ids),
             next=first + limit if first + limit < len(listing.ids) else 0,
             is_whole=bool(listing.whole),
+            is_table=listing.is_table,
         )
 
     async def copies(self, tag: str, *, caller: Caller = ANONYMOUS) -> TagCopies:
@@ -342,16 +346,31 @@ def _listed(entries: Sequence[Sequence[str]], attributes: Mapping[str, str]) -> 
     newest = {str(file.name): key for key, file in reversed(by_id.items()) if file.name}
     blobs = dict.fromkeys(blob for file in files for blob in _blobs_of(file))
     counted = list(islice(blobs, COUNTED_BLOBS_MAX + 1))
-    return _Listing(ids, by_id, newest, whole if is_whole else "", counted, attributes)
+    is_table = is_whole and _is_table(files)
+    return _Listing(ids, by_id, newest, whole if is_whole else "", counted, attributes, is_table)
 
 
 def _are_parts(files: Sequence[StoredFile]) -> bool:
-    """Whether files are one job's parts, and those appended since. Partitions would be lost."""
+    """Whether files are one job's parts, and those appended since."""
     names = [file.content_name for file in files]
-    parts = [part for name in names if is_part(name) and (part := parsed(name))]
+    parts = [part for name in names if (part := parsed(name))]
     marks = {part.mark for part in parts if not part.write}
     forms = {name.rpartition(".")[2] for name in names}
     return len(parts) == len(names) and len(marks) <= 1 and len(forms) == 1
+
+
+def _is_table(files: Sequence[StoredFile]) -> bool:
+    return all(file.content_name.endswith(".parquet") for file in files) and _are_parts(files)
+
+
+def _of_tag(tag: str, files: Sequence[StoredFile]) -> Exported:
+    """The export of all files of a tag; Parquet parts get their partition columns."""
+    subject = _of_files(tag, files)
+    if not _is_table(files):
+        return subject
+    export = replace(subject.export, parts=tuple(file.content_name for file in files))
+    stem = _name_of(tag).removesuffix(".parquet")
+    return Exported(f"tag {tag}", export, subject.sources, f"{stem}.parquet", stem)
 
 
 def _of_files(tag: str, files: Sequence[StoredFile]) -> Exported:

@@ -12,6 +12,7 @@ from contextlib import suppress
 import msgspec
 
 from peerdisco.dataflow import errors
+from peerdisco.errors import BadQuery
 from peerdisco.exporter.downloads import download
 from peerdisco.exporter.link import Link, Sources
 from peerdisco.exporter.previews import preview
@@ -22,6 +23,7 @@ from peerdisco_common.rest.file_names import printable_name
 
 MESSAGE_CHARACTERS_MAX = 1000
 EXPECTED = (
+    BadQuery,
     errors.BadRecord,
     errors.BadRow,
     errors.CorruptRecords,
@@ -53,6 +55,8 @@ def _refusal(error: Exception, memory_bytes_max: int) -> Refusal:
     message, trace = str(error), ""
     if any(isinstance(one, MemoryError) for one in (error, error.__cause__)):
         message = f"it takes more than {memory_bytes_max >> 20} MiB of memory; read it in Python"
+    elif isinstance(error, ImportError) and sys.modules.get("pyarrow"):
+        message = f"{error}. Install it on this node, or ask another node"
     elif isinstance(error, ImportError):
         message = (
             "tables and Parquet need pyarrow, which this node lacks: install peerdisco's extra "

@@ -98,12 +98,13 @@ def _tables(sources: Sources, batch_rows: int) -> Iterator[Any]:
         if form is formats.TABLE_STREAM:
             yield from (one.table for one in read_tables(file, trusted=False))
         elif form is formats.PARQUET:
-            yield from _parquet_tables(file, batch_rows)
+            yield from parquet_tables(file, batch_rows)
         elif any(True for _ in _records([file])):
             raise BadRecord("some tasks have yielded Columns and others pairs")
 
 
-def _parquet_tables(file: BinaryIO, batch_rows: int) -> Iterator[Any]:
+def parquet_tables(file: BinaryIO, batch_rows: int) -> Iterator[Any]:
+    """Yield at least one table. It uses no threads, which would share the link to the node."""
     from peerdisco.dataflow.columns.parquet_file import ParquetFile
     from peerdisco.dataflow.columns.tables import as_table
 

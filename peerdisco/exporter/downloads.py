@@ -32,7 +32,7 @@ def download(export: Export, sources: Sources, link: Link) -> None:
     """Write a download, and send it in pieces. Raises the errors of `dataflow`, and ImportError."""
     stored = contents.first_format(sources)
     is_parquet = stored is formats.PARQUET
-    is_one_parquet = is_parquet and export.sources == 1 and not (export.form or export.columns)
+    is_one_parquet = is_parquet and export.sources == 1 and not export.is_converted
     is_table = not is_one_parquet and contents.is_table(export, sources, stored)
     wants_whole_csv = export.form == "csv" and not export.columns
     if not is_table and wants_whole_csv and contents.is_written_csv(export):
@@ -47,8 +47,16 @@ def download(export: Export, sources: Sources, link: Link) -> None:
     else:
         form = export.form or (PARQUET if is_parquet else "csv")
         sink = _Sink(link.send, form)
-        _write(contents.content(export, sources), form, cast("BinaryIO", sink))
+        _write(_content(export, sources), form, cast("BinaryIO", sink))
     sink.finish()
+
+
+def _content(export: Export, sources: Sources) -> Content:
+    if not export.parts:
+        return contents.content(export, sources)
+    from peerdisco.exporter.parts import PartsTable  # it needs pyarrow
+
+    return PartsTable(export, sources).content(contents.BATCH_ROWS)
 
 
 def _write(content: Content, form: str, file: BinaryIO) -> None:

@@ -52,13 +52,12 @@ class Sources:
         self._count = count
 
     def __iter__(self) -> Iterator[tuple[Opened, BinaryIO]]:
-        for number in range(self._count):
-            self._link.send(Open(number))
-            opened = decode(self._link.receive(), Opened)
-            yield (
-                opened,
-                cast("BinaryIO", io.BufferedReader(_File(self._link, number, opened.size))),
-            )
+        return map(self.open, range(self._count))
+
+    def open(self, number: int) -> tuple[Opened, BinaryIO]:
+        self._link.send(Open(number))
+        opened = decode(self._link.receive(), Opened)
+        return opened, cast("BinaryIO", io.BufferedReader(_File(self._link, number, opened.size)))
 
     def files(self) -> Iterator[BinaryIO]:
         """The export's files that are not empty."""

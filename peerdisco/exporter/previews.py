@@ -13,7 +13,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from itertools import chain, islice, repeat
 from numbers import Number
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -30,10 +30,14 @@ from peerdisco.exporter import contents
 from peerdisco.exporter.link import Sources
 from peerdisco.spec.export_messages import IMAGE_BYTES_MAX, Export, image_type
 from peerdisco.spec.written_output import PARQUET
-from peerdisco_common.rest.exports import Preview, PreviewKind
+from peerdisco_common.rest.exports import PartitionView, Preview, PreviewKind, TableView
+
+if TYPE_CHECKING:
+    from peerdisco.exporter.parts import PartsTable
 
 ROWS_MAX = 50
 COLUMNS_MAX = 40
+SCHEMA_COLUMNS_MAX = PARTITIONS_MAX = 1000
 CELL_CHARACTERS_MAX = 200
 LINES_MAX, TEXT_CHARACTERS_MAX = 200, 32 << 10
 SAMPLE_BYTES = 1 << 20
@@ -47,6 +51,8 @@ _NUMBER = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)(e[+-]?\d+)?", re.IGNORECASE)
 
 def preview(export: Export, sources: Sources) -> Preview:
     """Make the preview of an export. Raises the errors of `dataflow`, and ImportError."""
+    if export.parts:
+        return _of_parts(export, sources)
     form = contents.first_format(sources)
     if contents.is_table(export, sources, form):
         table = _of_content(contents.content(export, sources, ROWS_MAX + 1))
@@ -91,6 +97,49 @@ def _of_content(content: Content) -> Preview:
     columns = map(values_of, table.columns[:COLUMNS_MAX])
     types = tuple(_cell(str(one)) for one in table.schema.types[:COLUMNS_MAX])
     return replace(_table(table.column_names, zip(*columns, strict=True)), types=types)
+
+
+def _of_parts(export: Export, sources: Sources) -> Preview:
+    from peerdisco.exporter.parts import PartsTable  # it needs pyarrow
+
+    table = PartsTable(export, sources, COUNTING_S)
+    return replace(
+        _of_content(table.content(ROWS_MAX + 1)),
+        formats=("csv", "jsonl", PARQUET),
+        row_count=sum(footer.rows for footer in table.footers),
+        is_count_partial=table.is_partial,
+        table=_table_view(table),
+    )
+
+
+def _table_view(table: PartsTable) -> TableView:
+    names = dict.fromkeys(name for footer in table.footers for name in footer.partition)
+    # Grouping by values joins the folders that spell one value in different ways.
+    row_counts: dict[tuple[Any, ...], list[int]] = {}
+    for footer in table.footers:
+        if names and footer.rows:
+            partition = {name: value.as_py() for name, value in footer.partition.items()}
+            row_counts.setdefault(tuple(map(partition.get, names)), []).append(footer.rows)
+    partitions = (
+        PartitionView(
+            values=tuple(None if value is None else _cell(value) for value in values),
+            rows=sum(row_counts[values]),
+            files=len(row_counts[values]),
+        )
+        for values in sorted(row_counts, key=_sort_key, reverse=True)[:PARTITIONS_MAX]
+    )
+    fields = islice(table.schema, SCHEMA_COLUMNS_MAX)
+    return TableView(
+        schema=tuple((_cell(field.name), _cell(str(field.type))) for field in fields),
+        column_count=len(table.schema),
+        partition_by=tuple(map(_cell, names)),
+        partitions=tuple(partitions),
+        partition_count=len(row_counts),
+    )
+
+
+def _sort_key(values: Sequence[Any]) -> list[tuple[bool, str, Any]]:
+    return [(value is not None, type(value).__name__, value) for value in values]
 
 
 def _with_row_count(table: Preview, sources: Sources) -> Preview:

@@ -37,6 +37,7 @@ class Export(Message, frozen=True, array_like=True):
         form: The format of a download; empty for what is stored, and CSV for records.
         columns: Names for the columns, as in `Records.save`.
         has_items: Whether the sources are the results of items.
+        parts: The name of each source, if they are the Parquet parts of one table.
     """
 
     sources: int
@@ -46,6 +47,12 @@ class Export(Message, frozen=True, array_like=True):
     form: str = ""
     columns: tuple[str, ...] = ()
     has_items: bool = False
+    parts: tuple[str, ...] = ()
+
+    @property
+    def is_converted(self) -> bool:
+        """Whether even a single file cannot be sent as stored; it lacks its partition columns."""
+        return bool(self.form or self.columns or (self.parts and "/" in self.parts[0]))
 
 
 class Open(Message, frozen=True, array_like=True, tag=True):

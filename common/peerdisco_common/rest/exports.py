@@ -19,6 +19,29 @@ class PreviewKind(enum.StrEnum):
     """The preview is still being made: ask again."""
 
 
+class PartitionView(View, frozen=True, kw_only=True):
+    """One partition of a table. Its `values` are shown like the cells of a preview."""
+
+    values: tuple[str | None, ...]
+    rows: int
+    files: int
+
+
+class TableView(View, frozen=True, kw_only=True):
+    """The table that the Parquet parts of a tag make up.
+
+    Attributes:
+        schema: The name and the Arrow type of each column, up to 1,000.
+        partitions: Those that contain rows, highest values first, up to 1,000.
+    """
+
+    schema: tuple[tuple[str, str], ...]
+    column_count: int
+    partition_by: tuple[str, ...]
+    partitions: tuple[PartitionView, ...]
+    partition_count: int
+
+
 class Preview(View, frozen=True, kw_only=True):
     """The beginning of a job's results or of a file.
 
@@ -36,6 +59,8 @@ class Preview(View, frozen=True, kw_only=True):
         types: The Arrow type of each column; empty unless the data has typed columns.
         row_count: How many rows the whole table has; -1 if that is unknown.
         is_count_partial: Whether `row_count` leaves out files, since there are too many.
+            The partitions of `table` then leave them out too.
+        table: The schema and the partitions, for a whole tag of Parquet parts.
     """
 
     kind: PreviewKind
@@ -51,6 +76,7 @@ class Preview(View, frozen=True, kw_only=True):
     types: tuple[str, ...] = ()
     row_count: int = -1
     is_count_partial: bool = False
+    table: TableView | None = None
 
 
 class FileKind(enum.StrEnum):
@@ -92,12 +118,14 @@ class FilePage(View, frozen=True, kw_only=True):
         next: Pass as `first` for the next page; 0 at the end.
         is_whole: Whether the files form one text or table, served by `.../download` and
             `.../preview`.
+        is_table: Whether the files are the Parquet parts of one table.
     """
 
     files: tuple[FileView, ...]
     total: int
     next: int = 0
     is_whole: bool = False
+    is_table: bool = False
 
 
 class TagCopies(View, frozen=True, kw_only=True):

@@ -29,6 +29,7 @@ from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import may_write
 from peerdisco_webui.http.wire import query_flag, query_int, tag_name
 from peerdisco_webui.pages.frame import REFRESH_HEADER, Frame, Page
+from peerdisco_webui.pages.tag_history import history_page
 from peerdisco_webui.ports import Views
 from peerdisco_webui.readings import Reading, Readings
 from peerdisco_webui.tag_levels import ROWS, Names
@@ -72,6 +73,7 @@ class DataPages:
         return (
             self._frame.route("/data", self.data),
             self._frame.route("/data/{name}", self.tag),
+            self._frame.route("/data/{name}/history", partial(history_page, self._views.tags)),
         )
 
     async def data(self, request: web.Request) -> Page:
@@ -248,7 +250,7 @@ def _writer(tag: str, events: list[TagEvent]) -> str:
     """The job that has written what a tag has now; empty if none is known."""
     if tag.startswith(RESULTS_TAG):
         return tag.removeprefix(RESULTS_TAG)
-    return next((one.job for one in events if one.what in ("append", "replace")), "")
+    return next((one.job for one in events if one.what in ("append", "replace", "revert")), "")
 
 
 def _merged(history: TagHistory | None) -> list[TagEvent]:
@@ -257,7 +259,9 @@ def _merged(history: TagHistory | None) -> list[TagEvent]:
     for event in history.events if history else ():
         last = merged[-1] if merged else None
         is_alike = last and (last.what, event.what, last.by) == ("append", "append", event.by)
-        if last and is_alike and last.at - event.at < MERGED_S:
+        # Each job keeps its own row, so that its append can be undone.
+        is_of_job = event.job or (last and last.job and event.entries)
+        if last and is_alike and not is_of_job and last.at - event.at < MERGED_S:
             merged[-1] = replace(last, entries=last.entries + event.entries)
         else:
             merged.append(event)
@@ -267,5 +271,6 @@ def _merged(history: TagHistory | None) -> list[TagEvent]:
 def _shown(page: FilePage, wanted: str) -> FileView | None:
     """The file to preview: the wanted one, or the newest. None stands for the whole tag."""
     files = [file for file in page.files if file.kind is not FileKind.LINK]
-    default = None if page.is_whole and page.total > 1 else next(iter(files), None)
+    shows_all = page.is_table or (page.is_whole and page.total > 1)
+    default = None if shows_all else next(iter(files), None)
     return next((file for file in files if file.id == wanted), default)
