@@ -64,3 +64,44 @@ def test_datasets_of_a_release_run_on_an_upgraded_node(tmp_path, version):
         node.stop()
     assert "1234.5" in before
     assert before == after
+
+
+RESUMED = """
+import sys
+from peerdisco import from_items
+
+peer, resume = sys.argv[1:]
+
+def check(row):
+    assert resume or row["n"] != 2
+    return row
+
+rows = from_items([{"n": n} for n in range(3)], tasks=3, peer=peer).map(check, schema={"n": int})
+try:
+    result = rows.distinct().collect(max_cores=1, retries=0, resume=resume or None)
+    print(len(list(result)), result.jobs[-1].status().stages[0].reused)
+except AssertionError as error:
+    print(error.__cause__.job)
+"""
+
+
+@pytest.mark.slow
+def test_a_failed_query_of_0_5_0_is_resumed_after_an_upgrade(tmp_path):
+    try:
+        released = take_out(RELEASES["0.5.0"].commit, tmp_path / "released")
+    except NoHistory as reason:
+        pytest.skip(str(reason))
+    (program := tmp_path / "program.py").write_text(RESUMED)
+    node = Node(tmp_path, "node", ("--slots", "1"))
+
+    def run(source, resume):
+        node.run(source)
+        node.wait_ready()
+        command, variables = [sys.executable, program, node.http, resume], environment(source)
+        return subprocess.check_output(command, env=os.environ | variables, cwd=tmp_path, text=True)
+
+    try:
+        failed = run(released, "").strip()
+        assert "3 2\n" == run(ROOT, failed)
+    finally:
+        node.stop()

@@ -325,6 +325,10 @@ class Distinct(SqlStep):
     is_final: bool
     ties: Ties | None = None
 
+    def __getstate__(self) -> dict[str, object]:
+        """Omit unset `ties`, since `resume` compares this state with that in a job of 0.5.0."""
+        return {name: value for name, value in vars(self).items() if value is not None}
+
     def __str__(self) -> str:
         keys = "rows" if self.keys == EVERY else ", ".join(self.keys)
         kept = f", first by {_shown(self.order)}" if self.order else ""
