@@ -28,6 +28,9 @@ says how the peers are installed. The last line is one JSON object, with null fo
     jsonl      jsonl_x_duckdb           the same over 1 GB of JSON lines
     window     window_x_duckdb          the top 3, and a running total, for each of a million keys
                                         in 30 million rows, over DuckDB alone: the larger ratio
+    upsert     upsert_x_rewrite         upserting 1,000 rows of one day into 365 days of 100,000
+                                        rows, over rewriting the table; the key grows with time
+               upsert_random_x_rewrite  the same with a random key, which rules out no file
 """
 
 from __future__ import annotations
@@ -48,6 +51,7 @@ from common_parts.reference import print_machine, reference_s
 from common_parts.session import summary
 from common_parts.system import WORK_S_MAX, System, SystemFailed
 from common_parts.usage import Usage
+from datasets_parts.daily import expected_checks, make_daily
 from datasets_parts.data import TIMED, generate
 from datasets_parts.events import WINDOWS, make_events
 from datasets_parts.orders import make_orders, make_three_orders
@@ -64,6 +68,7 @@ KEYS = ("tpch_equal", "tpch_x_peer", "tpch_x_duckdb", "tpch_x_duckdb_unhinted")
 KEYS += ("tpch_x_dask_unhinted", "tpch_x_sail", "tpch22_x_sail")
 KEYS += ("worst_order_x_best", "tiny_query_x_job")
 KEYS += ("words_x_job", "spill_worker_mb", "csv_x_duckdb", "jsonl_x_duckdb", "window_x_duckdb")
+KEYS += ("upsert_x_rewrite", "upsert_random_x_rewrite")
 Figures = dict[str, Any]
 
 
@@ -174,6 +179,20 @@ def window(options: Any) -> Figures:
     return {"window_x_duckdb": max(ratios) if all(ratios) else None}
 
 
+def upsert(options: Any) -> Figures:
+    """Correct a few rows of a large table, and rewrite all of it."""
+    make_once(folder := options.inputs / f"daily-{options.size:g}", make_daily, options.size)
+    works = dict.fromkeys(["daily_upsert id", "daily_upsert random_id", "daily_rewrite"], ())
+    with _system(OURS, folder, options) as ours:
+        ours.do("daily_load")
+        growing, random, rewrite = _medians(ours, works, options.rounds, "cpu_s")
+        checked(ours, "daily_check", expected_checks(folder))
+    return {
+        "upsert_x_rewrite": round(growing / rewrite, 3),
+        "upsert_random_x_rewrite": round(random / rewrite, 3),
+    }
+
+
 def _orders(options: Any, form: str) -> Figures:
     make_once(folder := options.inputs / f"orders-{options.size:g}", make_orders, options.size)
     runs = compare(PACKAGE, folder, {form: ""}, (JUDGE, OURS), options.rounds, options.limit)
@@ -217,7 +236,7 @@ def _mean(runs: Runs, others: Sequence[str]) -> float | None:
 
 def main() -> None:
     """Measure and print the results."""
-    every = equal, tpch, unhinted, all22, worst, tiny, words, spill, csv, jsonl, window
+    every = equal, tpch, unhinted, all22, worst, tiny, words, spill, csv, jsonl, window, upsert
     parts = {part.__name__: part for part in every}
     parser = comparison_parser(__doc__, parts, PEERS, WORK_S_MAX)
     parser.add_argument("--queries", type=among(STATEMENTS), default=list(STATEMENTS))

@@ -63,6 +63,12 @@ def test_the_datasets_of_the_guide_and_the_readme_give_what_they_show(run, tmp_p
     assert "city,total\nOslo,42\nZürich,20\n" == (tmp_path / "cities.csv").read_text("utf-8")
 
 
+def test_the_recipes_for_tables_print_what_their_page_shows(run):
+    pytest.importorskip("duckdb")
+    page = GUIDE.with_name("keeping-tables.md").read_text(encoding="utf-8")
+    assert blocks(page, "text").replace("\n\n", "\n") == run("-", stdin=blocks(page, "python"))
+
+
 def test_the_recipes_of_map_print_what_their_page_shows(run):
     page = GUIDE.with_name("functions.md").read_text(encoding="utf-8")
     (section,) = (one for one in page.split("\n## ") if one.startswith("Map\n"))

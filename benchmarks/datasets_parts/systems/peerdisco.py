@@ -12,6 +12,7 @@ from typing import Any
 from common_parts.clusters import peerdisco_cluster
 from common_parts.readme_program import map, reduce  # noqa: A004
 from common_parts.session import Work
+from datasets_parts.daily import daily_works
 from datasets_parts.data import cells
 from datasets_parts.events import CHECKS, WINDOWS
 from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
@@ -73,6 +74,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
             **{form: partial(orders, form) for form in ROW_BYTES},
             **{f"{name}_worst": partial(worst, name) for name in WORST_ORDER},
             **{name: partial(window, *texts) for name, texts in WINDOWS.items()},
+            **daily_works(data, peers),
             "tiny_query": tiny_query,
             "tiny_job": tiny_job,
             "words": words,

@@ -23,7 +23,7 @@ from peerdisco.dataset.sources.drift import Drift, stamps_of
 from peerdisco.dataset.sources.far_times import Nanoseconds
 from peerdisco.dataset.sources.files import File, of_each, warn_of_folders
 from peerdisco.dataset.sources.source import Source
-from peerdisco.dataset.tables.schemas import lowered, unified
+from peerdisco.dataset.tables.schemas import lowered, names_of, unified
 from peerdisco.dataset.tables.uniting import unite_files
 from peerdisco.functions.readers import parquet_reader
 from peerdisco.spec.table_folders import partition_values
@@ -35,7 +35,7 @@ def parquet_source(
     """Give a source the reader and the columns of its Parquet files. Raises BadInput, BadQuery."""
     stamps = stamps_of(files)
     source = _with_columns(cluster, source, files, declared)
-    warn_of_folders(source.name, files, () if source.stored is None else source.schema.names)
+    warn_of_folders(source.name, files, () if source.stored is None else names_of(source.schema))
     if source.stored is None:
         return source
 

@@ -76,7 +76,7 @@ def source_of(
     version: int | None = None,
 ) -> Source:
     """Look at what `read` was given. Raises BadInput, BadQuery and NotFound."""
-    inputs = [given] if isinstance(given, str | Path) else list(given)
+    inputs: list[Input] = [given] if isinstance(given, str | Path) else list(given)
     if url := next((one for one in map(str, inputs) if one.startswith("ddfs://")), None):
         tag = url.removeprefix("ddfs://").strip("/").replace("/", ":")
         raise BadInput(f"{url} is for other libraries: read the tag, as in 'tag://{tag}'")
@@ -85,7 +85,8 @@ def source_of(
     listings = []
     if version is not None:
         entries, listing = list_version(cluster, inputs[0] if is_one else inputs, version)
-        inputs, listings = list(entries), [listing]
+        inputs = list(entries)
+        listings.append(listing)
         name = f"{name} (version {version})"
     files = files_of(cluster, inputs, 1 if form in ("text", "jsonl", "files") else None)
     form = form or _format(name, files)
@@ -129,7 +130,9 @@ def _format(name: str, files: Sequence[File]) -> str:
     for file in files:
         path = urlsplit(file.name).path if file.name.startswith(WEB) else file.name
         ends = reversed(path.rpartition("/")[2].lower().split(".")[1:])
-        found.add(next((form for end in ends for form in FORMATS if end in FORMATS[form]), ""))
+        forms = [form for end in ends for form in FORMATS if end in FORMATS[form]]
+        forms.sort(key=lambda form: form == "json")  # earlier releases read app.log.json as text
+        found.add(forms[0] if forms else "")
     if found == {"json", "jsonl"}:
         return "json"
     if len(found) != 1 or "" in found:

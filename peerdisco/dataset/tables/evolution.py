@@ -7,14 +7,14 @@ schema is always what `uniting.py` makes of the old files together with the new 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 import pyarrow as pa
 from pyarrow import types
 
 from peerdisco.client.warnings import did_you_mean
-from peerdisco.dataflow.columns.conversion import Misfit
+from peerdisco.dataflow.columns.conversion import Misfit, converted
 from peerdisco.dataflow.columns.json_types import NO_KEYS
 from peerdisco.dataflow.columns.nesting import inner_types, is_list, types_within, with_inner_types
 from peerdisco.dataflow.columns.round_trip import convert_reversibly
@@ -104,9 +104,20 @@ def has_untyped_values(schema: pa.Schema) -> bool:
 
 
 def missing_columns(table: pa.Schema, rows: pa.Schema) -> list[str]:
-    """Return the columns of a table that new rows lack. A dataset without rows may lack any."""
-    given = lowered(rows.names)
-    return [] if UNKNOWN in given else [name for name in table.names if name.lower() not in given]
+    """Return the columns and struct fields of a table that new rows lack."""
+    return [] if UNKNOWN in rows.names else list(_missing_fields(table, rows, ""))
+
+
+def _missing_fields(
+    stored: Iterable[pa.Field], given: Iterable[pa.Field], prefix: str
+) -> Iterator[str]:
+    given_types = {field.name.lower(): field.type for field in given}
+    for field in stored:
+        given_type = given_types.get(field.name.lower())
+        if given_type is None:
+            yield prefix + field.name
+        elif types.is_struct(field.type) and types.is_struct(given_type):
+            yield from _missing_fields(field.type, given_type, f"{prefix}{field.name}.")
 
 
 def fit_rows(rows: pa.Table, schema: pa.Schema, evolution: Evolution) -> pa.Table:
@@ -116,8 +127,10 @@ def fit_rows(rows: pa.Table, schema: pa.Schema, evolution: Evolution) -> pa.Tabl
         field = fields.get(given.name.lower())
         if field is None or field.type == given.type:
             continue
+        is_widening = _common(field.type, given.type) == field.type
+        convert = converted if is_widening else convert_reversibly
         try:
-            rows = rows.set_column(number, field, convert_reversibly(rows[number], field.type))
+            rows = rows.set_column(number, field, convert(rows[number], field.type))
         except Misfit as misfit:
             raise BadQuery(
                 f"the column {field.name!r} is {given.type}, and {field.type} in the target, which "

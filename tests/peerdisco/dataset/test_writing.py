@@ -286,3 +286,53 @@ def test_parts_without_a_commit_are_left_out_and_foreign_files_refused(tmp_path)
     parquet.write_table(pa.table({"n": [3]}), tmp_path / "day=2026-01-01/mine.parquet")
     with pytest.raises(BadInput, match=r"mine\.parquet, which no job has written"):
         read(tmp_path)
+
+
+HOUR = dt.datetime.fromisoformat("2026-01-01 05:00")
+
+
+@pytest.mark.parametrize(
+    ("value", "spelled", "in_0_5"),
+    [
+        ("Zürich 東", "Zürich%20東", "Z%C3%BCrich%20%E6%9D%B1"),
+        (HOUR, "2026-01-01 05%3A00%3A00", "2026-01-01%2005%3A00%3A00.000000"),
+        (
+            HOUR.replace(microsecond=500_000, tzinfo=dt.UTC),
+            "2026-01-01 05%3A00%3A00.5Z",
+            "2026-01-01%2005%3A00%3A00.500000Z",
+        ),
+    ],
+)
+def test_folders_are_spelled_for_spark_and_replace_those_of_0_5(tmp_path, value, spelled, in_0_5):
+    write([{"k": value, "n": 1}], tmp_path, "k")
+    (tmp_path / f"k={spelled}").rename(tmp_path / f"k={in_0_5}")
+    write([{"k": value, "n": 2}], tmp_path, "k", "append")
+    assert [value] * 2 == [row["k"] for row in read(tmp_path).collect(**INLINE)]
+    write([{"k": value, "n": 3}], tmp_path, "k", "replace_partitions")
+    assert [3] == numbers(tmp_path) == seen_by_others(tmp_path)
+
+
+def test_strings_that_look_like_spellings_of_one_value_are_different_partitions(tmp_path):
+    values = [str(HOUR), f"{HOUR}.000000", None, "__HIVE_DEFAULT_PARTITION__", "a\u200c\u2028"]
+    rows = [{"k": value, "n": n} for n, value in enumerate(values)]
+    for row in rows:
+        write([row], tmp_path, "k", "replace_partitions")
+    assert rows == list(read(tmp_path).sort("n").collect(**INLINE))
+
+
+def test_date_folders_of_other_programs_are_converted_and_skipped(tmp_path):
+    parquet.write_to_dataset(pa.table({"day": DAYS, "n": [0, 1, 2]}), tmp_path, ["day"])
+    rows = read(tmp_path, schema={"day": dt.date}).select("day", "n").filter("day(day) = 3")
+    assert "skip 2 of 3 files" in rows.explain()
+    assert days((2, 2)) == list(rows.collect(**INLINE))
+
+
+@pytest.mark.parametrize("name", ["t.parquet", "t.csv"])
+def test_columns_that_change_after_read_are_reported(tmp_path, name):
+    from_items([{"n": 1, "old": 1}]).write(tmp_path / name, **INLINE)
+    rows = read(tmp_path / name)
+    from_items([{"n": 2, "old": 2}]).write(tmp_path / name, **INLINE)
+    assert [{"n": 2, "old": 2}] == rows.take(1, **INLINE)
+    from_items([{"n": 3}]).write(tmp_path / name, **INLINE)
+    with pytest.warns(UserWarning, match="since read was called: 'old' is gone"):
+        rows.collect(**INLINE)
