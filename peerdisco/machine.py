@@ -190,8 +190,13 @@ class Processes(Protocol):
     async def prepare(self) -> None:
         """Do the set-up of the first `start_worker` in advance. Raises OSError."""
 
-    async def start_worker(self, pack: str, path: str, variables: Variables = ()) -> Process:
-        """Start a worker for the job whose pack has that id and path. Raises OSError."""
+    async def start_worker(
+        self, pack: str, path: str, variables: Variables = (), inherited: Variables = ()
+    ) -> Process:
+        """Start a worker for the job whose pack has that id and path. Raises OSError.
+
+        Its environment is `inherited`, or else that of the node, with the `variables` added.
+        """
 
     def forget(self, pack: str) -> None:
         """Release the job's resources: it needs no more processes."""
@@ -651,6 +656,7 @@ class Machine:
         build: Names the node's code; see `host/own_build.py`. Empty in the simulator, where an
             unrelated edit must not change a run.
         shelf: Where the remembered results of a name and an owner are, if not in a tag.
+        program_environment: For an embedded node, returns the environment of its program.
         meter: CPU and memory of the node and its tasks.
         memory_levels: One for each limit on the node's memory; none if they are unknown.
         options: Lists the options that the node was started with, and the changed settings.
@@ -677,6 +683,7 @@ class Machine:
     platform: str = ""
     build: str = ""
     shelf: Callable[[str, str], Shelf] | None = None
+    program_environment: Callable[[], Mapping[str, str]] | None = None
     meter: Meter = field(default_factory=NoMeter)
     memory_levels: Callable[[], Sequence[MemoryLevel]] = tuple
     while_slow: Callable[

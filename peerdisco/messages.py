@@ -163,6 +163,8 @@ class RunOptions(Message, frozen=True, array_like=True):
         backups: Whether slow attempts get speculative copies; None leaves it to each stage.
         is_nested: Whether a task has submitted the job; see `resources_of`.
         has_default_memory: Whether `memory_bytes` is the cluster's default.
+        env: The environment variables of its tasks.
+        secrets: Further variables, each with the name of the secret that holds its value.
     """
 
     retries: int | None = None
@@ -178,6 +180,8 @@ class RunOptions(Message, frozen=True, array_like=True):
     is_nested: bool = False
     has_default_memory: bool = False
     max_bad_records: float = 0.0  # a share if it is below 1
+    env: tuple[tuple[str, str], ...] = ()
+    secrets: tuple[tuple[str, str], ...] = ()
 
 
 KEYS_APART = "rows that a join should match may never meet"
@@ -621,6 +625,8 @@ class Assignment(Message, frozen=True, array_like=True):
     share: tuple[int, int] = WHOLE
     is_repeated: bool = False
     contributed: tuple[Contributed, ...] = ()
+    env: tuple[tuple[str, str], ...] = ()
+    secrets: tuple[tuple[str, str], ...] = ()
 
     @property
     def reads_job_inputs(self) -> bool:

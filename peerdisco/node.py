@@ -15,6 +15,7 @@ from functools import partial
 
 from peerdisco import __version__
 from peerdisco.access.client_access import ClientAccess, is_left_open
+from peerdisco.access.secret_store import SecretStore
 from peerdisco.access.token_list import TokenList
 from peerdisco.api import Api
 from peerdisco.api.client_ports import client_ports
@@ -26,6 +27,7 @@ from peerdisco.coordination.limits.tag_shelf import TagShelf
 from peerdisco.coordination.retention import Retention, RetentionConfig
 from peerdisco.errors import PeerdiscoError, StoreFailed
 from peerdisco.execution import ExecutionConfig, JobServices, Runner
+from peerdisco.execution.job_variables import JobVariables
 from peerdisco.jobpack import PYTHON, read_spec
 from peerdisco.joining.address_watch import stop_if_duplicate, watch
 from peerdisco.joining.clocks import ClockCheck, differing
@@ -188,8 +190,7 @@ class Node:
 
         self.groups = self._make_groups(log, datagrams)
         self.storage = self._make_storage(log, index, datagrams)
-        tokens = TokenList(self.storage.registers, machine.disk, machine.wall_time)
-        self.access = ClientAccess(machine, config, identity.secret, tokens)
+        self._make_access()
         self.entries = EntryTags(self.storage, machine.wall_time, machine.entropy)
         self.layout_group = LayoutGroup(
             StorageNode(me, config.zone, config.capacity),
@@ -217,6 +218,17 @@ class Node:
         self._raft = Inspector(self.groups, self.peers, alive, damaged, rebuilders)
         self._make_observers(datagrams)
         self.api = self._make_api()
+
+    def _make_access(self) -> None:
+        """Create the components that hold the tokens of clients and the secrets of jobs."""
+        machine, registers = self._machine, self.storage.registers
+        cluster_secret = self.identity.secret
+        tokens = TokenList(registers, machine.disk, machine.wall_time)
+        self.access: ClientAccess = ClientAccess(machine, self.config, cluster_secret, tokens)
+        self._secrets = SecretStore(
+            registers, cluster_secret.job_secrets_key, machine.entropy, machine.wall_time
+        )
+        self._variables = JobVariables(self._secrets.values, machine.program_environment)
 
     def _make_observers(self, datagrams: Datagrams) -> None:
         """Create the components that report on this node and the others to monitoring and pages."""
@@ -326,6 +338,7 @@ class Node:
             add_entries=self.entries.add,
             lend=lambda *args: self.coordination.agent.lend(*args),
             calls=lambda *args: self.coordination.agent.ask_for_calls(*args),
+            variables=self._variables,
         )
         return Runner(
             self.identity.node_id,
@@ -377,6 +390,7 @@ class Node:
             shelf=self._machine.shelf or partial(TagShelf, self.storage),
             is_ephemeral=self.config.is_ephemeral,
             on_forgetting=self.storage.on_forgetting,
+            admit=self._variables.admit,
         )
 
     def _weakest(self) -> Weakest:
@@ -421,6 +435,7 @@ class Node:
             invitations=self,
             name_of=self._name_of,
             access=self.access,
+            secrets=self._secrets,
         )
 
     async def run(self, on_ready: Callable[[Node], None]) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Protocol, TypeVar
 
 from peerdisco.access.client_access import ClientAccess
+from peerdisco.access.secret_store import SecretStore
 from peerdisco.api.cluster.activity import ActivityApi
 from peerdisco.api.cluster.cluster import ClusterApi
 from peerdisco.api.cluster.deployments import DeploymentsApi
@@ -19,6 +20,7 @@ from peerdisco.api.cluster.installer import InstallerApi
 from peerdisco.api.cluster.metrics import MetricsApi
 from peerdisco.api.cluster.nodes import NodesApi
 from peerdisco.api.cluster.raft import RaftApi
+from peerdisco.api.cluster.secrets import SecretsApi
 from peerdisco.api.cluster.settings import SettingsApi
 from peerdisco.api.cluster.tokens import Issuer, TokensApi
 from peerdisco.api.disco.blobs import DiscoBlobs
@@ -107,6 +109,7 @@ class Api:
         invitations: Issuer,
         name_of: Callable[[str], str],
         access: ClientAccess,
+        secrets: SecretStore,
     ) -> None:
         self._routes: list[Route] = []
         add, jobs, outputs = self._add, coordination.jobs, coordination.outputs
@@ -130,6 +133,7 @@ class Api:
         self.nodes = add(NodesApi(cluster, pauses, slots))
         self.activity = add(ActivityApi(cluster, self.nodes, lookout, feed))
         self.tokens = add(TokensApi(machine, access, invitations, membership.members))
+        add(SecretsApi(secrets))
         self.deployments = add(DeploymentsApi(machine, config, access, invitations))
         add(InstallerApi(machine, config, identity, access, invitations, self.tokens))
         self.blobs = add(BlobsApi(storage, peers.movers))

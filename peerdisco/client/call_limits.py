@@ -57,10 +57,16 @@ def with_code(limits: CallLimits, function: Any, cluster: Cluster, files: object
     return limits
 
 
-def files_sent(required_files: object) -> object:
-    """The checked value of a job's `required_files`, with their contents. Raises BadJob."""
+def with_env(files: object, env: object) -> object:
+    """Return what counts as part of a function's code. Without `env`, its hash is that of 0.5.0."""
+    return (files or None, env) if env else files
+
+
+def files_sent(required_files: object, env: object = None) -> object:
+    """The checked `required_files` of a job, with their contents, and its `env`. Raises BadJob."""
     try:
-        return checked({"required_files": required_files}).get("required_files")
+        values = checked({"required_files": required_files, "env": env})
+        return with_env(values.get("required_files"), values.get("env"))
     except BadOption as error:
         raise BadJob(str(error)) from error.__cause__
 

@@ -15,6 +15,7 @@ from urllib.parse import quote
 from peerdisco.client.earlier_nodes import filtered, newer_release, newer_route
 from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.names import owner, unique_job_name
+from peerdisco.client.secrets import Secrets
 from peerdisco.client.storage.chunks import size_for
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tokens import Tokens
@@ -160,6 +161,11 @@ class Cluster:
     def resume_node(self, node: str) -> MemberView:
         """Give a paused node tasks again."""
         return self.session.call("POST", f"{_node_path(node)}/resume", MemberView)
+
+    @property
+    def secrets(self) -> Secrets:
+        """Set, list and remove the secrets that jobs receive by `secrets=`."""
+        return Secrets(self.session)
 
     def join_command(self) -> str:
         """The command that joins another machine to the cluster."""

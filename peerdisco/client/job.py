@@ -163,6 +163,8 @@ class Job(Future):
         resume: Job | str | None = None,
         recompute_from: str | None = None,
         resumable_for: float | None = None,
+        secrets: Collection[str] | Mapping[str, str] | None = None,
+        env: Mapping[str, str] | None = None,
     ) -> Self:
         """Submit the job under a new unique name; returns when the cluster has stored it durably.
 
@@ -187,6 +189,7 @@ class Job(Future):
         environment: Mapping[str, str] = {},
         save_results: bool = False,
         cache: bool | str = False,
+        secrets: Collection[str] | Mapping[str, str] | None = None,
     ) -> Self:
         """Submit a job whose tasks a program in any language runs; see `docs/worker-protocol.md`.
 
@@ -198,12 +201,13 @@ class Job(Future):
             environment: Variables for the program.
             save_results: Keep the results under the tag `disco:results:<job>`.
             cache: Reuse outputs that the same program and files have made of the same input.
+            secrets: Secrets that the program receives as variables, as for `run`.
 
         Raises what `run` raises.
         """
         pack = worker_pack(program, stages, files, environment)
         options = {"input": input, "save_results": save_results, "cache": cache}
-        return self._submit_job({**options, DISCO_PACK: pack})
+        return self._submit_job({**options, "secrets": secrets, DISCO_PACK: pack})
 
     def _submit_job(self, arguments: dict[str, Any]) -> Self:
         name = unique_job_name(self.name.partition("@")[0])

@@ -55,6 +55,7 @@ from peerdisco.coordination.voters import choose_voters
 from peerdisco.jobpack import PACK_BYTES_MAX
 from peerdisco.messages import LOGGED_BYTES_MAX, JobSpec
 from peerdisco.reuse.names import resume_tag
+from peerdisco.spec.variables import MissingSecret
 from peerdisco.spec.wire_versions import (
     Feature,
     common_wire,
@@ -113,8 +114,14 @@ class Jobs:
         try:
             spec = await self._ports.read_spec(pack)
             check_limits(spec.inputs, spec.input_names)
+            if self._ports.admit is not None:
+                await self._ports.admit(spec)
+        except MissingSecret as error:
+            raise NoNodeFits(str(error)) from None
         except (ValueError, Unresolvable) as error:
             raise JobRefused(str(error)) from None
+        except STORAGE_ERRORS as error:
+            raise JobUnreachable(f"cannot check the job's secrets: {error}") from None
         if spec.reuse is not None and spec.reuse.resumed_stages:
             with contextlib.suppress(NoSuchJob, JobUnreachable):  # resume with whatever is stored
                 await self._once_kept(spec.reuse.resumes)

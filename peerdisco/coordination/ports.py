@@ -56,3 +56,5 @@ class Ports:
     shelf: Callable[[str, str], Shelf]
     is_ephemeral: bool = False
     on_forgetting: Callable[[Callable[[], None]], None] = lambda _listener: None
+    admit: Callable[[JobSpec], Awaitable[None]] | None = None
+    """Prepares for a new job. Raises MissingSecret."""

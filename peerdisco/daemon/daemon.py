@@ -442,7 +442,11 @@ class Embedded:
     def _run(self) -> None:
         try:
             with host_machine(self._directory, durable=False) as machine:
-                shelved = dataclasses.replace(machine, shelf=lambda name, _: FolderShelf(name))
+                shelved = dataclasses.replace(
+                    machine,
+                    shelf=lambda name, _: FolderShelf(name),
+                    program_environment=os.environ.copy,
+                )
                 asyncio.run(self._main(shelved))
         except BaseException as error:
             self._failure = error

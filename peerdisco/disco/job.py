@@ -32,9 +32,9 @@ from peerdisco.spec.job_options import FUNCTION_OPTIONS, OPTIONS
 from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import CLEANED_TAG, RESULTS_TAG, tag_url
 
-PARAMETERS = frozenset(OPTIONS) - {"inputs"}  # Disco's workers know no named inputs
+PARAMETERS = frozenset(OPTIONS) - {"inputs", "env"}  # Disco has no named inputs, and has `jobenvs`
 """The arguments of `run` that have an effect."""
-RESOURCES = frozenset({"cpus", "gpus", "labels", "cache"})
+RESOURCES = frozenset({"cpus", "gpus", "labels", "cache", "secrets"})
 """Options that are not passed on if a program's own worker may use their names otherwise."""
 FROM_JOBDICT = ("input", "owner", "scheduler", "save_results")
 """The arguments of `run` that are taken from the worker's `jobdict`."""

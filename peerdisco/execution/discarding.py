@@ -12,6 +12,7 @@ from contextlib import AsyncExitStack
 from itertools import count
 
 from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.job_variables import ProcessVariables
 from peerdisco.execution.paths import SPOOL
 from peerdisco.execution.spool import Spool
 from peerdisco.machine import Disk, Environments, Process, Processes
@@ -39,7 +40,12 @@ class Discarder:
         self._numbers = count()
 
     async def discard(
-        self, spec: JobSpec, pack: bytes, jobs: Sequence[str], environments: Environments
+        self,
+        spec: JobSpec,
+        pack: bytes,
+        jobs: Sequence[str],
+        environments: Environments,
+        variables: ProcessVariables,
     ) -> None:
         """Remove the temporary files and uploads of `jobs` from the folder of the job `spec`.
 
@@ -55,7 +61,7 @@ class Discarder:
                 preparing = environments.prepare(spec.environment, self._blobs.get, lambda _: None)
                 processes = (await stack.enter_async_context(preparing)).processes
             stack.callback(processes.forget, name)
-            process = await processes.start_worker(name, path)
+            process = await processes.start_worker(name, path, variables.own, variables.inherited)
             stack.push_async_callback(self._end, process)
             task = Assignment(spec.name, name, len(spec.stages) - 1, COMMIT, 0, 0, 0, (), 0, True)
             request = RunTask(
@@ -71,7 +77,7 @@ class Discarder:
             while (frame := await process.receive()) is not None:
                 if isinstance(response := decode_response(frame), Completed):
                     if isinstance(response.outcome, Failed):
-                        raise OSError(response.outcome.error.message)
+                        raise OSError(variables.mask.apply(response.outcome.error.message))
                     return
             raise OSError("the worker process has ended")
 

@@ -24,6 +24,7 @@ class Hold:
     devices: tuple[int, ...]
     variables: Variables = ()
     memory_limit: int = 0
+    inherited: Variables = ()
 
     def is_like(self, other: Hold) -> bool:
         """Whether one process can serve both holds; its variables and memory limit are fixed."""

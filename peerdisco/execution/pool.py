@@ -22,6 +22,7 @@ from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.persistent import Hold, in_the_way
 from peerdisco.machine import PrintSink, Process, Processes
 from peerdisco.spec.call_limits import CallRequest
+from peerdisco.spec.resources import Variables
 from peerdisco.worker.messages import (
     Completed,
     ExtentWanted,
@@ -150,7 +151,12 @@ class WorkerPool:
                     await self._processes.close()
 
     async def execute(
-        self, request: RunTask, output: PrintSink, respond: Respond, devices: tuple[int, ...] = ()
+        self,
+        request: RunTask,
+        output: PrintSink,
+        respond: Respond,
+        devices: tuple[int, ...] = (),
+        inherited: Variables = (),
     ) -> Completed:
         """Run a task; cancelling kills its process. `output` gets what it prints.
 
@@ -175,7 +181,13 @@ class WorkerPool:
         try:
             task = request.assignment
             hold = Hold(
-                task.job, task.stage, task.resources, devices, request.variables, task.memory_bytes
+                task.job,
+                task.stage,
+                task.resources,
+                devices,
+                request.variables,
+                task.memory_bytes,
+                inherited,
             )
             return await self._execute(request, hold, output, respond_and_lend)
         finally:
@@ -414,7 +426,7 @@ class WorkerPool:
         processes = self._starters.get(pack, self._processes)
         try:
             async with asyncio.timeout(self._config.start_timeout_s):
-                process = await processes.start_worker(pack, path, hold.variables)
+                process = await processes.start_worker(pack, path, hold.variables, hold.inherited)
                 return PooledWorker(process, pack, hold)
         except TimeoutError:
             raise OSError(

@@ -28,6 +28,7 @@ from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.discarding import Discarder
 from peerdisco.execution.downloads import Downloads, SourceFailed
 from peerdisco.execution.job_blobs import JobBlobs
+from peerdisco.execution.job_variables import JobVariables
 from peerdisco.execution.memory import MemoryWatch, after_eviction
 from peerdisco.execution.paths import (
     SEGMENTS,
@@ -74,6 +75,7 @@ from peerdisco.spec.contributions import MARK
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.resources import Reserved, reserved, taken_by, task_variables
 from peerdisco.spec.timing import Phase, Stopwatch
+from peerdisco.spec.variables import MissingSecret
 from peerdisco.worker.messages import (
     Check,
     Extent,
@@ -91,12 +93,14 @@ from peerdisco.worker.messages import (
 )
 from peerdisco_common.background import background
 from peerdisco_common.urls import blob_id
-from peerdisco_dht import Blobs
+from peerdisco_dht import Blobs, StorageError
 
 logger = logging.getLogger(__name__)
 
 TRACEBACK_CHARACTERS_MAX = 16_000
 """How much of a lost process's last output is reported as its traceback."""
+MASKED_FIELDS = ("error", "warnings", "item_errors", "heavy_keys")
+"""The fields of outcomes that may repeat a secret. `PrintBuffer` masks what was printed."""
 
 
 @dataclass(slots=True)
@@ -134,6 +138,7 @@ class JobServices:
     add_entries: AddEntries
     lend: Callable[[Assignment, tuple[str, ...]], None]
     calls: Callable[[Assignment, CallRequest], Awaitable[CallResponse]]
+    variables: JobVariables = field(default_factory=JobVariables)
 
 
 def _as_stored(local: LocalInput) -> LocalInput:
@@ -401,6 +406,7 @@ class Runner:
             running.forgotten = running.forgotten or running.assignment.job == job
         self._kept.pop(job, None)
         self._job_blobs.forget(job)
+        self._services.variables.forget(job)
         for pack in [pack for pack in self._packs if pack[0] == job]:
             del self._packs[pack]
             self._pool.forget(pack[1])
@@ -419,7 +425,12 @@ class Runner:
 
     async def discard(self, spec: JobSpec, pack: bytes, jobs: Sequence[str]) -> None:
         """Have a worker remove what `jobs` have left in the output folder of the job `spec`."""
-        await self._discarder.discard(spec, pack, jobs, self._machine.environments)
+        find = partial(self._services.variables.find, spec.name, spec.options.env)
+        try:
+            variables = await find(spec.options.secrets)
+        except (MissingSecret, StorageError):  # the folder may not need the secrets
+            variables = await find(())
+        await self._discarder.discard(spec, pack, jobs, self._machine.environments, variables)
 
     async def _restore_or_run(
         self, running: Running, downloads: Downloads, target: str, work: str
@@ -428,14 +439,25 @@ class Runner:
             doing = (
                 running if check is None else replace(running, assignment=assignment, check=check)
             )
-            return await self._attempt(doing, Staging(downloads, notes=notes), target, work)
+            outcome = await self._attempt(doing, Staging(downloads, notes=notes), target, work)
+            return running.variables.mask.apply_to_fields(outcome, *MASKED_FIELDS)
 
         try:
             async with asyncio.timeout(self._config.start_timeout_s):
                 await self._ready.wait()
         except TimeoutError:
             return self._failed(ErrorKind.NODE, "the node is not ready to run tasks")
-        attempt = RunnableAttempt(running.assignment, target, run, self._services.side_result)
+        task = running.assignment
+        try:
+            running.variables = await self._services.variables.of_running_job(
+                task.job, task.env, task.secrets
+            )
+        except MissingSecret as error:
+            return self._failed(ErrorKind.USER, str(error))
+        except StorageError as error:
+            return self._failed(ErrorKind.NODE, f"cannot read the job's secrets: {error}")
+        running.printed.mask = running.variables.mask
+        attempt = RunnableAttempt(task, target, run, self._services.side_result)
         try:
             return await self._reuser.run(attempt)
         except OSError as error:
@@ -509,14 +531,17 @@ class Runner:
             began_at=self._machine.wall_time(),
             installer=self.installer,
             inline_bytes_max=LOGGED_BYTES_MAX if assignment.final else 0,
-            variables=task_variables(
-                assignment.resources, [self._gpus[n] for n in running.devices]
-            ),
+            variables=running.variables.own
+            + task_variables(assignment.resources, [self._gpus[n] for n in running.devices]),
         )
         running.stopwatch.enter(Phase.LOADING)
         try:
             completed = await self._pool.execute(
-                request, running.printed, partial(self._respond, running, staging), running.devices
+                request,
+                running.printed,
+                partial(self._respond, running, staging),
+                running.devices,
+                running.variables.inherited,
             )
         except WorkerLost as lost:
             error = TaskError(

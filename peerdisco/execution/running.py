@@ -10,12 +10,14 @@ from itertools import accumulate, islice
 
 import msgspec
 
+from peerdisco.execution.job_variables import NO_VARIABLES, ProcessVariables
 from peerdisco.messages import (
     Assignment,
     InputsLost,
     Outcome,
 )
 from peerdisco.spec.counters import Counters
+from peerdisco.spec.masking import Mask
 from peerdisco.spec.timing import Stopwatch, Timing, with_node
 from peerdisco.worker.messages import (
     Check,
@@ -42,6 +44,7 @@ class PrintBuffer:
         self._new = 0
         """Lines since the last `take`."""
         self._rest = b""
+        self.mask = Mask()
 
     def write(self, data: bytes) -> None:
         """Add a piece of output; an unfinished line waits for its end."""
@@ -80,7 +83,8 @@ class PrintBuffer:
         return 4 * self._characters_max
 
     def _text(self, line: bytes) -> str:
-        text = line[: self._bytes_max].decode(errors="backslashreplace").removesuffix("\r")
+        line = self.mask.apply(line[: self._bytes_max])
+        text = line.decode(errors="backslashreplace").removesuffix("\r")
         return text if len(text) <= self._characters_max else f"{text[: self._characters_max]}..."
 
 
@@ -122,6 +126,7 @@ class Running:
     counted_at: float = 0.0
     counters: Counters = ()
     timing: Timing | None = None
+    variables: ProcessVariables = NO_VARIABLES
 
     def report(self, progress: Progress) -> None:
         self.records_in = progress.records_in

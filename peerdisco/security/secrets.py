@@ -61,6 +61,11 @@ class ClusterSecret:
         return self._derive(b"tag tokens")
 
     @cached_property
+    def job_secrets_key(self) -> bytes:
+        """The key that encrypts the secrets of jobs."""
+        return self._derive(b"job secrets")
+
+    @cached_property
     def plaintext_key(self) -> bytes:
         """The key that authenticates peers where TLS cannot run, as in the simulator."""
         return self._derive(b"authenticated plaintext")

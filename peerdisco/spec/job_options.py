@@ -24,6 +24,7 @@ from peerdisco.spec.option_checks import BYTES as BYTES
 from peerdisco.spec.option_checks import FILES_DIRECTORY as FILES_DIRECTORY
 from peerdisco.spec.option_checks import TOTAL as TOTAL
 from peerdisco.spec.option_checks import Check
+from peerdisco.spec.variables import checked_env, checked_secrets
 from peerdisco.spec.wire_versions import Feature
 from peerdisco.spec.written_output import FORMATS
 
@@ -641,6 +642,23 @@ _TABLE = (
         field="resumable_s",
         wire=3,
         flag=Flag("How long a failed job can be resumed [86400].", float, metavar="SECONDS"),
+    ),
+    Option(
+        "secrets",
+        "The names of secrets that tasks receive as environment variables, or a mapping from "
+        "variables to such names. `peerdisco secret set` stores the values.",
+        Destination.RUN_OPTIONS,
+        checked_secrets,
+        wire=Feature.VARIABLES.since,
+        flag=Flag("Secrets that tasks receive as variables.", metavar="[VARIABLE=]NAME,..."),
+    ),
+    Option(
+        "env",
+        "Environment variables of the tasks, such as `{'MODEL': 'small'}`. Every user can read "
+        "them, and they count for `cache` and `remember`.",
+        Destination.RUN_OPTIONS,
+        checked_env,
+        wire=Feature.VARIABLES.since,
     ),
 )
 

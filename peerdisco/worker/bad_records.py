@@ -15,6 +15,7 @@ from peerdisco.dataflow.columns import ManyRecords
 from peerdisco.dataflow.errors import BadRecord, BadRow
 from peerdisco.dataflow.snapshot_records import PairColumns
 from peerdisco.spec.bad_records import LISTED_MAX, SetAside, TooManyBadRecords, over_count
+from peerdisco.spec.masking import Mask
 from peerdisco.worker.failed_record import record_text, without_addresses
 from peerdisco.worker.failure import add_note, is_fault_of_record, last_line
 from peerdisco.worker.inputs.early_ends import watched
@@ -140,6 +141,7 @@ def _message(error: Exception) -> str:
 
 
 def _cut(text: str) -> str:
+    text = Mask.current.apply(text)
     is_long = len(text) > CHARACTERS_MAX
     return escape_surrogates(f"{text[: CHARACTERS_MAX - 3]}..." if is_long else text)
 

@@ -146,6 +146,8 @@ def _options(spec: JobSpec) -> Iterator[tuple[str, str]]:
     yield "backups", {None: "", True: "yes", False: "no"}[options.backups]
     yield "cache", span(reuse.cache_s) if reuse and reuse.recipes else ""
     yield "resume", reuse.resumes if reuse else ""
+    yield "env", ", ".join(name for name, _ in options.env)
+    yield "secrets", ", ".join(name for _, name in options.secrets)
     yield "worker", spec.worker
     yield "python", "" if spec.worker else spec.python
     packages = environment.lock.splitlines() if environment else ()

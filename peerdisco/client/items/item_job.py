@@ -22,7 +22,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from peerdisco.client.call_limits import limits_of, spent_by, with_code
+from peerdisco.client.call_limits import limits_of, spent_by, with_code, with_env
 from peerdisco.client.errors import (
     BadJob,
     JobError,
@@ -68,7 +68,7 @@ from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, ErrorView
 ITEM_OPTIONS = (
     *("cpus", "memory", "gpus", "labels", "backups", "retries", "retry_on", "timeout"),
     *("max_cores", "priority", "required_files", "required_modules", "isolated", "owner"),
-    *("packages", "wheels"),
+    *("packages", "wheels", "secrets", "env"),
 )
 """The options of `Job.run` that a job over items takes."""
 
@@ -175,7 +175,9 @@ class ItemJob:
         cluster, values = self.job.cluster, maker.values
         if most := limits.concurrency:
             maker.values = {**values, "max_cores": min(most, values.get("max_cores", most))}
-        limits = with_code(limits, function, cluster, values.get("required_files"))
+        limits = with_code(
+            limits, function, cluster, with_env(values.get("required_files"), values.get("env"))
+        )
         return replace(limits, spent=spent_by(cluster, resume).get(0, 0)) if resume else limits
 
     @classmethod

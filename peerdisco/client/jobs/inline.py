@@ -8,11 +8,13 @@ only if the job needs it.
 from __future__ import annotations
 
 import math
+import os
 import shutil
 import tempfile
 import time
 import weakref
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from functools import cached_property, partial
 from itertools import count
 from pathlib import Path
@@ -44,6 +46,7 @@ from peerdisco.spec.job_options import AUTO, is_total
 from peerdisco.spec.sampling import STAGE_NAMES
 from peerdisco.spec.splits import split_inputs
 from peerdisco.spec.stage_inputs import decided, read_later, scanned_by
+from peerdisco.spec.variables import MissingSecret, secrets_from
 from peerdisco.spec.written_output import (
     MANIFEST,
     PATHS,
@@ -54,6 +57,7 @@ from peerdisco.spec.written_output import (
 )
 from peerdisco.worker.loading import PlainLoader
 from peerdisco.worker.local import LocalRunner, live_functions
+from peerdisco.worker.process.environment import temporary_variables
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.bad_records import BadRecordList
 from peerdisco_common.rest.file_names import file_name, readable
@@ -91,7 +95,9 @@ class InlineJob:
         self._outputs: list[list[str]] = []
         self._bad_records = BadRecordList()
         try:
-            self._view = self._run(parse(pack).spec, plan.functions)
+            spec = parse(pack).spec
+            with _variables_of(spec):
+                self._view = self._run(spec, plan.functions)
         except TooManyBadRecords as error:
             raise JobError(name, "\n".join([str(error), *error.__notes__])) from error.__cause__
 
@@ -272,8 +278,20 @@ def run_again(
     runner.repeated = {place for place, one in enumerate(view.stages) if one.repeated}
     if view.ranges and not index:
         runner.use_ranges(view.ranges)
-    outputs = local.run(runner, index, int(number))
+    with _variables_of(pack.spec):
+        outputs = local.run(runner, index, int(number))
     return ResultUrls([one.urls for one in outputs], workspace)
+
+
+@contextmanager
+def _variables_of(spec: JobSpec) -> Iterator[None]:
+    """Give this process a job's `env`, and its secrets from this program's environment."""
+    try:
+        variables = (*spec.options.env, *secrets_from(os.environ, spec.options.secrets))
+    except MissingSecret as error:
+        raise BadJob(str(error)) from None
+    with temporary_variables(variables):
+        yield
 
 
 def _task_of(cluster: Cluster, spec: JobSpec, view: JobView, stage: int, number: int) -> _LocalTask:

@@ -769,6 +769,8 @@ class CoordinatorCore:
             is_scan=draft.task(key).is_scan,
             share=draft.task(key).share,
             contributed=contributed_for(draft, stage),
+            env=draft.spec.options.env,
+            secrets=draft.spec.options.secrets,
             put_version=max((one.put_version for one in draft.stages[:stage]), default=0),
         )
 

@@ -56,7 +56,7 @@ LIBRARIES = ("duckdb", "numpy", "pyarrow")
 OPTIONS = (
     *("name", "peer", "show", "runner", "owner", "partitions", "split_size", "profile"),
     *("cache", "cache_for", "resume", "recompute_from", "resumable_for"),
-    *("packages", "wheels", "required_files", "required_modules", "isolated"),
+    *("packages", "wheels", "required_files", "required_modules", "isolated", "secrets", "env"),
     *("cpus", "gpus", "memory", "labels", "max_cores", "priority", "backups"),
     *("retries", "retry_on", "timeout", "max_bad_records", "max_failed_inputs"),
 )
@@ -180,7 +180,7 @@ class Run:
             query = limited_early(query)
         before = getattr(self._before, "name", self._before)
         spent = spent_by(self.cluster, before) if isinstance(before, str) else {}
-        files = files_sent(self._options.get("required_files"))
+        files = files_sent(self._options.get("required_files"), self._options.get("env"))
         query, self._limits = with_limits(query, self._peer, self.cluster, spent, files, target)
         return query
 

@@ -17,7 +17,7 @@ import signal
 import socket
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
@@ -32,6 +32,8 @@ from peerdisco.worker.process.stacks import ASK, INSIST, LISTENER, send_request
 
 FRAME_BYTES_MAX = 64 * 1024 * 1024
 """A longer frame means that the worker is broken."""
+
+SEND_TIMEOUT_S = 5.0
 
 WORKER = "peerdisco.worker"
 
@@ -94,7 +96,9 @@ class HostProcesses:
     async def prepare(self) -> None:
         await self._running_parent()
 
-    async def start_worker(self, pack: str, path: str, variables: Variables = ()) -> HostProcess:
+    async def start_worker(
+        self, pack: str, path: str, variables: Variables = (), inherited: Variables = ()
+    ) -> HostProcess:
         parent = await self._running_parent()
         fresh = NOT_FORKED or self._fresh.get(pack, {}).get(variables, "")
         frames, theirs = socket.socketpair()
@@ -104,7 +108,8 @@ class HostProcesses:
         stacks, their_stacks = os.pipe()
         descriptors = Descriptors(theirs.detach(), their_output, their_status, their_stacks)
         try:
-            send(parent.control, ProcessRequest(pack, path, fresh, variables), descriptors)
+            request = ProcessRequest(pack, path, fresh, variables, self._environment_of(inherited))
+            _send_whole(parent.control, request, descriptors)
         except BaseException:
             frames.close()
             os.close(output)
@@ -118,6 +123,14 @@ class HostProcesses:
             self._fresh.setdefault(pack, {})[variables] = why
 
         return HostProcess(frames, output, status, stacks, self._oom_kills, on_fresh)
+
+    def _environment_of(self, inherited: Variables) -> dict[bytes, bytes] | None:
+        """Return the environment that the parent would have if it started with these variables."""
+        if not inherited:
+            return None
+        variables = worker_variables(self._environment, dict(inherited))
+        variables |= self._mark() | self._worker_user
+        return {os.fsencode(name): os.fsencode(value) for name, value in variables.items()}
 
     def forget(self, pack: str) -> None:
         self._fresh.pop(pack, None)
@@ -364,18 +377,29 @@ class HostProcess:
                     os.kill(self._pid, signal.SIGKILL)
 
 
-def worker_variables(environment: Path | None = None) -> dict[str, str]:
+def _send_whole(control: socket.socket, request: ProcessRequest, descriptors: Descriptors) -> None:
+    """Send a request. Requests with variables may fill the socket, and must not be cut off."""
+    control.settimeout(SEND_TIMEOUT_S)
+    try:
+        send(control, request, descriptors)
+    finally:
+        control.setblocking(False)
+
+
+def worker_variables(
+    environment: Path | None = None, inherited: Mapping[str, str] = os.environ
+) -> dict[str, str]:
     """The environment variables for a worker: this process's, set to import the same peerdisco.
 
     A virtual `environment` has its own peerdisco, so the node's Python paths are removed.
     """
     packages = str(Path(__file__).parents[3])
-    known = os.environ.get("PYTHONPATH", "")
+    known = inherited.get("PYTHONPATH", "")
     paths = [packages, *(path for path in known.split(os.pathsep) if path and path != packages)]
     variables = {
         **dict.fromkeys(MATHS_THREADS, "1"),
         **allocator_variables(),
-        **os.environ,
+        **inherited,
         "PYTHONPATH": os.pathsep.join(paths),
         # A partition function may call `hash`, which must agree for a string in every worker.
         "PYTHONHASHSEED": "0",
@@ -383,7 +407,9 @@ def worker_variables(environment: Path | None = None) -> dict[str, str]:
     if environment is not None:
         for name in ("PYTHONPATH", "PYTHONHOME", "PYTHONPYCACHEPREFIX"):
             variables.pop(name, None)
-        variables["PATH"] = os.pathsep.join([str(environment / "bin"), *os.get_exec_path()])
+        variables["PATH"] = os.pathsep.join(
+            [str(environment / "bin"), *os.get_exec_path(inherited)]
+        )
         variables["VIRTUAL_ENV"] = str(environment)
     return variables
 

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from peerdisco.spec.resources import Variables
 from peerdisco_common.codec import Message, decode, encode
 
-REQUEST_BYTES_MAX = 1 << 20
+REQUEST_BYTES_MAX = 4 << 20
 OWNER_VARIABLE = "PEERDISCO_TASKS_OF"
 """Marks the processes of tasks, so that the node can end them."""
 _LENGTH = struct.Struct(">I")
@@ -54,12 +54,14 @@ class ProcessRequest(Message, frozen=True, array_like=True):
         pack: Blob id of the job pack.
         path: The pack's file, below the node's data directory.
         fresh: Why the process must be a fresh interpreter; empty when it may be forked.
+        environment: If set, it replaces the environment that processes inherit from the parent.
     """
 
     pack: str
     path: str = ""
     fresh: str = ""
     variables: Variables = ()
+    environment: dict[bytes, bytes] | None = None
 
 
 def send(

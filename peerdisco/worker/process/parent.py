@@ -15,6 +15,7 @@ import sys
 from pathlib import Path
 
 from peerdisco.worker.process.children import Children
+from peerdisco.worker.process.environment import replace_environment, set_variables
 from peerdisco.worker.process.handover import Descriptors, ProcessRequest
 from peerdisco.worker.process.libraries import libraries_of
 from peerdisco.worker.process.rehearsal import rehearse
@@ -54,6 +55,8 @@ class Parent:
         for request, descriptors in self._children.requests():
             if request.pack not in self._started_jobs and request.pack not in self._templates:
                 search_path.refresh()
+            if request.environment and replace_environment(request.environment):
+                self._templates.drop_libraries()
             if descriptors is None:
                 self._started_jobs.pop(request.pack, None)
                 self._templates.end(request.pack)
@@ -74,7 +77,7 @@ class Parent:
     def _start_first(self, request: ProcessRequest, descriptors: Descriptors) -> None:
         if self._children.fork(descriptors.status) is None:
             self._templates.close()
-            os.environ.update(request.variables)
+            set_variables(request.variables)
             run_alone(self._root, descriptors)
         descriptors.close_of_task()
 

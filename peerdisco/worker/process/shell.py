@@ -18,11 +18,12 @@ from dataclasses import dataclass
 from typing import ClassVar, TypedDict
 
 from peerdisco.functions.task import Task
+from peerdisco.spec.masking import Mask
 from peerdisco.worker.process.counter_lines import count_lines
+from peerdisco.worker.process.environment import given_variables
 from peerdisco.worker.process.subprocesses import (
     READ_BYTES,
     environment,
-    given_variables,
     make_runnable,
     start_shell,
 )
@@ -110,8 +111,9 @@ class Shell:
         return Outcome(
             command=command,
             exit_code=SIGNALLED - status if status and status < 0 else status,
-            stdout=bytes(stdout),
-            stderr=bytes(stderr),
+            # What a successful command has printed is its result, which must stay as it is.
+            stdout=bytes(stdout) if status == 0 else Mask.current.apply(bytes(stdout)),
+            stderr=Mask.current.apply(bytes(stderr)),
             error=error,
             node=Task.host,
             seconds=round(time.monotonic() - began, 3),

@@ -24,6 +24,7 @@ from peerdisco.functions.task import Task
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.loading import BadFunctions
 from peerdisco.worker.process.counter_lines import CounterLines
+from peerdisco.worker.process.environment import given_variables
 from peerdisco.worker.process.handover import OWNER_VARIABLE
 
 READ_BYTES = 1 << 16
@@ -35,9 +36,6 @@ FIRST_LINE_BYTES_MAX = 256
 """Linux reads no more of a `#!` line."""
 INHERITED = ("PATH", "TZ", "LD_LIBRARY_PATH", OWNER_VARIABLE)
 """The only variables that programs inherit. The node finds and ends them by OWNER_VARIABLE."""
-
-given_variables: dict[str, str] = {}
-"""The variables for the `cpus` and `gpus` of this process's tasks; programs get them too."""
 
 _HERE = re.compile(r"(?<![\w./])\./[\w./+@-]+")
 

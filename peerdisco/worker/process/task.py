@@ -35,6 +35,7 @@ from peerdisco.functions.task import ANY
 from peerdisco.program.per_process import Objects
 from peerdisco.security.private_dirs import make_private
 from peerdisco.spec.call_limits import CallGrant, CallRequest, CallResponse
+from peerdisco.spec.masking import Mask
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.timing import Phase
 from peerdisco.worker import call_warnings
@@ -58,11 +59,12 @@ from peerdisco.worker.messages import (
 )
 from peerdisco.worker.process.allocators import slack_bytes
 from peerdisco.worker.process.children import adopt_orphans
+from peerdisco.worker.process.environment import given_variables
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco.worker.process.program import is_in_environment
 from peerdisco.worker.process.settings import process_settings
 from peerdisco.worker.process.stacks import serve_stacks
-from peerdisco.worker.process.subprocesses import given_variables, pipe
+from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.process.usage import time_imports, usage
 from peerdisco.worker.process.waits import WAITS
 from peerdisco.worker.service import Service
@@ -217,6 +219,7 @@ class _TaskProcess:
             request = decode_request(frame)
             self._enter_directory(request)
             given_variables.update(request.variables)
+            Mask.current = Mask(given_variables[name] for name, _ in request.assignment.secrets)
             _limit_memory(request.assignment.memory_bytes)
             settings = process_settings() if self._service.persistent is None else None
             WAITS.begin_task(lambda jobs: self._send(Waiting(jobs)))

@@ -23,6 +23,7 @@ from typing import NoReturn
 from peerdisco.program.bytecode import codes, import_statements
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.process.children import Children
+from peerdisco.worker.process.environment import set_variables
 from peerdisco.worker.process.handover import Descriptors, ProcessRequest, receive, report_status
 from peerdisco.worker.process.program import ProgramCache
 from peerdisco.worker.process.task import redirect_output, run_tasks
@@ -49,7 +50,7 @@ def run_template(root: Path, control: socket.socket, request: ProcessRequest) ->
     first = receive(control)
     if first is None or first[1] is None:
         os._exit(0)
-    os.environ.update(request.variables)
+    set_variables(request.variables)
     functions = ProgramCache(root)
     # What the imports print belongs to the task that comes first.
     redirect_output(os.dup(first[1].output))

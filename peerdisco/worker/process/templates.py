@@ -2,7 +2,7 @@
 
 A *library template* has loaded libraries such as pandas, and nothing of a job. It forks the
 templates of all jobs that name the same libraries. They inherit the parent's environment, so tasks
-with variables for `cpus` or `gpus` get a template for each set of values, which loads the libraries
+with variables of their own get a template for each set of values, which loads the libraries
 itself. Next: `libraries.py`, and `template.py` for the template of a job.
 """
 
@@ -101,6 +101,11 @@ class Templates:
         for variables in list(self._of_jobs.get(pack, ())):
             self._end(pack, variables)
         self._of_jobs.pop(pack, None)
+
+    def drop_libraries(self) -> None:
+        """Give no further job one of the present library templates, whose environment is old."""
+        while self._kept:
+            self._release(self._kept.popitem()[1])
 
     def _end(self, pack: str, variables: Variables) -> None:
         template = self._of_jobs[pack].pop(variables)

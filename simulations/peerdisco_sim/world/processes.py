@@ -123,8 +123,10 @@ class SimProcesses:
     async def close(self) -> None:
         """Nothing to do: the pool has already stopped the workers."""
 
-    async def start_worker(self, pack: str, path: str, variables: Variables = ()) -> SimProcess:
-        del pack, path, variables
+    async def start_worker(
+        self, pack: str, path: str, variables: Variables = (), inherited: Variables = ()
+    ) -> SimProcess:
+        del pack, path, variables, inherited
         await asyncio.sleep(self._jittered(self.costs.start_s))
         self._next_pid += 1
         process = SimProcess(self, self._next_pid, SimFiles(self._disk), self._service)

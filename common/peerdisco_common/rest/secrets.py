@@ -1,0 +1,26 @@
+"""The REST messages about secrets. No response contains a value."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class NewSecret(msgspec.Struct, frozen=True, kw_only=True):
+    """The body of a request that sets a secret."""
+
+    value: str
+
+
+class SecretView(msgspec.Struct, frozen=True, kw_only=True):
+    """A secret without its value. It is not `readable` if the cluster secret was replaced since."""
+
+    name: str
+    changed_at: float
+    changed_by: str
+    readable: bool
+
+
+class SecretPage(msgspec.Struct, frozen=True, kw_only=True):
+    """All secrets of a cluster, sorted by name."""
+
+    secrets: tuple[SecretView, ...]

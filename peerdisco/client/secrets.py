@@ -1,0 +1,42 @@
+"""The secrets of a cluster, as `Cluster.secrets`: set, list and remove them."""
+
+from __future__ import annotations
+
+from urllib.parse import quote
+
+from peerdisco.client.earlier_nodes import newer_route
+from peerdisco.client.errors import BadInput
+from peerdisco.client.names import owner
+from peerdisco.client.transport.session import Session
+from peerdisco.spec.variables import SECRET_NAME, SECRET_NAME_RULE
+from peerdisco_common.rest.messages import USER_HEADER
+from peerdisco_common.rest.secrets import NewSecret, SecretPage, SecretView
+
+PATH = "/api/v1/secrets"
+
+
+class Secrets:
+    """Values such as API keys, which jobs receive by `secrets=`. They cannot be read back."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def set(self, name: str, value: str) -> None:
+        """Store a secret, or replace its value."""
+        self._change("PUT", name, NewSecret(value=value))
+
+    def remove(self, name: str) -> None:
+        """Remove a secret. Raises NotFound."""
+        self._change("DELETE", name, None)
+
+    def list(self) -> tuple[SecretView, ...]:
+        """Return the names of the secrets, and who has set them when."""
+        with newer_route("secrets"):
+            return self._session.call("GET", PATH, SecretPage).secrets
+
+    def _change(self, method: str, name: str, body: NewSecret | None) -> None:
+        if not SECRET_NAME.fullmatch(name):  # NAME=VALUE must not end up in a URL
+            raise BadInput(SECRET_NAME_RULE)
+        headers = {USER_HEADER: quote(owner())}
+        with newer_route("secrets"):
+            self._session.command(method, f"{PATH}/{name}", value=body, headers=headers)

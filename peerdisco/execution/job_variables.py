@@ -1,0 +1,85 @@
+"""`JobVariables`: the environment variables with which this node starts a job's processes."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+
+from peerdisco.messages import JobSpec
+from peerdisco.spec.masking import Mask
+from peerdisco.spec.resources import Variables
+from peerdisco.spec.variables import secrets_from
+from peerdisco_common.bounded import BoundedDict
+
+PROGRAM_ENVIRONMENTS_MAX = 100_000
+"""For how many jobs an embedded node remembers its program's environment. Equal ones are shared."""
+
+
+@dataclass(frozen=True, repr=False)
+class ProcessVariables:
+    """What the processes of one job receive.
+
+    Attributes:
+        own: The job's `env`, and the values of its secrets.
+        inherited: On an embedded node, the environment that replaces the node's own.
+    """
+
+    own: Variables = ()
+    inherited: Variables = ()
+    mask: Mask = field(default_factory=Mask)
+
+
+NO_VARIABLES = ProcessVariables()
+
+
+async def _no_secrets(secrets: Variables) -> Variables:
+    return secrets_from({}, secrets)
+
+
+class JobVariables:
+    """Finds the variables of jobs. Its methods raise MissingSecret and StorageError.
+
+    Args:
+        look_up: Returns the values of the cluster's secrets.
+        program_environment: On an embedded node, returns the current environment of its program.
+            Jobs inherit it and take their secrets from it. It is kept only in memory.
+    """
+
+    def __init__(
+        self,
+        look_up: Callable[[Variables], Awaitable[Variables]] = _no_secrets,
+        program_environment: Callable[[], Mapping[str, str]] | None = None,
+    ) -> None:
+        self._look_up = look_up
+        self._program_environment = program_environment
+        self._at_submission: BoundedDict[str, Variables] = BoundedDict(PROGRAM_ENVIRONMENTS_MAX)
+        self._latest: Variables = ()
+        self._of_jobs: dict[str, ProcessVariables] = {}
+
+    async def admit(self, spec: JobSpec) -> None:
+        """Check that the secrets of a new job exist, and record its program's environment."""
+        await self.find(spec.name, spec.options.env, spec.options.secrets)
+
+    async def of_running_job(
+        self, job: str, env: Variables, secrets: Variables
+    ) -> ProcessVariables:
+        """Like `find`, but the same until `forget`, so that the mask fits all its processes."""
+        if job not in self._of_jobs:
+            self._of_jobs.setdefault(job, await self.find(job, env, secrets))
+        return self._of_jobs[job]
+
+    def forget(self, job: str) -> None:
+        self._of_jobs.pop(job, None)
+
+    async def find(self, job: str, env: Variables, secrets: Variables) -> ProcessVariables:
+        inherited: Variables = ()
+        values: Variables = ()
+        if self._program_environment is not None:
+            current = tuple(self._program_environment().items())
+            if current != self._latest:
+                self._latest = current
+            inherited = self._at_submission.setdefault(job, self._latest)
+            values = secrets_from(dict(inherited), secrets)
+        elif secrets:
+            values = await self._look_up(secrets)
+        return ProcessVariables((*env, *values), inherited, Mask(value for _, value in values))

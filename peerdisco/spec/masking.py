@@ -1,0 +1,96 @@
+"""`Mask`: hides the values of a job's secrets in what its tasks print and raise. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from itertools import takewhile
+from typing import Any, ClassVar, TypeVar, cast
+from urllib.parse import quote, unquote
+
+import msgspec
+
+T = TypeVar("T")
+
+MASKED_BYTES_MIN = 4
+"""A shorter value would be found in too much other text."""
+FRAGMENT_BYTES_MIN = 12
+"""Messages are cut, so the beginning or the end of a value is masked too, from this length."""
+
+_PASSWORD = re.compile(r"://[^/:@]*:([^@]+)@")
+
+
+class Mask:
+    """Replaces each byte of a secret by `*`. The length stays, so a pickle remains valid.
+
+    Attributes:
+        current: The mask of the job that this worker process runs.
+    """
+
+    current: ClassVar[Mask]
+
+    def __init__(self, values: Iterable[str] = ()) -> None:
+        forms = (form.encode() for value in values for form in _forms(value))
+        self._forms = [form for form in dict.fromkeys(forms) if len(form) >= MASKED_BYTES_MIN]
+
+    def __bool__(self) -> bool:
+        return bool(self._forms)
+
+    def apply(self, value: T) -> T:
+        """Mask a string or bytes, or all of these within tuples and messages."""
+        return cast("T", self._apply(value)) if self else value
+
+    def apply_to_fields(self, message: T, *names: str) -> T:
+        """Mask only those of the named fields that a message has."""
+        if not self:
+            return message
+        present = (name for name in names if hasattr(message, name))
+        fields = {name: self._apply(getattr(message, name)) for name in present}
+        return cast("T", msgspec.structs.replace(cast("Any", message), **fields))
+
+    def _apply(self, value: Any) -> Any:
+        if type(value) is bytes:
+            return self._mask_bytes(value)
+        if type(value) is str:
+            return self._mask_bytes(value.encode(errors="backslashreplace")).decode(
+                errors="replace"
+            )
+        if type(value) is tuple:
+            return tuple(map(self._apply, value))
+        if isinstance(value, msgspec.Struct):
+            return self.apply_to_fields(value, *value.__struct_fields__)
+        return value
+
+    def _mask_bytes(self, data: bytes) -> bytes:
+        masked = bytearray(data)
+        backwards = data[::-1]
+        for form in self._forms:
+            for start, length in _beginnings(form, data):
+                masked[start : start + length] = b"*" * length
+            for distance, length in _beginnings(form[::-1], backwards):
+                end = len(data) - distance
+                masked[end - length : end] = b"*" * length
+        return bytes(masked)
+
+
+def _forms(value: str) -> Iterator[str]:
+    """Yield the ways in which programs commonly print a value, or its sensitive parts."""
+    yield from (value.strip(), repr(value)[1:-1], json.dumps(value)[1:-1], quote(value, safe=""))
+    lines = (line.strip() for line in value.splitlines())
+    yield from (line for line in lines if len(line) >= FRAGMENT_BYTES_MIN)
+    for password in _PASSWORD.findall(value):
+        yield from (password, unquote(password))
+
+
+def _beginnings(form: bytes, data: bytes) -> Iterator[tuple[int, int]]:
+    """Yield the position and the length of each place where the data begins like the form."""
+    start = 0
+    while (start := data.find(form[:FRAGMENT_BYTES_MIN], start)) >= 0:
+        pairs = zip(form, data[start : start + len(form)], strict=False)
+        length = sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], pairs))
+        yield start, length
+        start += length
+
+
+Mask.current = Mask()
