@@ -1,4 +1,4 @@
-"""Secrets and `env` reach the tasks of every kind of job, and a secret's value goes nowhere else."""
+"""Secrets and `env` reach the tasks of every kind of job, and secrets go nowhere else."""
 
 import os
 import subprocess
@@ -62,7 +62,9 @@ def test_env_counts_for_cache_and_remember_and_the_value_of_a_secret_does_not(cl
         return list(job.result())
 
     def remembered(**options):
-        return next(library.map(settings, [1], peer=cluster, remember="secrets:answers", **options))
+        return next(
+            iter(library.map(settings, [1], peer=cluster, remember="secrets:answers", **options))
+        )
 
     for value in ("12345", "a longer value"):
         cluster.secrets.set("ada-key", value)
@@ -91,7 +93,7 @@ def test_a_value_is_in_no_file_backup_or_response(nodes, connect_to, peerdisco, 
         assert (ValueError, {"Authorization": "*" * 35}) == (type(error), error.args[1])
     command = ("map", "--secrets", "API_KEY", "env; env >&2; exit {}", ":::", "1")
     seen.append(repr(peerdisco(*command, peer=node.http, code=1)))
-    ends = ("", "/events", "/errors", "/details", "/pack", "/results/download?format=csv")
+    ends = ("", "/events", "/errors", "/description", "/pack", "/results/download?format=csv")
     paths = ["secrets", *(f"jobs/{job.name}{end}" for job in cluster.jobs().jobs for end in ends)]
     seen += [str(fetch(f"http://{node.http}/api/v1/{path}")) for path in paths]
     assert any(f"sending {'*' * 35}" in text for text in seen)
@@ -132,7 +134,7 @@ maps = []
 for model in ("first", "second", None):
     os.environ.update(MODEL=model) if model else os.environ.pop("MODEL")
     maps.append(peerdisco.map(lambda _: os.environ.get("MODEL"), [1]))
-assert [next(one) for one in maps] == ["first", "second", None]
+assert [list(one)[0] for one in maps] == ["first", "second", None]
 subprocess.run(["grep", "-rls", os.environ["OPENAI_API_KEY"], tempfile.gettempdir()])
 """
 
