@@ -105,6 +105,7 @@ async def test_what_a_tag_names_stays_however_it_names_it(cluster):
     await tags.append("replicas", [["http://elsewhere/", f"blob:{kept[1]}"]])
     await tags.append("brief", [[f"blob:{lost}"], [f"blob:{kept[2]}"]])
     await tags.replace("brief", [[f"blob:{kept[2]}"]])
+    await tags.drop_versions("brief")
     await tags.append("many", [[f"blob:{blob}"] for blob in many])
     segments = [i.blob for i in (await tags._head("many", stale_ok=False))[1].items]
     await until_gone(cluster, lost)

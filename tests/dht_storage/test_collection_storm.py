@@ -33,6 +33,7 @@ STORMY = replace(
     repair_interval_s=15.0,
     lease_s=12.0,
     trash_s=2.0,
+    quarantine_s=0.0,  # replaced blobs become garbage at once
     collection_interval_s=1e9,
     mark_timeout_s=2.0,
 )
@@ -286,7 +287,7 @@ def forgets_what_appends_named(patch):
 FOUND_BY = {
     names_without_pinning: 0,
     says_yes_without_renewing_the_lease: 1,
-    removes_at_once_although_a_partition_is_missing: 64,
+    removes_at_once_although_a_partition_is_missing: 8,
     takes_the_word_of_one_home: 1,
     ignores_leases_and_touches: 1,
     leaves_the_named_in_the_trash: 0,

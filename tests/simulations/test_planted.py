@@ -7,7 +7,7 @@ import sys
 
 from click.testing import CliRunner
 
-from peerdisco_sim.campaign.execute import check
+from peerdisco_sim.campaign.execute import check, execute
 from peerdisco_sim.planted import BUGS, CANARY
 from peerdisco_sim.planted.command import canary, planted
 from peerdisco_sim.planted.search import SEEDS_MAX
@@ -66,6 +66,12 @@ def test_only_expected_rules_count_as_found():
     assert bug.is_found_by(["N1 logged an error", "F1 not assigned"])
     assert not bug.is_found_by(["N1 logged an error"])
     assert not bug.is_found_by([])
+
+
+def test_a_downgrade_frees_no_kept_version_but_still_collects_garbage():
+    outcome = execute(BUGS["earlier-collector"].schedule(3))
+    assert not outcome.failures
+    assert outcome.marks["blob.removed"]
 
 
 def test_the_canary_dies(monkeypatch):

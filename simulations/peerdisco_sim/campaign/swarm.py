@@ -259,10 +259,8 @@ def _permanent(
     work = _work(stream(seed, "swarm", "work"), names)
     if any(spec.kind == "turnover" for spec in work):
         # Workloads other than `versions` expect that untagged blobs are kept for a day.
-        knobs, work = (
-            {**knobs, **SHORT_LEASES},
-            (WorkloadSpec("turnover"), *_versions(seed, workloads)),
-        )
+        knobs = {**knobs, **SHORT_LEASES}
+        work = (WorkloadSpec("turnover"), *_versions(seed, workloads))
     if any(spec.kind == "upgrade" for spec in work):
         knobs["coordination.wire"] = 1
     for kind, share in (("scatter", SCATTER_SHARE), ("total_order", TOTAL_ORDER_SHARE)):

@@ -9,10 +9,9 @@ from msgspec.structs import replace
 
 from peerdisco.coordination.limits.gate import Gate
 from peerdisco.messages import WIRE
-from peerdisco.spec.call_limits import CallCounts, CallGrant, CallLimits, CallRequest
-from peerdisco.worker.calls import dispatcher
-from peerdisco.worker.calls.call import Call
-from peerdisco.worker.calls.dispatcher import Dispatcher
+from peerdisco.spec.call_limits import CallCounts, CallGrant, CallLimits, CallRequest, Result
+from peerdisco.worker.calls import core
+from peerdisco.worker.calls.core import DispatcherCore, State
 from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put
 from peerdisco_sim.run.schedule import Fault, Schedule
 
@@ -62,11 +61,10 @@ def spent_calls_forgotten() -> None:
 @bug("J19", schedule=_dying_coordinators)
 def results_stored_at_the_end() -> None:
     """A task sends its results to be remembered only when it has made all its calls."""
-    original = Dispatcher._request
+    original = DispatcherCore._results_to_store
 
-    def request(self: Dispatcher, asked: list[Call], now: float) -> CallRequest:
-        made = original(self, asked, now)
-        return made if self._has_ended() else replace(made, results=())
+    def results_to_store(self: DispatcherCore, now: float) -> tuple[Result, ...]:
+        return original(self, now) if self.state is State.STORING else ()
 
-    put(Dispatcher, "_request", request)
-    put(dispatcher, "UNSTORED_S_MAX", math.inf)
+    put(DispatcherCore, "_results_to_store", results_to_store)
+    put(core, "UNSTORED_S_MAX", math.inf)

@@ -26,7 +26,9 @@ class EarlierReleases:
     def __init__(self) -> None:
         self._is_unversioned: dict[str, bool] = {}
 
-    def observe(self, _name: str, node: Node) -> None:
+    def observe(self, _name: str, node: object) -> None:
+        if not isinstance(node, Node):  # the Raft scenario has nodes without storage
+            return
         is_unversioned = not supports(node._wire, Feature.TAG_VERSIONS)
         self._is_unversioned[node.identity.node_id] = is_unversioned
         if is_unversioned:

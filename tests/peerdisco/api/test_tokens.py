@@ -40,7 +40,7 @@ READABLE = re.compile(
     | (/api/v1)?/jobs/\{name\}/stages/\{stage\}/tasks/\{task\}/stack
     | /api/v1/jobs/\{name\}/(errors|bad-records|description) | /(job|config)\.html
     | /jobs/\{name\}/(results|errors|events|inputs)
-    | /storage
+    | /storage | /data/\{name\}/history | /api/v1/tags/\{name\}/versions/\{version\}
     | /events | /nodes/\{name\} | /api/v1/nodes/\{name\}(/history)?
     | /api/v1/cluster/(history|events|agreement)
     | /api/v1/raft(/\{name\})? | /api/v1/blobs/\{id\}
