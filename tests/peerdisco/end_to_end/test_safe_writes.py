@@ -253,3 +253,46 @@ def test_rows_of_an_earlier_version_can_be_written_back(tag):
         tag.rewrite(tag.read(version=version))
     tag.read(version=version).filter("day = 1").write(tag.target, replace_where="day = 1")
     assert [(1, 1, 10), (3, 3, 30)] == tag.rows()
+
+
+@pytest.mark.parametrize("group", ["a b", dt.datetime(2026, 1, 1, 5, tzinfo=dt.UTC)], ids=str)
+def test_a_large_upsert_of_a_table_into_itself_doubles_nothing(cluster, group):
+    target, count = new_tag(), 100_000
+    ids = pa.array(range(count)).cast(pa.decimal128(38, 10))
+    table = pa.table({"id": ids, "g": [group] * count, "n": [1] * count})
+    from_items(table, peer=cluster).write(target, partition_by="g")
+    doubled = read(target, peer=cluster).filter("id >= 400").with_columns(n="n * 2")
+    doubled.write(target, mode="upsert", key=["g", "id"])
+    totals = read(target, peer=cluster).group_by().agg(rows="count(*)", total="sum(n)")
+    assert [(count, 2 * count - 400)] == list(totals.collect().rows())
+
+
+def test_upserts_evolve_an_empty_table_and_nested_fields_in_any_order(cluster):
+    target = new_tag()
+    from_items([], schema={"id": "uinteger"}, peer=cluster).write(target, **INLINE)
+    first = [{"id": n, "items": [{"b": "x", "tags": []}]} for n in (1, 2)]
+    second = [{"items": [{"a": 0.5, "tags": ["t"], "b": "y"}], "id": 2}]
+    for rows in (first, second):
+        from_items(rows, peer=cluster).write(target, evolve_schema=True, **UPSERT, **INLINE)
+    expected = [{"id": 1, "items": [{"b": "x", "tags": [], "a": None}]}, *second]
+    assert expected == list(read(target, peer=cluster).sort("id").collect(**INLINE))
+
+
+@pytest.mark.parametrize(
+    ("condition", "left"),
+    [("x = null", [0, 1, 2]), ("x is null", [0, 2]), ("x = 'nan'", [0, 1]), ("x > 5", [0, 1])],
+)
+def test_a_delete_treats_null_and_nan_as_sql_does(cluster, condition, left):
+    target, table = new_tag(), pa.table({"id": [0, 1, 2], "x": [1.0, None, float("nan")]})
+    from_items(table, tasks=1, peer=cluster).write(target, **INLINE)
+    from_items([], peer=cluster).write(target, replace_where=condition, **INLINE)
+    assert left == sorted(row["id"] for row in read(target, peer=cluster).collect(**INLINE))
+
+
+def test_a_daily_load_may_begin_with_days_without_rows(cluster, tmp_path):
+    target, file = new_tag(), tmp_path / "day.jsonl"
+    for day, text in enumerate(["", "", '{"id": 1}', ""]):
+        file.write_text(text)
+        rows = read(file, peer=cluster).with_columns(day=day)
+        rows.write(target, replace_where=f"day = {day}", **BY_DAY, **INLINE)
+    assert [{"id": 1, "day": 2}] == list(read(target, peer=cluster).collect(**INLINE))
