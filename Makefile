@@ -26,6 +26,7 @@ DATA_STAMP = $(VENV)/.data-libraries
 AXE_STAMP = $(VENV)/.axe
 MINIO_STAMP = $(VENV)/.minio
 AZURITE_STAMP = $(VENV)/.azurite
+CLIENTS_STAMP = $(VENV)/.api-clients
 FUZZ_STAMP = $(VENV)/.fuzzer
 SEED ?= 17
 # These seeds have been seen clean, on CPython 3.11; a change of the code makes other plays of them.
@@ -50,7 +51,7 @@ demo: $(STAMP)
 test: $(DATA_STAMP)
 	$(PYTEST) -m "not slow" $(ARGS)
 
-test-all: $(DATA_STAMP) $(AXE_STAMP) $(MINIO_STAMP) $(AZURITE_STAMP)
+test-all: $(DATA_STAMP) $(AXE_STAMP) $(MINIO_STAMP) $(AZURITE_STAMP) $(CLIENTS_STAMP)
 	$(PYTEST) $(ARGS)
 	$(if $(ARGS),,@$(MAKE) --no-print-directory storms)
 
@@ -131,6 +132,11 @@ $(MINIO_STAMP): requirements.lock | $(STAMP)
 $(AZURITE_STAMP): requirements.lock | $(STAMP)
 	@npm install --silent --ignore-scripts --no-save --prefix $(VENV)/azurite azurite@3.35.0 && touch $@ || \
 	  echo "Azurite cannot be installed (it needs npm), so Azure is not tested." >&2
+
+$(CLIENTS_STAMP): tests/api_clients.txt requirements.lock | $(STAMP)
+	@rm -rf $(VENV)/api-clients
+	@PIP_TARGET=$(VENV)/api-clients $(INSTALL_OPTIONAL) || \
+	  echo "The clients of $< cannot be installed, so their errors are not tested." >&2
 
 $(FUZZ_STAMP): tests/fuzz/requirements.txt requirements.lock | $(STAMP)
 	@$(INSTALL_OPTIONAL) || echo "atheris cannot be installed, so inputs are mutated blindly." >&2

@@ -141,11 +141,17 @@ def rate(per_s: float) -> str:
 
 def call_facts(calls: CallsView, job: JobSummary) -> dict[str, str]:
     """What is shown of a function's calls with limits, by the words that follow each figure."""
-    facts = {"made": many(calls.made), "remembered": many(calls.remembered)}
+    facts = {"made": many(calls.made), "remembered": many(calls.remembered - calls.equal)}
+    if calls.equal:
+        facts["equal to another item"] = many(calls.equal)
     facts |= {"failed": many(calls.failed)}
     facts |= {"refused by the server": many(calls.refused)} if calls.refused else {}
     if job.state.is_final:
         return facts
+    if calls.refused and calls.answered:
+        facts["answered"] = many(calls.answered)
+    if calls.paused_s:
+        facts["until the pause ends"] = span(calls.paused_s)
     facts["in flight"] = many(calls.in_flight)
     facts["now, slowed by the server" if calls.slowed_to else "now"] = rate(calls.rate)
     return facts if calls.left_s is None else facts | {"left": span(calls.left_s)}

@@ -64,6 +64,8 @@ def show_insight(view: JobView, timeline: JobTimeline, output: Printer) -> None:
     for calls in view.calls:
         line = f"calls of {calls.function} ({call_limits(calls)}): {call_tally(calls, view)}"
         output.value(None, escape_line(line))
+        if calls.server_message:
+            output.value(None, f"  last refusal: {escape_line(calls.server_message)}")
     for name, count in view.counters.items():
         output.value(None, f"counter {name}: {count:{',' if output.fancy else ''}}")
     for line in filter(None, _sentences(view, timeline)):

@@ -287,7 +287,8 @@ class Dataset:
         `schema` gives the types of all its columns, which are otherwise learnt as it runs.
         `resources` are `cpus`, `gpus`, `memory` and `labels`, as of a `Stage`. The function may be
         an `async def`; `concurrency`, `rate`, `remember`, `max_calls` and `accept_remembered` are
-        as for `peerdisco.map`.
+        as for `peerdisco.map`. With `batch_size=N`, the function receives a list of up to N rows,
+        and returns a list of the same length.
         """
         return self._calling(RowFunction("map", function), self._node, schema, resources)
 
@@ -545,8 +546,16 @@ class Dataset:
                 f"{step.method} takes a function of one argument; got {step.function!r:.100}"
             )
         is_by_row = isinstance(step, RowFunction)
-        for name in resources.keys() - {*RESOURCES, *(CALL_OPTIONS if is_by_row else ())}:
-            raise TypeError(f"{step.method} has no argument {name!r}")
+        known = {*RESOURCES, *(CALL_OPTIONS if is_by_row else ())}
+        if step.method == "map":
+            known.add("batch_size")
+        for name in sorted(resources.keys() - known):
+            hint = ""
+            if name in (*CALL_OPTIONS, "batch_size"):
+                hint = ": for batches with limits, use map(function, batch_size=N, ...)"
+            elif name == "max_failures":
+                hint = ": a query ends at the first failed row, unless it has max_bad_records"
+            raise TypeError(f"{step.method} has no argument {name!r}{hint}")
         if is_by_row and step.method != "flat_map" and isasyncgenfunction(defined(step.function)):
             raise BadJob(f"the function of {step.method} cannot yield rows: use flat_map")
         limits = limits_of(step.function, resources) if is_by_row else None

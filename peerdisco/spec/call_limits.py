@@ -42,6 +42,8 @@ class CallLimits(Message, frozen=True, array_like=True):
         code: A hash of the function, which the results in that tag must share.
         accepts_old: Whether results of other code will do.
         rows: About how many rows a dataset's function gets, for display; 0 if that is unknown.
+        batch_size: The most items in one call; with 0 the function takes an item, not a list.
+        max_failures: No call begins once this many items have failed.
     """
 
     step: int = 0
@@ -54,6 +56,8 @@ class CallLimits(Message, frozen=True, array_like=True):
     code: str = ""
     accepts_old: bool = False
     rows: int = 0
+    batch_size: int = 0
+    max_failures: int = 0
 
 
 class Tally(Message, frozen=True, array_like=True):
@@ -61,10 +65,11 @@ class Tally(Message, frozen=True, array_like=True):
 
     Attributes:
         made: Calls that have begun, retries included.
-        returned: Those that have given a value.
+        returned: Items whose call has returned a value.
         remembered: Items that got their value without a call of their own.
         failed: Items that have ended with an exception.
         refused: Items for which a server has said, at least once, that it gets too many calls.
+        equal: Those of `remembered` that are known to repeat another item of this job.
     """
 
     made: int = 0
@@ -72,6 +77,7 @@ class Tally(Message, frozen=True, array_like=True):
     remembered: int = 0
     failed: int = 0
     refused: int = 0
+    equal: int = 0
 
     @property
     def finished(self) -> int:
@@ -90,6 +96,8 @@ class CallCounts(Message, frozen=True, array_like=True):
         spent: No more calls than this were granted; kept only with `max_calls`.
         rate, finishing: Calls that began, and items that ended, in each of the last seconds.
         slowed_to: The rate to which refusals have lowered the job's; else 0.
+        server_message: The status and the words of a recent refusal.
+        paused_s: How much longer a server has paused all calls.
     """
 
     step: int
@@ -99,6 +107,8 @@ class CallCounts(Message, frozen=True, array_like=True):
     rate: float = 0.0
     finishing: float = 0.0
     slowed_to: float = 0.0
+    server_message: str = ""
+    paused_s: float = 0.0
 
 
 class Result(Message, frozen=True, array_like=True, gc=False):
@@ -123,6 +133,10 @@ class CallRequest(Message, frozen=True, array_like=True, tag="calls"):
         is_draining: Whether it only waits for calls in flight, so that its slot is of no use to it.
         is_stuck: Whether it can do nothing without further calls, which `max_calls` forbids.
         is_last: Whether it has ended.
+        host_pauses: Like `pause_s`, for the hosts that items name.
+        server_message: The status and the words of a recent refusal.
+        warning: Why the user should see that message at once.
+        success_age_s, working_hosts, suspects: See `worker/calls/suspects.py`.
     """
 
     step: int
@@ -140,6 +154,12 @@ class CallRequest(Message, frozen=True, array_like=True, tag="calls"):
     is_draining: bool = False
     is_stuck: bool = False
     is_last: bool = False
+    host_pauses: tuple[tuple[str, float], ...] = ()
+    server_message: str = ""
+    warning: str = ""
+    success_age_s: float | None = None
+    working_hosts: tuple[str, ...] = ()
+    suspects: tuple[tuple[int, str], ...] = ()
 
 
 class Claim(enum.IntEnum):
@@ -157,12 +177,18 @@ class CallGrant(Message, frozen=True, array_like=True):
         share: How many calls the task may have in flight.
         permits: How many further calls it may begin: from `first_s` on, one every `interval_s`.
         is_paused: Whether the permits that it has are void.
-        is_spent: Whether `max_calls` is used up.
+        is_spent: Whether `max_calls` or `max_failures` is reached.
         is_lost: Whether the job has given the attempt up.
         claims: A `Claim` for each of the request's `keys`.
         values: One for each that is KNOWN.
         store_in_s: When all tasks send their next results, which then share a write.
         age_s: How long the coordinator has had the request.
+        host_pauses: How much longer each host has asked any task for a pause.
+        success_age_s: How long ago the job's most recent successful call began.
+        suspects: How many items or hosts have failed since then, perhaps in an outage.
+        has_values: Whether any item of the job has a value.
+        repeated: The positions of the KNOWN keys whose results this job has stored itself.
+        is_busy: Whether any task has calls in flight or ready to begin.
     """
 
     share: int = 0
@@ -176,6 +202,12 @@ class CallGrant(Message, frozen=True, array_like=True):
     values: tuple[bytes, ...] = ()
     store_in_s: float = 0.0
     age_s: float = 0.0
+    host_pauses: tuple[tuple[str, float], ...] = ()
+    success_age_s: float | None = None
+    suspects: int = 0
+    has_values: bool = False
+    is_busy: bool = False
+    repeated: tuple[int, ...] = ()
 
 
 class CallResponse(Message, frozen=True, array_like=True):

@@ -14,6 +14,9 @@ from peerdisco.spec.option_checks import boolean
 from peerdisco_common.urls import TAG
 
 CALL_OPTIONS = ("concurrency", "rate", "remember", "max_calls", "accept_remembered")
+MAP_OPTIONS = ("batch_size", "max_failures")
+"""Further options of `peerdisco.map`, which not every kind of function takes."""
+BATCH_SIZE_MAX = 100_000
 CONCURRENCY = 100
 """That of an `async def`, unless the job says otherwise."""
 CONCURRENCY_MAX = 100_000
@@ -31,7 +34,12 @@ _NAME = re.compile(r"[A-Za-z0-9_\-@:]{1,255}")
 def checked_limits(given: Mapping[str, Any]) -> dict[str, Any]:
     """Those of the options that are set, as fields of `CallLimits`. Raises BadOption."""
     fields: dict[str, Any] = {}
-    for name, most in (("concurrency", CONCURRENCY_MAX), ("max_calls", amounts.COUNT_MAX >> 1)):
+    for name, most in (
+        ("concurrency", CONCURRENCY_MAX),
+        ("max_calls", amounts.COUNT_MAX >> 1),
+        ("batch_size", BATCH_SIZE_MAX),
+        ("max_failures", amounts.COUNT_MAX >> 1),
+    ):
         if (value := given.get(name)) is not None:
             fields[name] = int(amounts.integer(name, value, 1, most))
     if (rate := given.get("rate")) is not None:

@@ -73,6 +73,9 @@ def wire_of_plan(stages: Sequence[StageSpec]) -> int:
         Feature.CONTRIBUTIONS: any(one.decisions for one in stages),
         Feature.SHARES: any(one.tasks_min or one.divides for one in stages),
         Feature.CALL_LIMITS: any(one.calls for one in stages),
+        Feature.CALL_BATCHES: any(
+            limits.batch_size or limits.max_failures for stage in stages for limits in stage.calls
+        ),
     }
     return max((feature.since for feature, is_used in used.items() if is_used), default=1)
 

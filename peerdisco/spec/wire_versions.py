@@ -71,6 +71,7 @@ class Feature(enum.Enum):
     TAG_VERSIONS = 6, "Tags keep their earlier versions, which can be read and restored."
     SAFE_WRITES = 6, "A write names the parts that it has read, and may evolve the table's schema."
     VARIABLES = 6, "Tasks receive the job's `env` and `secrets` as environment variables."
+    CALL_BATCHES = 6, "Calls with limits may have a `batch_size` and `max_failures`."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

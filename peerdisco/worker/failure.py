@@ -16,7 +16,6 @@ import cloudpickle
 
 import peerdisco_common
 from peerdisco.dataflow.errors import BadRecord, BadRow, CorruptRecords, UnreadableKind
-from peerdisco.dataflow.values.exceptions import builtin_base
 from peerdisco.errors import DataError, TimedOut
 from peerdisco.jobpack import BadPack, PythonMismatch
 from peerdisco.messages import ErrorKind, TaskError
@@ -28,6 +27,7 @@ from peerdisco.worker.failed_record import describe_record
 from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.loading import BadFunctions, Functions, MissingHere, WorkerFailed
 from peerdisco.worker.messages import RunTask, escape_surrogates
+from peerdisco.worker.stored_errors import content_of, mask_credentials, without_credentials
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer as Buffer
@@ -44,9 +44,10 @@ BAD_CONTENT = ("BadGzipFile", "UnidentifiedImageError")
 OUTAGES = (ConnectionError, TimeoutError, socket.gaierror, MemoryError, InputError)
 """No record is to blame for these, even if a library has wrapped them in an error of its own."""
 CAUSES_MAX = 20
-RETRIED = "The call has had its retries; its task is not repeated, since that would call again."
+RETRIED = "The task is not repeated after this error, since that would make its calls again."
 RETRY_PAUSES_S = (0.0, 0.1, 0.5, 2.0, 5.0)
 """The pauses before the retries of a call; the last one repeats."""
+_IS_BAD_RECORD = "_peerdisco_is_bad_record"
 _OF_THE_TASK = frozenset({"PerProcess._build", "_check_new", "put", "report_finding"})
 """Our functions whose errors are no fault of a record: a setup, and what tasks keep or report."""
 
@@ -100,7 +101,7 @@ def explain(
         is_user_exception = False  # the program gets this message instead of the exception
     return TaskError(
         kind,
-        message[:MESSAGE_CHARACTERS_MAX],
+        mask_credentials(message)[:MESSAGE_CHARACTERS_MAX],
         trace,
         url,
         record,
@@ -143,7 +144,8 @@ def note_missing_integer(error: TypeError) -> None:
 def traceback_of(error: BaseException, sources: Iterable[bytes]) -> str:
     """Format the end of a traceback with lines from `sources`; empty without a user's frame."""
     with sources_shown(*sources):
-        return escape_surrogates(_user_traceback(error))[-TRACEBACK_CHARACTERS_MAX:]
+        trace = mask_credentials(_user_traceback(error), error)
+    return escape_surrogates(trace)[-TRACEBACK_CHARACTERS_MAX:]
 
 
 def is_transient(error: BaseException, retry_on: tuple[type[Exception], ...]) -> bool:
@@ -157,11 +159,18 @@ def retry_pause_s(retry: int) -> float:
     return RETRY_PAUSES_S[min(retry, len(RETRY_PAUSES_S) - 1)]
 
 
+def blame_record(error: Exception, is_bad_record: bool) -> None:
+    """Decide `is_fault_of_record` for an error, from how the job's other calls have fared."""
+    vars(error)[_IS_BAD_RECORD] = is_bad_record
+
+
 def is_fault_of_record(error: Exception, retry_on: tuple[type[Exception], ...]) -> bool:
     """Whether an error would be the same on any node at any time, so that skipping is right."""
     codes = (frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__))
     if any(one.co_qualname in _OF_THE_TASK and one.co_filename.startswith(_OURS) for one in codes):
         return False
+    if _IS_BAD_RECORD in vars(error):
+        return bool(vars(error).pop(_IS_BAD_RECORD))
     if isinstance(error, BadRow):
         return True
     if type(error).__name__ in BAD_CONTENT:
@@ -217,7 +226,7 @@ def last_line(error: BaseException) -> str:
         lines = str(error).strip().splitlines()
     except Exception:  # the user's own `__str__` may fail
         lines = []
-    return f"{name}: {lines[0]}" if lines else name
+    return f"{name}: {mask_credentials(lines[0], error)}" if lines else name
 
 
 def _raised_by_us(error: BaseException) -> bool:
@@ -250,7 +259,7 @@ def _record_line(error: BaseException, functions: Functions) -> str:
         trace = trace.tb_next
     options = functions.options
     shown = describe_record(calls, [one.map for one in (options, *options.by_input.values())])
-    return f"  (record: {escape_surrogates(shown)})\n" if shown else ""
+    return f"  (record: {escape_surrogates(mask_credentials(shown))})\n" if shown else ""
 
 
 def _chain(
@@ -269,18 +278,16 @@ def as_data(error: BaseException) -> bytes:
     out; the text of the error stays.
     """
     kind = type(error)
-    base = builtin_base(kind)
     try:
-        # Bypass a `__reduce__` of the user's class, whose result would run code at the client.
-        _, arguments, *rest = base.__reduce__(error)
-        text = (str(error),)
+        arguments, attributes = content_of(without_credentials(error, as_plain_data=True))
+        text = (mask_credentials(str(error), error),)
     except Exception:
         return b""
-    attributes = next(iter(rest), None) or {}
     plain = plain_attributes(attributes)
     contents: tuple[tuple[Any, Any], ...] = (
         (arguments, attributes),
         (arguments, plain),
+        (text, plain),
         (text, {}),
     )
     for content in contents:

@@ -4,7 +4,9 @@ import asyncio
 
 from peerdisco.spec.call_limits import CallGrant, CallLimits, CallResponse, Claim
 from peerdisco.worker.calls.call import Call, Callee
+from peerdisco.worker.calls.core import DispatcherCore
 from peerdisco.worker.calls.dispatcher import Dispatcher
+from peerdisco.worker.calls.retries import RetryPolicy
 from peerdisco.worker.messages import decode_response, encode
 from peerdisco_sim.world.call_loop import CallLoop
 from peerdisco_sim.world.node import SimNode
@@ -18,7 +20,10 @@ def dispatching(world, respond, function):
         return encode(CallResponse(await respond(decode_response(frame))))
 
     loop = CallLoop(SimNode(world, "n1"), ask, lambda _: None)
-    dispatcher = Dispatcher(Callee(function, loop, remembers=True), CallLimits(remember="a"), 0.0)
+    dispatcher = Dispatcher(
+        Callee(function, loop, remembers=True),
+        DispatcherCore(CallLimits(remember="a"), RetryPolicy()),
+    )
     dispatcher.offer(Call(tuple, key=b"key"))
     loop.create_task(dispatcher.run())
     return loop

@@ -200,6 +200,10 @@ class CallsView(View, frozen=True, kw_only=True):
         slowed_to: The rate to which refusals have lowered the job's; else 0.
         left_s: The time that the calls still need; null while that is unknown.
         spent: How much of `max_calls` is used or reserved, also by jobs that this one resumes.
+        server_message: The status and the words of a recent refusal.
+        paused_s: How much longer a server has paused all calls.
+        answered: Items whose call has returned a value.
+        equal: Those of `remembered` that are known to repeat another item of this job.
     """
 
     step: int = 0
@@ -217,6 +221,10 @@ class CallsView(View, frozen=True, kw_only=True):
     max_rate: float = 0.0
     max_calls: int = 0
     remember: str = ""
+    server_message: str = ""
+    paused_s: float = 0.0
+    answered: int = 0
+    equal: int = 0
 
 
 class JobView(JobSummary, frozen=True, kw_only=True):

@@ -56,7 +56,7 @@ from peerdisco.program.libraries import Imports, libraries_of
 from peerdisco.program.modules import as_libraries
 from peerdisco.spec.asynchrony import defined
 from peerdisco.spec.call_limits import CallLimits
-from peerdisco.spec.call_options import CALL_OPTIONS
+from peerdisco.spec.call_options import CALL_OPTIONS, MAP_OPTIONS
 from peerdisco.spec.job_options import OPTIONS, BadOption, checked
 from peerdisco.spec.limits import OverLimit
 from peerdisco.spec.option_checks import check_not_async
@@ -88,11 +88,13 @@ def checked_options(options: Mapping[str, Any]) -> dict[str, Any]:
                 f"the option {name!r} does not apply here: to take over the values of an earlier "
                 "map, pass that as resume= to peerdisco.map"
             )
+        if name in MAP_OPTIONS:
+            raise TypeError(f"the option {name!r} is for peerdisco.map, not for an Executor")
         if name in CALL_OPTIONS:
             raise TypeError(f"the option {name!r} is only for peerdisco.map and datasets")
         if name not in ITEM_OPTIONS:
             kind = "is only for MapReduce jobs" if name in OPTIONS else "does not exist"
-            hint = did_you_mean(name, (*ITEM_OPTIONS, *CALL_OPTIONS))
+            hint = did_you_mean(name, (*ITEM_OPTIONS, *CALL_OPTIONS, *MAP_OPTIONS))
             hint = hint or f": use one of {', '.join(ITEM_OPTIONS)}"
             raise TypeError(f"the option {name!r} {kind}{hint}")
     try:
@@ -154,7 +156,9 @@ class ItemJob:
         if isasyncgenfunction(defined(function)):
             raise BadJob("the function of a map cannot yield: let it return a list")
         limits = limits_of(function, options)
-        options = {key: value for key, value in options.items() if key not in CALL_OPTIONS}
+        options = {
+            key: value for key, value in options.items() if key not in CALL_OPTIONS + MAP_OPTIONS
+        }
         self, maker = cls._new(name or "map", peer, options, resumes=resume is not None)
         self._function_name = function_name(function)
         ignored = getattr(type(function), "uncompared_arguments", 0)

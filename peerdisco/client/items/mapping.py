@@ -71,6 +71,8 @@ def map(  # noqa: A001 - it stands for the builtin
     remember: str | None = None,
     max_calls: int | None = None,
     accept_remembered: bool = False,
+    batch_size: int | None = None,
+    max_failures: int | None = None,
     **options: Any,
 ) -> Map[T]:
     """Call a function on each item in the cluster; returns a `Map` once all items are stored.
@@ -91,6 +93,9 @@ def map(  # noqa: A001 - it stands for the builtin
         remember: The tag in which results are kept by their arguments, for this and later jobs.
         max_calls: The job fails rather than make more calls, with those of a map that it resumes.
         accept_remembered: Use the remembered results although the function has changed.
+        batch_size: Call the function with a list of up to this many items for each iterable. It
+            returns a list of the same length. Limits count calls; results are remembered per item.
+        max_failures: Begin no further call once this many items have failed; the job then fails.
         options: Options of `Job.run` that apply to items, such as `timeout`, `cpus` or `memory`.
 
     Raises:
@@ -106,6 +111,8 @@ def map(  # noqa: A001 - it stands for the builtin
     options |= {
         "remember": remember,
         "max_calls": max_calls,
+        "batch_size": batch_size,
+        "max_failures": max_failures,
         "accept_remembered": accept_remembered,
     }
     items = ItemJob.of_items(function, zip(*iterables, strict=False), name, peer, options, old)

@@ -301,7 +301,12 @@ def _bars_of(job: JobView, pace: _Pace) -> list[_Bar]:
 def _calls_of(job: JobView) -> list[str]:
     from peerdisco_common.display import call_tally
 
-    return [f"calls of {escape_line(one.function)}: {call_tally(one, job)}" for one in job.calls]
+    lines = []
+    for calls in job.calls:
+        lines.append(f"calls of {escape_line(calls.function)}: {call_tally(calls, job)}")
+        if calls.server_message:
+            lines.append(f"last refusal: {escape_line(calls.server_message)}")
+    return lines
 
 
 def _nonzero(**counts: int) -> list[str]:

@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Container
 from dataclasses import dataclass
 
+from peerdisco.coordination.limits.health import Health
 from peerdisco.coordination.limits.throttle import Throttle
 from peerdisco.spec.call_limits import (
     HORIZON_S,
@@ -65,7 +66,8 @@ class Gate:
         self.limits = limits
         self.tally, self.spent = counted.tally, max(counted.spent, limits.spent)
         self.accounts: dict[int, Account] = {}
-        self.throttle = Throttle(limits.rate or math.inf, now)
+        self.throttle = Throttle(limits.rate or math.inf, now, limits.batch_size or 1)
+        self.health = Health()
         self.opens_at = now + TAKEOVER_S * is_successor
         self._next_at = self.opens_at + self._interval_s * is_successor
         """The next moment of the rate that no task has."""
@@ -76,10 +78,11 @@ class Gate:
         return attempt in self.accounts and request.number < self.accounts[attempt].request.number
 
     def grant(self, attempt: int, request: CallRequest, ready: int, now: float) -> CallGrant:
-        """Respond to a request that is not outdated, of a task that could begin `ready` calls."""
+        """Respond to a request that is not outdated, of a task that has `ready` items."""
+        ready = math.ceil(ready / (self.limits.batch_size or 1))
         account = self._account(attempt, request, now)
         account.demand = request.in_flight + ready
-        is_paused = now < max(self.opens_at, self.throttle.paused_until)
+        is_paused = now < max(self.opens_at, self.throttle.paused_until) or self.has_failed
         share = self._share(attempt) if now >= self.opens_at else 0
         first_at = max(self._next_at, now)
         permits = 0 if is_paused else self._permits(request, ready, share, first_at - now)
@@ -87,7 +90,24 @@ class Gate:
         account.slots = max(account.slots, share)
         self._charge(account, max(account.charge, request.tally.made + request.permits + permits))
         is_spent = not self._left and not any(one.has_permits for one in self.accounts.values())
-        return CallGrant(share, permits, first_at - now, self._interval_s, is_paused, is_spent)
+        return CallGrant(
+            share=share,
+            permits=permits,
+            first_s=first_at - now,
+            interval_s=self._interval_s,
+            is_paused=is_paused,
+            is_spent=is_spent,
+            host_pauses=self.health.host_pauses.remaining(now),
+            success_age_s=self.health.success_age_s(now),
+            suspects=self.health.count_suspects() if request.suspects else 0,
+            has_values=bool(self.tally.returned or self.tally.remembered),
+            is_busy=not is_spent and any(other.demand for other in self.accounts.values()),
+        )
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether `max_failures` is reached. The job then ends as it does at `max_calls`."""
+        return 0 < self.limits.max_failures <= self.tally.failed
 
     def _account(self, attempt: int, request: CallRequest, now: float) -> Account:
         """Bring a task's account up to date; what it has not used is free again."""
@@ -99,6 +119,7 @@ class Gate:
         news = request.tally.plus(account.request.tally, -1)
         self.tally = self.tally.plus(news)
         self.throttle.note(news, request.pause_s, now, is_binding=self._next_at > now)
+        self.health.note(attempt, request, now, has_succeeded=news.returned > 0)
         if request.number > account.request.number:  # of a repeated one, either grant may arrive
             account.request, account.slots = request, slots
             self._charge(account, charge)
@@ -138,6 +159,8 @@ class Gate:
 
     @property
     def _left(self) -> float:
+        if self.has_failed:
+            return 0
         return max(0, self.limits.max_calls - self.spent) if self.limits.max_calls else math.inf
 
     def close_ended(self, running: Container[int], now: float) -> list[int]:
@@ -167,4 +190,6 @@ class Gate:
             news.made / seconds,
             news.finished / seconds,
             self.throttle.rate if self.throttle.rate < math.inf else 0.0,
+            server_message=self.health.server_message,
+            paused_s=max(0.0, self.throttle.paused_until - now),
         )

@@ -21,6 +21,7 @@ from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.messages import ErrorKind, TaskError
 from peerdisco.spec.call_limits import STORE_S, CallCounts, CallGrant, CallRequest, Claim
 from peerdisco_common.background import each, set_within
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht import Denied, OverQuota
 
 COUNT_S = 1.0
@@ -28,6 +29,8 @@ RESERVE_SHARE = 0.005
 """The log runs ahead of the grants by this share of `max_calls`, which a takeover loses."""
 LOAD_WAIT_S = 1.0
 WARN_AFTER_S = 10.0
+OWN_KEYS_MAX = 50_000
+"""An item that repeats an older one than these is shown as remembered, not as equal."""
 
 
 class Leadership(NamedTuple):
@@ -67,6 +70,7 @@ class CallService:
         """For each function, the calls that the log is known to count as spent."""
         self._confirmed_at = -math.inf
         self._stored_at = self._clock()
+        self._own_keys: BoundedDict[tuple[int, bytes], None] = BoundedDict(OWN_KEYS_MAX)
         self._warned: dict[str, None] = {}
 
     async def run(self) -> None:
@@ -83,6 +87,8 @@ class CallService:
         except (Unusable, *STORAGE_ERRORS) as error:
             self._storage_failed(gate.limits.remember, error)
             return None
+        if request.warning:
+            self._warn(f"{gate.limits.function}: {request.warning}", request.server_message)
         if request.is_last:  # so that the job ends with its final numbers
             self._count(gate)
         if grant is not None and not grant.is_lost:
@@ -96,6 +102,8 @@ class CallService:
             await set_within(results.is_loaded, LOAD_WAIT_S)
             if not results.is_loaded.is_set():
                 return None, 0.0
+            for result in request.results:
+                self._own_keys[request.step, result.key] = None
             if request.results:
                 await results.store(request.results)
                 self._stored_at = self._clock()
@@ -115,6 +123,12 @@ class CallService:
         claims, places = results.claim(task, request, may_call=is_open)
         grant = gate.grant(attempt, request, claims.count(Claim.CALL), now)
         await self._reserve(gate)
+        repeated = tuple(
+            position
+            for position, key in enumerate(request.keys)
+            if claims[position] == Claim.KNOWN and (request.step, key) in self._own_keys
+        )
+        grant = replace(grant, repeated=repeated)
         return replace(grant, claims=claims, values=await results.values(places)), now
 
     async def _reserve(self, gate: Gate) -> None:
@@ -145,7 +159,8 @@ class CallService:
         if gate.throttle.is_hopeless:
             self._fail(
                 f"the server has refused every call of {name} for {HOPELESS_S / 60:.0f} minutes, "
-                "with 429 or 503: check whether it is down, or your quota is used up"
+                "so check whether it is down, or your quota is used up. "
+                + gate.health.server_message
             )
         own = gate.accounts.get(attempt)
         if not (grant.is_spent and own and own.request.is_stuck and own.demand):
@@ -157,6 +172,13 @@ class CallService:
             if is_busy or number not in stuck:
                 return
         tally = gate.tally
+        if gate.has_failed:
+            self._fail(
+                f"{name} has reached max_failures={limits.max_failures:,}: {tally.failed:,} failed "
+                f"in {tally.made:,} calls. `peerdisco job show` lists the errors; fix their cause, "
+                "and resume the map"
+            )
+            return
         before = f", and {limits.spent:,} before this job" if limits.spent else ""
         lost = gate.spent - limits.spent - tally.made
         self._fail(
@@ -179,7 +201,7 @@ class CallService:
         elif self._clock() >= self._stored_at + WARN_AFTER_S:
             self._warn(f"no call begins while the results in {name!r} are out of reach", error)
 
-    def _warn(self, text: str, error: Exception | None = None) -> None:
+    def _warn(self, text: str, error: Exception | str | None = None) -> None:
         if text not in self._warned:
             self._warned[text] = None
             step = next(iter(self._gates))

@@ -87,6 +87,7 @@ class BatchCutter:
         self._draft, self._items = draft, draft.items
         limits = draft.spec.calls.get(0) if draft.spec else None
         self._concurrency = limits.concurrency if limits else 0
+        self._items_per_call = max(1, limits.batch_size) if limits else 1
         self._gaps: list[_Gap] = []
         """The uncut items as a heap, so that results come roughly in order."""
         self._uncut = 0
@@ -141,7 +142,7 @@ class BatchCutter:
         first, count = self._draft.item_range(task)
         done = self._draft.task((0, task)).records_in
         is_measured = not self._items.is_taken(first)
-        may_stop_early = self._concurrency or self._is_trial(task)
+        may_stop_early = self._concurrency or self._items_per_call > 1 or self._is_trial(task)
         if may_stop_early and isinstance(outcome, Finished):
             self._add(_Gap(first + done, count - done))
             count = done
@@ -194,6 +195,8 @@ class BatchCutter:
     def _cut(self, wanted: int) -> Input:
         gap = heappop(self._gaps)
         size = min(wanted if self._work(gap) else gap.items, gap.items, gap.size_max or gap.items)
+        if not gap.size_max:  # whole calls, unless an item that crashes its worker is sought
+            size = min(size + -size % self._items_per_call, gap.items)
         self._uncut -= self._work(gap)
         self._add(gap._replace(first=gap.first + size, items=gap.items - size))
         return Input((), items=(gap.first, size))
@@ -214,7 +217,7 @@ class BatchCutter:
         return max(1, int(min(batch_s / self._item_s, guided, share)))
 
     def _overlapping_size(self, width: int) -> int:
-        in_flight = -(-self._concurrency // width)
+        in_flight = -(-self._concurrency // width) * self._items_per_call
         timed = self._batch_s / self._item_s if self._item_s else 0
         wanted = max(ROUNDS_MIN * in_flight, min(timed, self._uncut / width))
         return max(1, min(int(wanted), -(-self._backlog // width)))

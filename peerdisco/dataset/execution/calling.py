@@ -14,16 +14,23 @@ import pyarrow as pa
 from peerdisco.dataflow.snapshot_records import copied
 from peerdisco.dataset.plan.python_steps import Reject, RowFunction, listed_rows
 from peerdisco.dataset.sql.engine import BATCH_ROWS
+from peerdisco.functions import bad_records
 from peerdisco.spec.running_task import RUNNING
-from peerdisco.worker.calls.call import Call, Callee
+from peerdisco.worker.calls.call import BadBatch, Call, Callee
 from peerdisco.worker.calls.caller import Caller
-from peerdisco.worker.failure import RETRIED, add_note, is_transient
+from peerdisco.worker.calls.retries import RetryPolicy
+from peerdisco.worker.failure import RETRIED, add_note, blame_record, is_transient
 from peerdisco.worker.inputs.position import Place
 
 RETRIES = 5
 """How often a call is retried after a transient error, if the job's `retries` do not say."""
 PAUSES_S = (1.0, 3.0, 9.0, 27.0, 81.0)
 """Before these retries, which take the place of the task's; the last one repeats."""
+OUTAGE = (
+    "No later call has succeeded, so this looks like an outage, an expired key or a used-up quota, "
+    "and max_bad_records does not skip the row. Fix the cause, and run the query again with "
+    "resume=. If the row is at fault, use `raise ValueError(...) from error` in the function."
+)
 
 
 class LimitedCalls:
@@ -83,18 +90,28 @@ class LimitedCalls:
             RUNNING.call_host(),
             remembers=bool(limits.remember),
             lists=step.method == "flat_map",
+            takes_batches=bool(limits.batch_size),
+        )
+        policy = RetryPolicy(
             retries=RETRIES if facts.retries is None else facts.retries,
             retry_on=facts.retry_on,
-            pause_s=lambda retry: PAUSES_S[min(retry, len(PAUSES_S) - 1)],
+            pauses_s=PAUSES_S,
+            skips_bad_records=bad_records.are_allowed(),
         )
-        caller = Caller(callee, limits, wanted=self._wanted)
+        caller = Caller(callee, limits, policy, wanted=self._wanted)
         self._ending.callback(lambda: deque(caller.closing(), 0))
         for call in filter(None, caller.results(self._calls(rows))):
             row, place = call.context
             self._pin(place)
             try:
                 value = call.result()
+            except BadBatch as error:  # no row is to blame
+                raise ValueError(str(error)) from None
             except Exception as error:
+                if call.is_bad_record is not None:
+                    blame_record(error, call.is_bad_record)
+                if call.is_bad_record is False:
+                    add_note(error, OUTAGE)
                 if is_transient(error, facts.retry_on):
                     add_note(error, RETRIED)
                 reject(error, row)

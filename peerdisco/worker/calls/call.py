@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterable, Callable, Iterator
+from collections.abc import AsyncIterable, Callable, Iterator, Mapping, Sequence, Sized
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -18,8 +18,9 @@ from peerdisco.spec.asynchrony import defined, is_async, is_per_process
 from peerdisco.spec.call_limits import RESULT_BYTES_MAX
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.running_task import CALL_COUNTS, CallHost
+from peerdisco.worker.calls.hosts import hosts_in
 from peerdisco.worker.calls.keys import key_of
-from peerdisco.worker.failure import add_note, is_transient, retry_pause_s
+from peerdisco.worker.failure import add_note
 from peerdisco.worker.items.results import ResultPickles
 
 CALL_BYTES = 400
@@ -27,6 +28,10 @@ CALL_BYTES = 400
 WEIGHED_DEPTH, WEIGHED_PARTS = 3, 32
 ARGUMENT_BYTES_MAX = 1 << 20
 """Larger arguments are not stored beside their result; they are only there to be looked at."""
+
+
+class BadBatch(ValueError):
+    """A function with `batch_size` has not returned one result for each item."""
 
 
 @dataclass(slots=True, eq=False)
@@ -41,6 +46,12 @@ class Call:
         key: The hash of the arguments, if results are remembered.
         equals: Later items with the same key, which get this one's outcome.
         tries, refusals: How often the function was called, and a server has refused that.
+        retries: How often the call was repeated after a transient error.
+        hosts: The hosts that the arguments name.
+        batch_size_max: Limits the item's next batch, after a larger one has failed.
+        is_repeated: Whether its value is from this job's call for an equal item.
+        has_begun: Whether it has left the queue of items that wait for their first try.
+        is_bad_record: Whether a server's error is the item's fault; None for any other error.
         is_failure: Whether its value stands for a failure, as that of a shell command may.
     """
 
@@ -54,6 +65,13 @@ class Call:
     equals: list[Call] = field(default_factory=list)
     tries: int = 0
     refusals: int = 0
+    retries: int = 0
+    first_try_at: float = 0.0
+    hosts: tuple[str, ...] = ()
+    batch_size_max: int | None = None
+    is_repeated: bool = False
+    has_begun: bool = False
+    is_bad_record: bool | None = None
     is_done: bool = False
     error: BaseException | None = None
     is_failure: bool = False
@@ -70,6 +88,9 @@ class Call:
     def result_bytes(self) -> int:
         return len(self.pickled.data) if self.pickled else self.value_bytes
 
+    def arguments_for_try(self) -> tuple[Any, ...]:
+        return self.renewed() if self.renewed and self.tries > 1 else self.arguments()
+
     def result(self) -> Any:
         """The value. Raises the error, or what unpickling does."""
         if self.error is not None:
@@ -84,8 +105,7 @@ class Callee:
     Attributes:
         pickles: Whether the task needs results as pickles, and not as objects.
         lists: Whether a generator that it returns is read to its end, as a part of the call.
-        retries: How often a call is repeated after a transient error.
-        pause_s: The pause before each of these retries.
+        takes_batches: Whether it takes a list for each argument, and returns a list.
     """
 
     function: Callable[..., Any]
@@ -94,9 +114,7 @@ class Callee:
     pickles: bool = False
     lists: bool = False
     timeout_s: float = 0.0
-    retries: int = 0
-    retry_on: tuple[type[Exception], ...] = ()
-    pause_s: Callable[[int], float] = retry_pause_s
+    takes_batches: bool = False
     _built: Any = None
     _is_async: bool = False
     _results: ResultPickles = field(default_factory=ResultPickles)
@@ -107,6 +125,7 @@ class Callee:
         try:
             arguments = call.arguments()
             call.size += weight(arguments)
+            call.hosts = hosts_in(arguments)
             if self.remembers:
                 call.key = key_of(arguments)
         except Exception as error:
@@ -134,17 +153,32 @@ class Callee:
             await self.host.enter(made.func if isinstance(made, partial) else made)
         self._built, self._is_async = made, is_async(made)
 
-    async def run(self, call: Call) -> bytes:
-        """Call the function once, and return what is to be remembered. Raises what it raises."""
+    async def run(self, batch: Sequence[Call]) -> list[bytes]:
+        """Call the function once; return what to remember for each item. Raises what it raises."""
         counts: dict[str, int] = {}
         CALL_COUNTS.set(counts)
+        for call in batch:
+            call.error = None
+            call.counters = ()
         try:
             if not self.timeout_s:
-                value = await self._value(call)
+                returned = await self._value(batch)
             else:
-                value = await self._value_in_time(call)
+                returned = await self._value_in_time(batch)
         finally:
-            call.counters = tuple(counts.copy().items())
+            batch[0].counters = tuple(counts.copy().items())
+        values = _split_results(returned, len(batch)) if self.takes_batches else [returned]
+        stored = []
+        for call, value in zip(batch, values, strict=True):
+            try:
+                stored.append(self._keep(call, value))
+            except Exception as error:  # the other results of the batch are paid for
+                call.error = error
+                stored.append(b"")
+        return stored
+
+    def _keep(self, call: Call, value: Any) -> bytes:
+        """Give an item its value, and return what is to be remembered."""
         if not (self.remembers or self.pickles):
             with suppress(Exception):  # the next call may change it; what has no copy is passed on
                 value = copied(value)
@@ -165,25 +199,23 @@ class Callee:
             )
         return stored
 
-    def pause_before_retry(self, call: Call, error: BaseException) -> float | None:
-        """None if the call is not retried after this error."""
-        retry = call.tries - call.refusals - 1
-        may_retry = retry < self.retries and is_transient(error, self.retry_on)
-        return self.pause_s(retry) if may_retry else None
-
-    async def _value_in_time(self, call: Call) -> Any:
+    async def _value_in_time(self, batch: Sequence[Call]) -> Any:
         try:
             async with asyncio.timeout(self.timeout_s) as limit:
-                return await self._value(call)
+                return await self._value(batch)
         except TimeoutError as error:
             if not limit.expired():
                 raise
             late = TimeoutError(f"the call exceeded its time limit of {self.timeout_s:g} s")
             raise late from error.__cause__  # which says where it was
 
-    async def _value(self, call: Call) -> Any:
-        function = call.function or self._built
-        arguments = call.renewed() if call.renewed and call.tries > 1 else call.arguments()
+    async def _value(self, batch: Sequence[Call]) -> Any:
+        function = batch[0].function or self._built
+        if self.takes_batches:
+            rows = [call.arguments_for_try() for call in batch]
+            arguments = tuple(list(column) for column in zip(*rows, strict=True))
+        else:
+            arguments = batch[0].arguments_for_try()
         if self._is_async:
             value = function(*arguments)
         else:
@@ -196,6 +228,21 @@ class Callee:
 
     def _listed(self, value: Any) -> Any:
         return list(value) if self.lists and isinstance(value, Iterator) else value
+
+
+def _split_results(returned: Any, count: int) -> list[Any]:
+    """Return the results of a batch, which may also be the rows of an array. Raises BadBatch."""
+    is_list = isinstance(returned, Sized) and not isinstance(returned, str | bytes | Mapping | set)
+    if not is_list or hasattr(returned, "columns"):  # iterating a table yields its columns
+        found = f"a value of type {type(returned).__qualname__}"
+    elif len(returned) != count:
+        found = f"a list of length {len(returned)}"
+    else:
+        return list(returned)
+    raise BadBatch(
+        "with batch_size, the function must return a list with one result for each item, in the "
+        f"same order; for a batch of {count} it returned {found}"
+    )
 
 
 def weight(value: Any, depth: int = WEIGHED_DEPTH) -> int:

@@ -12,11 +12,13 @@ from collections.abc import Generator, Iterable, Iterator
 from peerdisco.functions.counters import increment_counter
 from peerdisco.spec.call_limits import ASK_S, CallLimits
 from peerdisco.worker.calls.call import Call, Callee
+from peerdisco.worker.calls.core import DispatcherCore, State
 from peerdisco.worker.calls.dispatcher import Dispatcher
+from peerdisco.worker.calls.retries import RetryPolicy
 from peerdisco.worker.calls.window import HELD_BYTES_MAX
 
 AHEAD_MAX = 1024
-"""How many items wait for their call, beside one for each call in flight."""
+"""How many items wait for their call, beside a batch for each call in flight."""
 
 
 class Caller:
@@ -28,10 +30,18 @@ class Caller:
     """
 
     def __init__(
-        self, callee: Callee, limits: CallLimits, *, wanted: int = 0, slice_s: float = 0.0
+        self,
+        callee: Callee,
+        limits: CallLimits,
+        policy: RetryPolicy,
+        *,
+        wanted: int = 0,
+        slice_s: float = 0.0,
     ) -> None:
         self._callee, self._wanted = callee, wanted
-        self._dispatcher = Dispatcher(callee, limits, slice_s)
+        self._batch_size = limits.batch_size or 1
+        self._core = DispatcherCore(limits, policy, slice_s)
+        self._dispatcher = Dispatcher(callee, self._core)
         self._added = self._taken = self._held_bytes = 0
         callee.host.start(self._dispatcher.run())
 
@@ -42,8 +52,8 @@ class Caller:
         while True:
             dispatcher.news.clear()
             is_over = dispatcher.is_over
-            while dispatcher.window.done:
-                yield self._take(dispatcher.window.done.popleft())
+            while self._core.window.done:
+                yield self._take(self._core.window.done.popleft())
             if is_over:
                 break
             if is_reading and self._has_room():
@@ -66,15 +76,16 @@ class Caller:
 
     def cut(self) -> None:
         """End the slice now."""
-        self._dispatcher.cut()
+        self._callee.host.soon(self._dispatcher.end_slice)
 
     def _has_room(self) -> bool:
-        window, share = self._dispatcher.window, self._dispatcher.permits.share
+        window, share = self._core.window, self._core.permits.share
         held = self._added - self._taken
-        if window.has_all or (self._wanted and held >= self._still_wanted()):
+        if self._core.state is not State.READING or (self._wanted and held >= self._still_wanted()):
             return False
         is_small = self._held_bytes < HELD_BYTES_MAX
-        return held <= share or (is_small and self._added - window.begun < AHEAD_MAX + share)
+        ahead_max = max(AHEAD_MAX, self._batch_size) + share * self._batch_size
+        return held <= share or (is_small and self._added - window.begun < ahead_max)
 
     def _still_wanted(self) -> int:
         """Beyond the wanted results, as after a filter, ever more items are begun at once."""
@@ -92,7 +103,7 @@ class Caller:
     def _take(self, call: Call) -> Call:
         self._taken += 1
         self._held_bytes -= call.size
-        self._dispatcher.window.taken_bytes += call.result_bytes
+        self._core.window.taken_bytes += call.result_bytes
         for name, count in call.counters:
             increment_counter(name, count)
         return call

@@ -1,7 +1,7 @@
-"""`Dispatcher`: begins a task's calls when the coordinator allows it, on the event loop.
+"""`Dispatcher`: runs a `DispatcherCore` on the event loop. `core.py` explains the design.
 
-It asks a few times a second, and at once when it runs short of something. Next: `window.py` for the
-items, `permits.py`, and `call.py` for one try.
+It makes the calls that the core begins, and sends the core's requests: a few times a second, and at
+once when the core runs short of something.
 """
 
 from __future__ import annotations
@@ -11,31 +11,15 @@ import math
 from collections import deque
 from contextvars import Context
 
-from peerdisco.spec.call_limits import (
-    ASK_S,
-    MESSAGE_BYTES_MAX,
-    STORE_S,
-    UNSTORED_S_MAX,
-    CallGrant,
-    CallLimits,
-    CallRequest,
-    Result,
-)
+from peerdisco.spec.call_limits import ASK_S
 from peerdisco.worker.calls.call import Call, Callee
-from peerdisco.worker.calls.permits import Permits
-from peerdisco.worker.calls.refusals import pause_after_refusal, pause_asked
-from peerdisco.worker.calls.window import Window
+from peerdisco.worker.calls.classification import classify
+from peerdisco.worker.calls.core import DispatcherCore, State
 from peerdisco_common.background import Spawn, background, set_within
 
 ASK_S_MIN = 0.02
 NEWS_S = 0.01
 """Results are handed to the task's thread this often at most."""
-DRAIN_S = 0.5
-"""A task offers its slot if its last calls take longer than this, or are likely to."""
-SLICE_CALLS = 20
-"""A slice takes at least this many times as long as a call."""
-ABANDONED_S_MAX = 30.0
-"""How long a task that needs no more results waits for calls in flight, to remember them."""
 
 
 class Dispatcher:
@@ -46,22 +30,17 @@ class Dispatcher:
         failure: What has ended all calls, once it `is_over`.
     """
 
-    def __init__(self, callee: Callee, limits: CallLimits, slice_s: float) -> None:
-        self._callee, self._host = callee, callee.host
-        self._limits, self._slice_s = limits, slice_s
+    def __init__(self, callee: Callee, core: DispatcherCore) -> None:
+        self._callee = callee
+        self._host = callee.host
+        self._core = core
         self._offered: deque[Call | None] = deque()
-        self._pausing: dict[Call, asyncio.TimerHandle] = {}
-        self._unstored: deque[tuple[float, Result]] = deque()
-        self._in_flight: dict[Call, float] = {}
-        """When each call has begun."""
-        self._requests = 0
-        self._call_s = 0.0
-        self._paused_until = self._store_at = -math.inf
-        self._began = self._end_at = self._dispatch_at = self._drains_at = math.inf
-        self._is_offered = self._is_beginning = self._is_announced = self._is_spent = False
-        self._is_short = asyncio.Event()
+        self._is_admission_scheduled = False
+        self._next_dispatch: asyncio.Handle | None = None
+        self._wake_timer: asyncio.TimerHandle | None = None
+        self._news_timer: asyncio.TimerHandle | None = None
+        self._needs_grant = asyncio.Event()
         self._spawn: Spawn | None = None
-        self.window, self.permits = Window(), Permits()
         self.news = self._host.event()
         self.is_over = False
         self.failure: BaseException | None = None
@@ -69,21 +48,16 @@ class Dispatcher:
     def offer(self, call: Call | None) -> None:
         """Add an item, or None after the last; from any thread."""
         self._offered.append(call)
-        if not self._is_offered:
-            self._is_offered = True
+        if not self._is_admission_scheduled:
+            self._is_admission_scheduled = True
             self._host.soon(self._admit)
 
-    def cut(self) -> None:
-        """End the slice now."""
-        self._began = -math.inf
+    def end_slice(self) -> None:
+        self._core.end_slice(_now())
 
     def abandon(self) -> None:
-        """Begin no further call, since the task needs no more results."""
-        self._end_at = _now() + ABANDONED_S_MAX * self._callee.remembers
-        while self._pausing:
-            self._pausing.popitem()[1].cancel()
-        self.window.clear()
-        self._is_short.set()
+        self._core.abandon(_now())
+        self._needs_grant.set()
 
     async def run(self) -> None:
         """Exchange with the coordinator until all calls have ended."""
@@ -101,196 +75,94 @@ class Dispatcher:
             self.failure = RuntimeError("a call has cancelled other tasks of the event loop")
             raise
         finally:
-            self.window.hand_over()
+            if self._wake_timer is not None:
+                self._wake_timer.cancel()
+            self._core.window.hand_over()
             self.is_over = True
             self.news.set()
 
-    # Calls.
-
-    def _admit(self) -> None:
-        self._is_offered, window = False, self.window
-        while self._offered and not window.has_all:
-            if (call := self._offered.popleft()) is None:
-                window.has_all = True
-            else:
-                window.add(call)
-        self._go_on()
-
-    def _go_on(self) -> None:
-        self._dispatch()
-        self._announce()
-        is_served = self.window.ready and self.permits.next_at(_now()) < math.inf
-        if len(self._in_flight) < max(1, self.permits.share) and not is_served:
-            self._is_short.set()
-
-    def _dispatch(self) -> None:
-        """Begin the next call if it may: one at a time, since it might block the loop."""
-        is_free = len(self._in_flight) < self.permits.share and not self._is_beginning
-        if not (is_free and self._spawn and self.window.may_begin()):
-            return
-        now = _now()
-        if self._unstored and now > self._unstored[0][0] + UNSTORED_S_MAX:
-            return
-        if (at := self.permits.next_at(now)) <= now:
-            self.permits.use()
-            self._in_flight[call := self.window.begin()] = now
-            self._began, self._is_beginning = min(self._began, now), True
-            Context().run(self._spawn, self._try(call))
-            asyncio.get_running_loop().call_soon(self._dispatch_next)  # after its first step
-        elif at < self._dispatch_at:
-            self._dispatch_at = at
-            asyncio.get_running_loop().call_at(at, self._dispatch_when_due)
-
-    def _dispatch_next(self) -> None:
-        self._is_beginning = False
-        self._dispatch()
-
-    def _dispatch_when_due(self) -> None:
-        self._dispatch_at = math.inf
-        self._dispatch()
-
-    async def _try(self, call: Call) -> None:
-        stored, call.error = b"", None
-        try:
-            stored = await self._callee.run(call)
-        except BaseException as error:  # also SystemExit, and a cancellation of the user's own
-            if self._spawn is None:
-                raise
-            call.error = error
-        now = _now()
-        began = self._in_flight.pop(call)
-        self._call_s += (now - began - self._call_s) * (0.1 if self._call_s else 1.0)
-        pause_s = None if call.error is None else self._pause_after(call, call.error, now)
-        if pause_s is not None and self._end_at == math.inf:
-            self._pausing[call] = asyncio.get_running_loop().call_later(pause_s, self._retry, call)
-        else:
-            self.window.finish(call)
-            if stored:
-                self._unstored.append((now, Result(call.key, stored, call.stored_arguments)))
-            else:
-                self.window.forget(call.key)
-        self._go_on()
-
-    def _pause_after(self, call: Call, error: BaseException, now: float) -> float | None:
-        """How long an item waits for its next try; None if it has failed."""
-        if (asked_s := pause_asked(error, self._host.wall_time())) is None:
-            return self._callee.pause_before_retry(call, error)
-        self.window.counts["refused"] += not call.refusals
-        call.refusals += 1
-        pause_s = pause_after_refusal(error, call.refusals, asked_s)
-        if asked_s and pause_s is not None:
-            self._paused_until = max(self._paused_until, now + asked_s)
-        if now < self._paused_until or not self.permits.are_paced:
-            self.permits.void()
-        return pause_s
-
-    def _retry(self, call: Call) -> None:
-        del self._pausing[call]
-        self.window.retry(call)
-        self._go_on()
-
-    def _announce(self) -> None:
-        def hand_over() -> None:
-            self._is_announced = False
-            self.window.hand_over()
-            self.news.set()
-
-        if not self._is_announced:
-            self._is_announced = True
-            asyncio.get_running_loop().call_later(NEWS_S, hand_over)
-
-    # The exchange.
-
     async def _exchange_all(self) -> None:
+        core = self._core
         pause_s = ASK_S_MIN
-        while _now() < self._end_at + ABANDONED_S_MAX:
-            if self._slice_s and (self._is_spent or self.window.is_cut or self._is_slice_over()):
-                moments = self.permits.keep(len(self.window.ready), _now()) * self.permits.are_paced
-                self.window.cut(moments, may_call=not self._is_spent)
-            asked = self.window.wanting()
-            asked_at = _now()
-            request = self._request(asked, asked_at)
-            self._is_short.clear()
-            grant = await self._host.exchange(request)
+        while core.state is not State.ENDED:
+            exchange = core.next_request(_now())
+            self._needs_grant.clear()
+            grant = await self._host.exchange(exchange.request)
             pause_s = min(2 * pause_s, ASK_S)
             if grant is None:
                 await asyncio.sleep(pause_s)
                 continue
-            if request.is_last:
+            core.take_results(exchange, grant, _now())
+            if exchange.request.is_last:
                 return
-            await self._take(grant, request, asked, asked_at)
-            if grant.share != request.share or grant.values:  # more is likely to follow
+            received_at = _now()
+            if core.window.ready:  # a task whose results are all remembered builds nothing
+                await self._callee.build()
+            core.take_permits(exchange, grant, received_at)
+            self._dispatch()
+            self._announce()
+            if grant.share != exchange.request.share or grant.values:  # more is likely to follow
                 pause_s = ASK_S_MIN
-            if not self._has_ended():
+            if core.state is not State.STORING:
                 await asyncio.sleep(ASK_S_MIN)
-                store_s = self._store_at - _now() if self._unstored else math.inf
-                await set_within(self._is_short, min(pause_s - ASK_S_MIN, store_s))
+                wait_s = min(pause_s - ASK_S_MIN, core.store_in_s(_now()))
+                await set_within(self._needs_grant, wait_s)
 
-    def _is_slice_over(self) -> bool:
-        """The rest of a batch waits for the task's last calls, so these must be brief by now."""
-        now = _now()
-        last_s = max(self._call_s, now - next(iter(self._in_flight.values()), now))
-        least_s = SLICE_CALLS * last_s if self._limits.concurrency else 0.0
-        return now - self._began >= max(self._slice_s, least_s)
+    def _admit(self) -> None:
+        self._is_admission_scheduled = False
+        while self._offered:
+            self._core.add(self._offered.popleft(), _now())
+        self._after_event()
 
-    def _has_ended(self) -> bool:
-        is_idle = not (self._in_flight or self.window.waiting or self._pausing)
-        return (is_idle and self.window.has_all) or _now() >= self._end_at
-
-    def _request(self, asked: list[Call], now: float) -> CallRequest:
-        window, has_ended = self.window, self._has_ended()
-        results, size = list[Result](), 0
-        for _, result in self._unstored if has_ended or now >= self._store_at else ():
-            if size < MESSAGE_BYTES_MAX:
-                results.append(result)
-                size += len(result.value) + len(result.arguments)
-        window.hand_over()
-        self._requests += 1
-        if has_ended and len(results) == len(self._unstored):
-            step, number = self._limits.step, self._requests
-            return CallRequest(step, number, window.tally, results=tuple(results), is_last=True)
-        if window.has_all:
-            self.permits.share = min(self.permits.share, len(self._in_flight) + window.waiting)
-        if window.has_all and self._limits.concurrency and not window.waiting:
-            is_brief = 0 < self._call_s < DRAIN_S
-            self._drains_at = min(self._drains_at, now + DRAIN_S * is_brief)
-        return CallRequest(
-            self._limits.step,
-            self._requests,
-            window.tally,
-            len(self._in_flight),
-            self.permits.share,
-            self.permits.keep(min(len(window.ready), len(asked)), now),
-            len(asked),
-            self._call_s,
-            max(0.0, self._paused_until - now),
-            tuple(one.key for one in asked) if self._callee.remembers else (),
-            tuple(window.held),
-            tuple(results),
-            is_draining=now >= self._drains_at,
-            is_stuck=self._is_spent and bool(window.waiting) and not window.is_cut,
-        )
-
-    async def _take(
-        self, grant: CallGrant, request: CallRequest, asked: list[Call], asked_at: float
-    ) -> None:
-        if grant.is_lost:
-            raise ConnectionError("the job has given this attempt up")
-        now, self._is_spent = _now(), grant.is_spent
-        for _ in request.results:
-            self.window.forget(self._unstored.popleft()[1].key)
-        oldest_at = self._unstored[0][0] if self._unstored else math.inf
-        if self._store_at <= asked_at <= oldest_at:  # a response may have taken long
-            self._store_at = min(now + grant.store_in_s, oldest_at + STORE_S)
-        if self._callee.remembers:
-            self.window.sort(asked, grant)
-        if self.window.ready:  # a task whose results are all remembered builds nothing
-            await self._callee.build()
-        self.permits.add(grant, asked_at, now)
-        if now < self._paused_until:
-            self.permits.void()
+    def _after_event(self) -> None:
         self._dispatch()
         self._announce()
+        if self._core.needs_grant(_now()):
+            self._needs_grant.set()
+
+    def _dispatch(self) -> None:
+        """Begin one call. It might block the loop, so the next permit is checked only later."""
+        if self._spawn is None or self._next_dispatch is not None:
+            return
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        if batch := self._core.begin_call(now):
+            Context().run(self._spawn, self._call(batch))
+            self._next_dispatch = loop.call_soon(self._dispatch_next)
+            return
+        wake_at = self._core.wake_at(now)
+        if wake_at < (self._wake_timer.when() if self._wake_timer else math.inf):
+            if self._wake_timer is not None:
+                self._wake_timer.cancel()
+            self._wake_timer = loop.call_at(wake_at, self._wake)
+
+    def _dispatch_next(self) -> None:
+        self._next_dispatch = None
+        self._dispatch()
+
+    def _wake(self) -> None:
+        self._wake_timer = None
+        self._after_event()
+
+    async def _call(self, batch: list[Call]) -> None:
+        try:
+            stored = await self._callee.run(batch)
+        except BaseException as error:  # also SystemExit, and a cancellation of the user's own
+            if self._spawn is None:
+                raise
+            self._core.call_raised(batch, error, classify(error, self._host.wall_time()), _now())
+        else:
+            self._core.call_returned(batch, stored, _now())
+        self._after_event()
+
+    def _announce(self) -> None:
+        if self._news_timer is None:
+            self._news_timer = asyncio.get_running_loop().call_later(NEWS_S, self._hand_over)
+
+    def _hand_over(self) -> None:
+        self._news_timer = None
+        self._core.window.hand_over()
+        self.news.set()
 
 
 def _now() -> float:

@@ -27,7 +27,6 @@ class Window:
         held: The keys that are called for, until their results are stored.
         begun: How many items wait no longer for their first try.
         taken_bytes: The size of the results that the other thread has taken, which counts it.
-        has_all: Whether no further item is taken.
         is_cut: Whether the last items were dropped.
     """
 
@@ -41,7 +40,7 @@ class Window:
         self.held: dict[bytes, None] = {}
         self.counts: Counter[str] = Counter()
         self.begun = self.taken_bytes = self._result_bytes = 0
-        self.has_all = self.is_cut = False
+        self.is_cut = False
 
     @property
     def tally(self) -> Tally:
@@ -96,7 +95,7 @@ class Window:
             if call in known:
                 call.error, call.pickled = None, Pickled.decoded(known[call])
                 call.counters = call.pickled.counters
-                self.begun += not call.tries
+                self.note_begun(call)
                 self.finish(call)
                 self.forget(call.key)
             elif claims.get(call, Claim.CALL if call.tries else Claim.WAIT) == Claim.CALL:
@@ -104,19 +103,37 @@ class Window:
             else:
                 self._unclaimed.append(call)
 
-    def begin(self) -> Call:
-        """Take the first ready item for a try."""
-        call = self.ready.popleft()
-        self.begun += not call.tries
-        call.tries += 1
+    def begin(self, batch_size: int, now: float) -> list[Call]:
+        """Take the first ready items for one call."""
+        batch: list[Call] = []
+        while self.ready:
+            batch_size = min(batch_size, self.ready[0].batch_size_max or batch_size)
+            if len(batch) >= batch_size:
+                break
+            batch.append(self.ready.popleft())
+        for call in batch:
+            self.note_begun(call)
+            if not call.tries:
+                call.first_try_at = now
+            call.tries += 1
+            if call.key:
+                self.held[call.key] = None
         self.counts["made"] += 1
-        if call.key:
-            self.held[call.key] = None
-        return call
+        return batch
 
-    def retry(self, call: Call) -> None:
-        self.held.pop(call.key, None)
-        self.ready.appendleft(call)
+    def note_begun(self, call: Call) -> None:
+        """Make room for the task to read another item."""
+        if not call.has_begun:
+            call.has_begun = True
+            self.begun += 1
+
+    def resume(self, call: Call) -> None:
+        """Take an item back after a pause. One that was never tried has lost its claim."""
+        if call.tries:
+            self.held.pop(call.key, None)
+            self.ready.appendleft(call)
+        else:
+            (self._unclaimed if call.key else self.ready).append(call)
 
     def finish(self, call: Call) -> None:
         """Note that an item has its outcome."""
@@ -131,6 +148,8 @@ class Window:
             equal = call.equals.pop()
             equal.error, equal.pickled, equal.counters = call.error, call.pickled, call.counters
             equal.is_failure = call.is_failure
+            equal.is_repeated = call.is_repeated or call.tries > 0
+            equal.is_bad_record = call.is_bad_record
             self.finish(equal)
 
     def forget(self, key: bytes) -> None:
@@ -144,14 +163,16 @@ class Window:
             call, self._has_result = self._items.popleft(), True
             if call.key and not call.tries:  # counted only now, since it might have been dropped
                 self.counts["failed" if call.has_failed else "remembered"] += 1
+                if call.is_repeated and not call.has_failed:
+                    self.counts["equal"] += 1
             self.done.append(call)
 
-    def cut(self, permits: int, *, may_call: bool) -> None:
-        """Drop the last items that are not paid for or permitted, unless none would be left."""
+    def cut(self, permits: int, *, may_call: bool) -> dict[Call, None]:
+        """Drop and return the last items that are not paid for or permitted, but never all."""
         self.hand_over()
         if not (self._has_result or any(one.tries for one in self._items)):
-            return
-        self.has_all = self.is_cut = True
+            return {}
+        self.is_cut = True
         dropped: dict[Call, None] = {}
         permitted = dict.fromkeys(islice(self.ready, permits))
         while self._items and not (self._items[-1].tries or self._items[-1] in permitted):
@@ -161,12 +182,12 @@ class Window:
         self._unclaimed = deque(one for one in self._unclaimed if one not in dropped)
         while self.ready and not may_call:
             call = self.ready.popleft()
-            call.error = call.error or RuntimeError("the job has reached its max_calls")
+            call.error = call.error or RuntimeError("the job has reached max_calls or max_failures")
             self.finish(call)
             self.forget(call.key)
+        return dropped
 
     def clear(self) -> None:
         """Drop all items."""
-        self.has_all = True
         for calls in (self._items, self._unclaimed, self.ready):
             calls.clear()

@@ -14,6 +14,7 @@ from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.timing import Phase
 from peerdisco.worker.calls.call import Call, Callee
 from peerdisco.worker.calls.caller import Caller
+from peerdisco.worker.calls.retries import RetryPolicy
 from peerdisco.worker.failure import add_note
 from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.items.results import ResultWriter
@@ -45,10 +46,10 @@ class CallsTask(ItemsTask):
             remembers=bool(limits.remember),
             pickles=True,
             timeout_s=self._assignment.timeout_s,
-            retries=self._retries,
-            retry_on=self._options.retry_on,
+            takes_batches=bool(limits.batch_size),
         )
-        caller = Caller(callee, limits, slice_s=self._batch.slice_s)
+        policy = RetryPolicy(self._retries, self._options.retry_on)
+        caller = Caller(callee, limits, policy, slice_s=self._batch.slice_s)
         for call in caller.results(map(self._call_of, entries)):
             if call is None:
                 yield
@@ -83,6 +84,7 @@ class CallsTask(ItemsTask):
             call.renewed = lambda: self._loaded(entry)[1]
         else:
             call.function = function
+            call.batch_size_max = 1
         return call
 
     def _loaded(self, entry: bytes) -> tuple[Any, tuple[Any, ...]]:

@@ -30,7 +30,9 @@ from peerdisco.items.kinds import SCALARS
 from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program import enums
 from peerdisco.program.pickling import CallOnLoad
+from peerdisco.spec.masking import Mask
 from peerdisco.worker.failure import LimitedBuffer, as_data, last_line, plain_attributes
+from peerdisco.worker.stored_errors import content_of, without_credentials
 
 RESULT_BYTES_MAX = BATCH_BYTES_MAX - (16 << 20)
 """The largest pickled result; it shares its frame with a few others."""
@@ -111,7 +113,7 @@ class ResultWriter:
     def add_failure(self, error: BaseException, trace: str) -> bool:
         """Add as much of an exception as can be pickled; return whether the frame is full."""
         line, pickled = last_line(error), b""
-        arguments, attributes = _content(error)
+        arguments, attributes = content_of(without_credentials(error))
         for form in (
             error,
             CallOnLoad(rebuilt, (type(error), arguments, plain_attributes(attributes))),
@@ -120,7 +122,8 @@ class ResultWriter:
             with suppress(BaseException):
                 pickled = self._pickler.dumps(form)
                 break
-        raised = self._raised[len(self.values)] = line, trace, pickled, as_data(error)
+        raised = Mask.current.apply((line, trace, pickled, as_data(error)))
+        self._raised[len(self.values)] = raised
         self.values.append(None)
         self.failures += 1
         self.mark_failed()
@@ -211,8 +214,10 @@ class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no ty
             if id(value) not in self._reductions:
                 self._reductions[id(value)] = value, self._reduce_class(value)
             return self._reductions[id(value)][1]
-        if issubclass(kind, BaseException) and _has_only_own_constructor(kind):
-            return rebuilt, (kind, *_content(value))
+        if issubclass(kind, BaseException):  # raised, or returned as a value
+            cleaned = without_credentials(value)
+            if cleaned is not value or _has_only_own_constructor(kind):
+                return rebuilt, (type(cleaned), *content_of(cleaned))
         return super().reducer_override(value) if kind is FunctionType else NotImplemented
 
     def _reduce_class(self, kind: type) -> Any:
@@ -240,8 +245,3 @@ def _has_only_own_constructor(kind: type[BaseException]) -> bool:
         and kind not in copyreg.dispatch_table
         and not any(vars(one).get("__slots__") for one in kind.__mro__)
     )
-
-
-def _content(error: BaseException) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    _, arguments, *rest = builtin_base(type(error)).__reduce__(error)
-    return arguments, next(iter(rest), None) or {}

@@ -11,6 +11,7 @@ import math
 import pickle
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import chain, islice
+from types import CoroutineType
 from typing import Any, BinaryIO, NamedTuple, cast
 
 from peerdisco.dataflow.files import Files, SpooledFile
@@ -56,6 +57,11 @@ RESULTS_BYTES_MAX = 16 << 20
 
 RETRIES = 5
 """How often an item is retried if the job has `retry_on` but no `retries`."""
+
+NOT_AWAITED = (
+    "cannot pickle 'coroutine' object: the function calls an `async def` without awaiting it. Pass "
+    "concurrency= to peerdisco.map to have the coroutine awaited"
+)
 
 
 class TaskClock(NamedTuple):
@@ -227,6 +233,9 @@ class ItemsTask(Task):
             is_full = results.add(value)
         except BaseException as error:
             add_note(error, f"The result, a {type(value).__qualname__}, cannot be pickled.")
+            if isinstance(value, CoroutineType):
+                value.close()
+                return self._add_failure(TypeError(NOT_AWAITED), results)
             return self._add_failure(error, results)
         if self._has_failed is not None and self._has_failed(value):
             results.mark_failed()

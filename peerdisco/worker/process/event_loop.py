@@ -9,7 +9,7 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
@@ -17,6 +17,7 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from peerdisco.spec.call_limits import CallGrant, CallRequest
+from peerdisco.worker.process.call_resources import exempt_thread_stack, raise_open_file_limit
 
 T = TypeVar("T")
 
@@ -30,11 +31,14 @@ class EventLoop:
 
     def __init__(self, ask: Callable[[CallRequest], CallGrant | None]) -> None:
         self._ask = ask
+        raise_open_file_limit()
         self._loop = asyncio.new_event_loop()
+        self._loop.set_default_executor(ThreadPoolExecutor(initializer=exempt_thread_stack))
         self._for_calls, self._for_asking = _Threads("call"), _Threads("limits")
         self._entered: dict[int, Any] = {}
         self._running: dict[Future[None], None] = {}
         self._thread = threading.Thread(target=self._run, name="peerdisco-calls", daemon=True)
+        exempt_thread_stack()
         self._thread.start()
 
     def _run(self) -> None:
@@ -148,6 +152,7 @@ class _Threads:
 
     def _start(self) -> SimpleQueue[Callable[[], None] | None]:
         inbox: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        exempt_thread_stack()
         threading.Thread(target=_serve, args=(inbox,), name=self._name, daemon=True).start()
         return inbox
 

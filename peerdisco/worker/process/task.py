@@ -58,6 +58,7 @@ from peerdisco.worker.messages import (
     encode,
 )
 from peerdisco.worker.process.allocators import slack_bytes
+from peerdisco.worker.process.call_resources import exempt_stack_bytes
 from peerdisco.worker.process.children import adopt_orphans
 from peerdisco.worker.process.environment import given_variables
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
@@ -169,7 +170,7 @@ def _data_bytes() -> int:
 def _limit_memory(allowed: int) -> None:
     """Let allocations beyond a job's limit fail, on Linux; macOS would refuse the limit."""
     if allowed and sys.platform == "linux":
-        allowed += sum(_uncounted_bytes) + slack_bytes()
+        allowed += sum(_uncounted_bytes) + slack_bytes() + exempt_stack_bytes()
         _, most = resource.getrlimit(resource.RLIMIT_DATA)
         limit = allowed if most == resource.RLIM_INFINITY else min(allowed, most)
         resource.setrlimit(resource.RLIMIT_DATA, (limit, most))

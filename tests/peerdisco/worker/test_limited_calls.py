@@ -15,8 +15,8 @@ import pytest
 from peerdisco import BadJob
 from peerdisco.client.call_limits import limits_of
 from peerdisco.client.items.item_job import checked_options
+from peerdisco.worker.calls.classification import Cause, classify
 from peerdisco.worker.calls.keys import key_of
-from peerdisco.worker.calls.refusals import pause_asked
 from tests.provider import provider
 
 
@@ -73,6 +73,11 @@ CLIENTS = {
     "openai": with_openai,
     "urllib": lambda url: urllib.request.urlopen(f"{url}/a?s=0"),
 }
+
+
+def pause_asked(error, wall_time):
+    diagnosis = classify(error, wall_time)
+    return diagnosis.retry_after_s if diagnosis.cause is Cause.THROTTLED else None
 
 
 @pytest.mark.parametrize("client", CLIENTS)

@@ -89,7 +89,23 @@ def paces(allowed, seconds, *, bad_share=0.0):
 
 
 def test_refusals_bring_the_rate_to_that_of_the_server():
-    assert all(35 <= one <= 55 for one in paces(50, 100)[0][20:])
+    rates = paces(50, 200)[0][20:]
+    assert all(25 <= rate <= 65 for rate in rates)
+    assert 45 <= sum(rates) / len(rates) <= 55
+
+
+@pytest.mark.parametrize("allowed", [2, 8, 50, 1000])
+@pytest.mark.parametrize("outage_s", [0, 5])
+def test_random_refusals_leave_most_of_the_rate(allowed, outage_s):
+    draws = random.Random(allowed)
+    throttle = Throttle(allowed, 0.0)
+    now, answered = 0.0, 0
+    while now < 120:
+        now += 1 / min(allowed, throttle.rate)
+        refused = int(now < outage_s or draws.random() < 0.05)
+        throttle.note(Tally(1, 1 - refused, refused=refused), 0.0, now, is_binding=True)
+        answered += now > 60 and not refused
+    assert answered >= 0.8 * allowed * 60
 
 
 def test_a_few_addresses_that_never_work_do_not_slow_a_crawl():

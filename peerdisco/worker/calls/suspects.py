@@ -1,0 +1,100 @@
+"""`Suspects`: tells an item that keeps failing from an outage, in jobs that skip bad records. Pure.
+
+A lost connection or a 401 does not say whether the item is at fault, as with a dead link, or
+whether every call would fail. Such an item is a *suspect*, and is held back:
+
+- As soon as a call that began after the suspect's first one has succeeded, in any task, the service
+  works, and the suspect is a bad record.
+- With SUSPECTS_MAX suspects, the task begins no new item.
+- When no more evidence is to be expected, the number of suspects in the whole job decides
+  (`coordination/limits/health.py`). A few are bad records, since some item has to be the last one.
+  More are an outage, which fails the job.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from itertools import islice
+
+from peerdisco.spec.call_limits import CallGrant
+from peerdisco.worker.calls.call import Call
+from peerdisco.worker.calls.classification import Cause
+
+SUSPECTS_MAX = 50
+"""Items that name the same host count once, so a crawl gets past a site that is down."""
+TOLERATED = 3
+TOLERATED_FOR_ACCOUNT = 1
+"""The same for a bad key or a used-up quota, which are rarely an item's fault."""
+EVIDENCE_S = 2.0
+"""How long an idle task waits for successes of other tasks."""
+EVIDENCE_S_MAX = 120.0
+"""The same while other tasks have calls to make."""
+LATENCY_S = 0.25
+"""The allowance for a time that has travelled through the coordinator."""
+
+
+class Suspects:
+    """The suspects of one task.
+
+    Attributes:
+        success_began_at: When the task's most recent successful call began.
+        working_hosts: Up to two hosts that successful items have named.
+    """
+
+    def __init__(self) -> None:
+        self._held: dict[Call, tuple[int, str, Cause]] = {}
+        self._by_host: Counter[str] = Counter()
+        self._added = 0
+        self._idle_since: float | None = None
+        self.success_began_at: float | None = None
+        self.working_hosts: tuple[str, ...] = ()
+
+    def __bool__(self) -> bool:
+        return bool(self._held)
+
+    @property
+    def are_too_many(self) -> bool:
+        return len(self._by_host) + max(0, self._by_host[""] - 1) >= SUSPECTS_MAX
+
+    def report(self) -> tuple[tuple[int, str], ...]:
+        """The number and the host of each suspect, for the coordinator."""
+        return tuple(entry[:2] for entry in islice(self._held.values(), SUSPECTS_MAX))
+
+    def add(self, call: Call, host: str, cause: Cause) -> None:
+        self._added += 1
+        self._held[call] = self._added, host, cause
+        self._by_host[host] += 1
+        self._idle_since = None
+
+    def note_success(self, call: Call, began_at: float) -> None:
+        if self.success_began_at is None or began_at > self.success_began_at:
+            self.success_began_at = began_at
+        if call.hosts:
+            self.working_hosts = tuple(dict.fromkeys((*self.working_hosts, call.hosts[0])))[:2]
+
+    def judge(self, grant: CallGrant, asked_at: float, *, is_idle: bool) -> list[Call]:
+        """Release the suspects that can be judged now, and set their `is_bad_record`."""
+        worked_at = -math.inf if self.success_began_at is None else self.success_began_at
+        if grant.success_age_s is not None:
+            worked_at = max(worked_at, asked_at - grant.success_age_s - LATENCY_S)
+        if not is_idle:
+            self._idle_since = None
+        elif self._idle_since is None:
+            self._idle_since = asked_at
+        patience_s = EVIDENCE_S_MAX if grant.is_busy else EVIDENCE_S
+        is_final = self._idle_since is not None and asked_at >= self._idle_since + patience_s
+        judged = [call for call in self._held if is_final or call.first_try_at < worked_at]
+        for call in judged:
+            _, host, cause = self._held.pop(call)
+            self._by_host[host] -= 1
+            is_of_account = cause in (Cause.BAD_KEY, Cause.QUOTA) and not host
+            tolerated = TOLERATED_FOR_ACCOUNT if is_of_account else TOLERATED
+            are_few = grant.has_values and grant.suspects <= tolerated
+            call.is_bad_record = are_few or call.first_try_at < worked_at
+        self._by_host = +self._by_host
+        return judged
+
+    def clear(self) -> None:
+        self._held.clear()
+        self._by_host.clear()

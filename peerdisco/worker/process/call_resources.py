@@ -1,0 +1,49 @@
+"""Raises the limits of a task's process that many calls at once would otherwise hit."""
+
+from __future__ import annotations
+
+import _thread
+import resource
+import sys
+from contextlib import suppress
+
+OPEN_FILES_WANTED = (1 << 17, 10_240)
+"""The second value is for macOS, which may refuse the first although it reports no hard limit."""
+UNLIMITED_STACK_BYTES = 2 << 20
+"""The size of a thread's stack in glibc after `ulimit -s unlimited`."""
+
+_stack_sizes: list[int] = []
+_changing = _thread.allocate_lock()
+
+
+def raise_open_file_limit() -> None:
+    """Each call in flight may need a connection, and the usual soft limit is 256 or 1,024."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for wanted in OPEN_FILES_WANTED:
+        limit = _capped(wanted, hard)
+        with suppress(ValueError, OSError):
+            if soft != resource.RLIM_INFINITY and soft < limit:
+                resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+            return
+
+
+def exempt_thread_stack() -> None:
+    """Raise the job's memory limit by one stack, which Linux counts whole though little is used."""
+    with _changing:
+        soft, hard = resource.getrlimit(resource.RLIMIT_DATA)
+        if sys.platform != "linux" or soft == resource.RLIM_INFINITY:
+            return
+        size, _ = resource.getrlimit(resource.RLIMIT_STACK)
+        if size == resource.RLIM_INFINITY:
+            size = UNLIMITED_STACK_BYTES
+        _stack_sizes.append(size)
+        resource.setrlimit(resource.RLIMIT_DATA, (_capped(soft + size, hard), hard))
+
+
+def exempt_stack_bytes() -> int:
+    """The size of the exempt stacks, whose threads remain for the process's next task."""
+    return sum(_stack_sizes)
+
+
+def _capped(limit: int, hard: int) -> int:
+    return limit if hard == resource.RLIM_INFINITY else min(limit, hard)
