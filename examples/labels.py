@@ -53,6 +53,8 @@ def main() -> None:
         rate="500/min",
         remember="review-labels",
         max_calls=50_000,
+        max_failures=20,
+        retries=3,
     )
     print(dict(sorted(Counter(labels).items())))
     (calls,) = labels.job.status().calls

@@ -16,6 +16,7 @@ import cloudpickle
 
 import peerdisco_common
 from peerdisco.dataflow.errors import BadRecord, BadRow, CorruptRecords, UnreadableKind
+from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.errors import DataError, TimedOut
 from peerdisco.jobpack import BadPack, PythonMismatch
 from peerdisco.messages import ErrorKind, TaskError
@@ -279,7 +280,10 @@ def as_data(error: BaseException) -> bytes:
     """
     kind = type(error)
     try:
-        arguments, attributes = content_of(without_credentials(error, as_plain_data=True))
+        cleaned = without_credentials(error, as_plain_data=True)
+        arguments, attributes = content_of(cleaned)
+        if cleaned is not error:  # an API client attaches its own models
+            attributes = {name: _loadable_or_none(value) for name, value in attributes.items()}
         text = (mask_credentials(str(error), error),)
     except Exception:
         return b""
@@ -298,6 +302,17 @@ def as_data(error: BaseException) -> bytes:
             continue
         return data.getvalue()
     return b""
+
+
+def _loadable_or_none(value: Any) -> Any:
+    """Replace an attribute for which a client would refuse the whole exception."""
+    data = LimitedBuffer(EXCEPTION_BYTES_MAX)
+    try:
+        pickle.Pickler(data, 5).dump(value)
+        loads_untrusted(data.getvalue())
+    except Exception:
+        return None
+    return value
 
 
 def plain_attributes(attributes: dict[str, Any]) -> dict[str, Any]:

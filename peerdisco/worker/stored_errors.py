@@ -2,7 +2,7 @@
 
 The exception of an HTTP client holds its request, and so the API key. A copy is stored instead. In
 the copy, a request keeps only its method and URL, and a response its status, headers and body. All
-other objects of HTTP libraries, such as sessions and connections, become None. Strings are masked.
+other objects of HTTP libraries, such as sessions, become None. Strings are masked.
 Libraries are recognised by name, so none of them is imported.
 """
 
@@ -63,7 +63,10 @@ def without_credentials(error: BaseException, *, as_plain_data: bool = False) ->
 def content_of(error: BaseException) -> tuple[tuple[Any, ...], dict[str, Any]]:
     """Return an exception's arguments and attributes, bypassing a `__reduce__` of its class."""
     _, arguments, *rest = builtin_base(type(error)).__reduce__(error)
-    return arguments, {**(next(iter(rest), None) or {}), **_slot_values(error)}
+    attributes = {**(next(iter(rest), None) or {}), **_slot_values(error)}
+    if isinstance(error, OSError) and error.strerror and error.strerror not in arguments:
+        attributes.update(errno=error.errno, strerror=error.strerror)  # aiohttp replaces `args`
+    return arguments, attributes
 
 
 def attribute(value: Any, *path: str) -> Any:
@@ -185,11 +188,13 @@ class _Cleaner:
             arguments, fields = content
             content = arguments, {name: fields[name] for name in fields if name != "_closer"}
         cleaned = self._clean(content, depth)
-        return error if cleaned is content else rebuilt(type(error), *cleaned)
+        # The `__reduce__` of urllib3 would change the message.
+        is_unchanged = cleaned is content and not _is_of_http_library(error)
+        return error if is_unchanged else rebuilt(type(error), *cleaned)
 
     def _replace_http_object(self, value: Any) -> Any:
         name = type(value).__name__
-        if name == "URL":
+        if name == "URL" or name.endswith(("Connection", "ConnectionPool")):  # messages print these
             return _mask(str(value), self._secrets)
         if name == "ConnectionKey":  # aiohttp prints these fields
             return SimpleNamespace(host=value.host, port=value.port, ssl=bool(value.ssl))
@@ -197,7 +202,7 @@ class _Cleaner:
             return self._public_headers(value)
         if "Request" in name:
             return self._replace_request(value)
-        if "Response" in name:
+        if "Response" in name and name != "HTTPResponse":  # that one is an open connection
             return self._replace_response(value)
         return None
 

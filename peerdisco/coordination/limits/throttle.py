@@ -79,10 +79,13 @@ class Throttle:
         is_cautious = now < self._cautious_until and self.rate > self._floor
         counts_refusals = self._is_overloaded or is_cautious
         if period.refused > ALLOWANCE_PER_ANSWER / 2 * period.returned:  # the limit may be near
-            self._calm_periods = 0
+            self._calm_periods = max(0, self._calm_periods - 2)
         factor = self._factor(period if counts_refusals else Tally(returned=1))
         if factor < 1 or is_binding:
-            floor = 0.0 if self._is_overloaded else min(self._floor, self.rate)
+            floor = min(self._floor, self.rate)
+            if self._is_overloaded:
+                answered = period.returned / (period.returned + period.refused)
+                floor = CAUTIOUS_FLOOR * answered * self.rate
             rate = max(self.rate * factor, floor, min(RATE_MIN, self._allowed))
             self.rate = math.inf if rate > self._allowed else rate
 

@@ -27,7 +27,7 @@ RETRIES = 5
 PAUSES_S = (1.0, 3.0, 9.0, 27.0, 81.0)
 """Before these retries, which take the place of the task's; the last one repeats."""
 OUTAGE = (
-    "No later call has succeeded, so this looks like an outage, an expired key or a used-up quota, "
+    "Other calls fail too, so this looks like an outage, an expired key or a used-up quota, "
     "and max_bad_records does not skip the row. Fix the cause, and run the query again with "
     "resume=. If the row is at fault, use `raise ValueError(...) from error` in the function."
 )

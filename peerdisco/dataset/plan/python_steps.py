@@ -116,7 +116,7 @@ class RowFunction(Function):
     def apply(self, rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
         function = built(self.function)
         if self.method == "map":
-            return _calls(function, rows, reject)
+            return map(_not_coroutine, _calls(function, rows, reject))
         if self.method == "filter":
             return chain.from_iterable(
                 _calls(lambda row: [row] * _verdict(function(row)), rows, reject)
@@ -142,6 +142,13 @@ class RowFunction(Function):
             while mask := list(islice(verdicts, count)):  # few at first, for `take`
                 yield table.slice(start, len(mask)).filter(mask)
                 start, count = start + len(mask), min(2 * count, BATCH_ROWS)
+
+
+def _not_coroutine(value: Any) -> Any:
+    if type(value) is CoroutineType:
+        value.close()
+        raise BadQuery("the function has returned a coroutine: pass concurrency= to await it")
+    return value
 
 
 def _verdict(value: object) -> bool:

@@ -99,7 +99,9 @@ def classify(error: BaseException, wall_time: float) -> Diagnosis:
 
 
 def _classify_causes(error: BaseException, wall_time: float) -> Diagnosis:
-    for link in _causes(error):
+    # litellm changes statuses, such as 529 to 500, so the error that it has wrapped goes first.
+    links = sorted(_causes(error), key=lambda link: type(link).__module__ == "litellm.exceptions")
+    for link in links:
         for path in _STATUS_PATHS:
             status = attribute(link, *path)
             if isinstance(status, int) and status in range(300, 600):

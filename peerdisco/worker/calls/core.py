@@ -266,6 +266,9 @@ class DispatcherCore:
             self._warning = "the quota is used up"
         diagnosis = self._policy.override(error, diagnosis)
         cause = diagnosis.cause
+        may_be_outage = cause not in (Cause.REJECTED, Cause.OTHER)
+        if may_be_outage and batch[0].tries == 1 and not _likely_host(batch[0], diagnosis):
+            self._suspects.note_api_failure()
         is_retried = False
         for call in batch:
             call.error = error
@@ -299,9 +302,7 @@ class DispatcherCore:
         if diagnosis.cause is Cause.REJECTED:
             call.is_bad_record = True
         elif diagnosis.cause is not Cause.OTHER and self._policy.skips_bad_records:
-            # Some clients do not report the URL of a failed connection.
-            known = diagnosis._replace(hosts=diagnosis.hosts or call.hosts)
-            self._suspects.add(call, _named_host(call, known), diagnosis.cause)
+            self._suspects.add(call, _likely_host(call, diagnosis), diagnosis.cause)
             return
         self._finish_unremembered(call)
 
@@ -401,12 +402,11 @@ class DispatcherCore:
             for position in grant.repeated:
                 items[position].is_repeated = True
             self.window.sort(items, grant)
-        if self._suspects:
-            can_call = items and self.window.ready and not self._is_spent
-            is_retrying = self._pausing and not self._suspects.are_too_many
-            is_idle = not (self._in_flight or can_call or is_retrying)
-            for call in self._suspects.judge(grant, asked_at, is_idle=is_idle):
-                self._finish_unremembered(call)
+        can_call = items and self.window.ready and not self._is_spent
+        is_retrying = self._pausing and not self._suspects.are_too_many
+        is_idle = not (self._in_flight or can_call or is_retrying)
+        for call in self._suspects.judge(grant, asked_at, is_idle=is_idle):
+            self._finish_unremembered(call)
 
     def take_permits(self, exchange: Exchange, grant: CallGrant, now: float) -> None:
         """Apply the rest of a grant, once the function is ready to be called."""
@@ -453,6 +453,11 @@ class DispatcherCore:
         if self._drains_at is None and only_waits and may_overlap:
             self._drains_at = now + DRAIN_S if 0 < self._call_s < DRAIN_S else now
         return self._drains_at is not None and now >= self._drains_at
+
+
+def _likely_host(call: Call, diagnosis: Diagnosis) -> str:
+    """Like `_named_host`, but guess for clients that report no URL for a failed connection."""
+    return _named_host(call, diagnosis._replace(hosts=diagnosis.hosts or call.hosts))
 
 
 def _named_host(call: Call, diagnosis: Diagnosis) -> str:

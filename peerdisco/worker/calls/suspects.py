@@ -9,6 +9,8 @@ whether every call would fail. Such an item is a *suspect*, and is held back:
 - When no more evidence is to be expected, the number of suspects in the whole job decides
   (`coordination/limits/health.py`). A few are bad records, since some item has to be the last one.
   More are an outage, which fails the job.
+- It is also an outage if the function's own API has recently failed for SUSPECTS_MAX more items than
+  have succeeded: a function may return some values without asking the server.
 """
 
 from __future__ import annotations
@@ -46,6 +48,9 @@ class Suspects:
         self._held: dict[Call, tuple[int, str, Cause]] = {}
         self._by_host: Counter[str] = Counter()
         self._added = 0
+        self._worked_at = -math.inf
+        """When the most recent successful call of any task began."""
+        self._excess_failures = 0
         self._idle_since: float | None = None
         self.success_began_at: float | None = None
         self.working_hosts: tuple[str, ...] = ()
@@ -58,8 +63,11 @@ class Suspects:
         return len(self._by_host) + max(0, self._by_host[""] - 1) >= SUSPECTS_MAX
 
     def report(self) -> tuple[tuple[int, str], ...]:
-        """The number and the host of each suspect, for the coordinator."""
-        return tuple(entry[:2] for entry in islice(self._held.values(), SUSPECTS_MAX))
+        """The number and the host of each suspect that no success has followed."""
+        undecided = (
+            entry for call, entry in self._held.items() if call.first_try_at >= self._worked_at
+        )
+        return tuple(entry[:2] for entry in islice(undecided, SUSPECTS_MAX))
 
     def add(self, call: Call, host: str, cause: Cause) -> None:
         self._added += 1
@@ -67,17 +75,23 @@ class Suspects:
         self._by_host[host] += 1
         self._idle_since = None
 
+    def note_api_failure(self) -> None:
+        """Count a first try that has failed at a host which its item does not name."""
+        self._excess_failures += 1
+
     def note_success(self, call: Call, began_at: float) -> None:
+        self._excess_failures = max(0, self._excess_failures - 1)
         if self.success_began_at is None or began_at > self.success_began_at:
             self.success_began_at = began_at
+        self._worked_at = max(self._worked_at, began_at)
         if call.hosts:
             self.working_hosts = tuple(dict.fromkeys((*self.working_hosts, call.hosts[0])))[:2]
 
     def judge(self, grant: CallGrant, asked_at: float, *, is_idle: bool) -> list[Call]:
         """Release the suspects that can be judged now, and set their `is_bad_record`."""
-        worked_at = -math.inf if self.success_began_at is None else self.success_began_at
         if grant.success_age_s is not None:
-            worked_at = max(worked_at, asked_at - grant.success_age_s - LATENCY_S)
+            self._worked_at = max(self._worked_at, asked_at - grant.success_age_s - LATENCY_S)
+        worked_at = self._worked_at
         if not is_idle:
             self._idle_since = None
         elif self._idle_since is None:
@@ -91,7 +105,8 @@ class Suspects:
             is_of_account = cause in (Cause.BAD_KEY, Cause.QUOTA) and not host
             tolerated = TOLERATED_FOR_ACCOUNT if is_of_account else TOLERATED
             are_few = grant.has_values and grant.suspects <= tolerated
-            call.is_bad_record = are_few or call.first_try_at < worked_at
+            mostly_fails = not host and self._excess_failures >= SUSPECTS_MAX
+            call.is_bad_record = not mostly_fails and (are_few or call.first_try_at < worked_at)
         self._by_host = +self._by_host
         return judged
 

@@ -90,7 +90,7 @@ def paces(allowed, seconds, *, bad_share=0.0):
 
 def test_refusals_bring_the_rate_to_that_of_the_server():
     rates = paces(50, 200)[0][20:]
-    assert all(25 <= rate <= 65 for rate in rates)
+    assert all(35 <= rate <= 65 for rate in rates)
     assert 45 <= sum(rates) / len(rates) <= 55
 
 

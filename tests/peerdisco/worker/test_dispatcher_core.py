@@ -1,0 +1,122 @@
+"""Several dispatcher cores and their gate, against a scripted server, in virtual time."""
+
+from collections import Counter
+
+import pytest
+
+from peerdisco.coordination.limits.gate import Gate
+from peerdisco.spec.call_limits import CallCounts, CallLimits
+from peerdisco.worker.calls.call import Call
+from peerdisco.worker.calls.classification import classify
+from peerdisco.worker.calls.core import DispatcherCore, State
+from peerdisco.worker.calls.hosts import hosts_in
+from peerdisco.worker.calls.retries import RetryPolicy
+
+STEP_S = 0.1
+SKIPPING = RetryPolicy(retries=2, skips_bad_records=True)
+
+
+class HttpError(OSError):
+    def __init__(self, status, url="http://api.test/v1", retry_after=0):
+        self.status = status
+        self.url = url
+        self.headers = {"Retry-After": retry_after}
+
+
+def run(items, respond, *, tasks=1, policy=SKIPPING, **options):
+    """Return the finished items, and (time, *items) for each call. `respond` returns any error."""
+    limits = CallLimits(concurrency=8, **options)
+    gate = Gate(limits, CallCounts(0), 0.0, is_successor=False)
+    cores = [DispatcherCore(limits, policy) for _ in range(tasks)]
+    calls = [Call(tuple, item, hosts=hosts_in(item)) for item in items]
+    for number, core in enumerate(cores):
+        for call in (*calls[number::tasks], None):
+            core.add(call, 0.0)
+    log, in_flight = [], []
+    for step in range(5000):
+        now = step * STEP_S
+        for core, batch, error in in_flight:
+            if error:
+                core.call_raised(batch, error, classify(error, 0.0), now)
+            else:
+                core.call_returned(batch, [b""] * len(batch), now)
+        in_flight.clear()
+        for number, core in enumerate(cores):
+            if core.state is not State.ENDED:
+                exchange = core.next_request(now)
+                grant = gate.grant(number, exchange.request, exchange.request.waiting, now)
+                core.take_results(exchange, grant, now)
+                core.take_permits(exchange, grant, now)
+            while batch := core.begin_call(now):
+                asked = [call.context for call in batch]
+                log.append((now, *asked))
+                in_flight.append((core, batch, respond(now, *asked)))
+        if has_outage(calls) or all(core.state is State.ENDED for core in cores):
+            return calls, log
+    raise AssertionError("the tasks never end")
+
+
+def skipped(calls):
+    return [call.context for call in calls if call.is_bad_record]
+
+
+def has_outage(calls):
+    return any(call.is_bad_record is False for call in calls)
+
+
+@pytest.mark.parametrize("tasks", [1, 3, 40])
+@pytest.mark.parametrize("status", [401, 402, 403, 502])
+@pytest.mark.parametrize("since", [0.0, 0.45])
+def test_an_outage_skips_no_row(tasks, status, since):
+    calls, _ = run(range(80), lambda now, _: now >= since and HttpError(status), tasks=tasks)
+    assert has_outage(calls)
+    assert [] == skipped(calls)
+
+
+def test_an_expired_key_is_noticed_early_even_if_some_rows_need_no_server():
+    calls, log = run(range(1000), lambda _, item: item % 10 and HttpError(401))
+    assert has_outage(calls)
+    assert len(log) < 100
+
+
+@pytest.mark.parametrize("tasks", [1, 3])
+@pytest.mark.parametrize(("status", "tries"), [(400, 1), (401, 1), (500, 3), (429, 9)])
+def test_items_that_fail_among_successes_are_bad_records(tasks, status, tries):
+    bad = [0, 1, 7, 20, 21, 79]
+    calls, log = run(range(80), lambda _, item: item in bad and HttpError(status), tasks=tasks)
+    assert bad == skipped(calls)
+    assert tries == Counter(item for _, item in log)[7]
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_dead_host_is_skipped_unless_it_is_the_only_one(order):
+    dead = [f"http://dead.test/{page}" for page in range(120)]
+    urls = [*dead, *(f"http://live.test/{page}" for page in range(9))][::order]
+    calls, _ = run(urls, lambda _, url: url in dead and ConnectionRefusedError(), tasks=2)
+    assert dead[::order] == skipped(calls)
+    calls, _ = run(dead, lambda now, _: now > 0.3 and ConnectionRefusedError(), tasks=2)
+    assert (True, []) == (has_outage(calls), skipped(calls))
+
+
+@pytest.mark.parametrize(("refusing", "going_on"), [("a.test", {"b.test"}), ("api.test", set())])
+def test_retry_after_pauses_the_host_that_sent_it(refusing, going_on):
+    urls = [f"{host}.test/{page}" for page in range(60) for host in "ab"]
+    refusal = HttpError(503, f"https://www.{refusing}/", retry_after=30)
+    calls, log = run(urls, lambda now, url: url == urls[0] and now < 1 and refusal, tasks=3)
+    assert going_on == {url[:6] for at, url in log if 0.3 < at < 30}
+    assert (121, []) == (len(log), skipped(calls))
+
+
+def test_retry_on_overrides_the_table_and_no_retry_is_the_default():
+    policy = RetryPolicy(retries=2, retry_on=(HttpError,))
+    assert 3 == len(run([0], lambda *_: HttpError(404), policy=policy)[1])
+    assert 1 == len(run([0], lambda *_: HttpError(502), policy=RetryPolicy())[1])
+
+
+@pytest.mark.parametrize("error", [HttpError(400), KeyError()])
+def test_one_bad_item_does_not_take_its_batch_with_it(error):
+    calls, log = run(range(64), lambda _, *items: 21 in items and error, batch_size=16)
+    answered = [item for _, *items in log if 21 not in items for item in items]
+    assert [*range(21), *range(22, 64)] == sorted(answered)
+    assert all(call.is_done for call in calls)
+    assert 4 + 2 * 4 == len(log)
