@@ -28,6 +28,7 @@ from peerdisco.client.errors import (
 from peerdisco.client.jobs.bad_records import BadRecords, skipping_warnings
 from peerdisco.client.jobs.future import POLL_S, Future, JobHost, Outages, follow
 from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.jobs.left_running import how_to_stop
 from peerdisco.client.jobs.links import linked
 from peerdisco.client.jobs.output import check_target
 from peerdisco.client.jobs.packing import packed, worker_pack
@@ -419,10 +420,9 @@ class Job(Future):
         try:
             yield
         except KeyboardInterrupt as interrupt:
-            if not self._job_host.ends_with_us:
-                interrupt.add_note(
-                    f"The job continues in the cluster; `peerdisco job kill {self.name}` stops it."
-                )
+            if self._inline_job is None:
+                advice = how_to_stop(self.name, is_embedded=self._job_host.ends_with_us)
+                interrupt.add_note(f"{advice}.")
             raise
 
     def _finish(self, job: JobView, *, is_shown: bool) -> ResultUrls:

@@ -31,6 +31,7 @@ from peerdisco.client.items.item_job import Failure, ItemJob
 from peerdisco.client.items.iterators import Counted, in_threads
 from peerdisco.client.items.resumption import Resumed
 from peerdisco.client.job import NOT_FOUND, Job
+from peerdisco.client.jobs import left_running
 from peerdisco.client.jobs.future import VERSION_NEVER
 from peerdisco.client.jobs.links import linked
 from peerdisco.client.jobs.plain_names import ask_for_full_name
@@ -120,6 +121,9 @@ def map(  # noqa: A001 - it stands for the builtin
         sys.stderr.write(f"peerdisco: resuming {old}: {items.resumed}\n")
     results: Map[T] = Map.__new__(Map)
     results._begin(items, items.count, True, return_exceptions, show)  # noqa: SLF001 - it is a constructor
+    if rate or max_calls or remember or concurrency:
+        results._is_paid = True  # noqa: SLF001
+        left_running.watch(items.job.cluster, items.job.name)
     return results
 
 
@@ -182,7 +186,7 @@ class Map(Generic[T]):
         """The batches that are done, in the order in which they ended."""
         self._sorted: list[DoneBatch] = []
         self._missing = count
-        self._has_ended = self._is_purged = False
+        self._has_ended = self._is_purged = self._is_paid = False
         self._latest: tuple[int, list[Any]] = (0, [])
         """The first index and the results of the batch that `[index]` has read last."""
 
@@ -190,9 +194,10 @@ class Map(Generic[T]):
         return self._count
 
     def __iter__(self) -> Iterator[T]:
-        for first, results in self._read(self._in_order()):
-            for index, result in enumerate(results, first):
-                yield self._failed(index, result) if type(result) is Failure else result
+        with self._reporting_early_end():
+            for first, results in self._read(self._in_order()):
+                for index, result in enumerate(results, first):
+                    yield self._failed(index, result) if type(result) is Failure else result
 
     async def __aiter__(self) -> AsyncIterator[T]:
         async for first, results in in_threads(self._read(self._in_order())):
@@ -228,9 +233,20 @@ class Map(Generic[T]):
         return Counted(self._as_completed(), self._count)
 
     def _as_completed(self) -> Generator[tuple[int, T]]:
-        for first, results in self._read(self._as_done()):
-            for index, result in enumerate(results, first):
-                yield index, self._failed(index, result) if type(result) is Failure else result
+        with self._reporting_early_end():
+            for first, results in self._read(self._as_done()):
+                for index, result in enumerate(results, first):
+                    yield index, self._failed(index, result) if type(result) is Failure else result
+
+    @contextmanager
+    def _reporting_early_end(self) -> Iterator[None]:
+        """Say that paid calls go on if a loop ends early, as after an exception in its body."""
+        try:
+            yield
+        except GeneratorExit:
+            if self._is_paid and self._missing and not (self._has_ended or sys.is_finalizing()):
+                left_running.report_if_running(self.job.cluster, self.name)
+            raise
 
     def finished(self) -> Iterator[tuple[int, T]]:
         """Yield (index, value) for the items done so far, in order, even if the job was killed.
@@ -378,13 +394,11 @@ class Map(Generic[T]):
         raise error
 
     def _advice(self) -> str:
-        """Say how to stop the job and find it again; empty unless it outlives this program."""
-        if self._has_ended or not self._missing or self.job.cluster.ends_with_us:
+        """Say how to stop the job and find it again; empty if it has nothing left to do."""
+        if self._has_ended or not self._missing:
             return ""
-        return (
-            f"The job continues in the cluster; `peerdisco job kill {self.name}` stops it, and "
-            f'peerdisco.Map("{self.name}") has its results.'
-        )
+        stopping = left_running.how_to_stop(self.name, is_embedded=self.job.cluster.ends_with_us)
+        return f'{stopping}, and peerdisco.Map("{self.name}") has its results.'
 
     def _how_to_resume(self) -> str:
         when = "While this program runs" if self.job.cluster.ends_with_us else "After a fix"

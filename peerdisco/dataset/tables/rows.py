@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -20,6 +19,7 @@ from peerdisco.dataflow.columns.nesting import is_extension, types_within
 from peerdisco.dataflow.columns.tables import as_table
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataflow.snapshot_records import take_chunk
+from peerdisco.dataflow.values.models import as_plain, is_model, without_models
 from peerdisco.dataset.sql.engine import batch_rows
 from peerdisco.dataset.tables.schemas import (
     FILLER,
@@ -111,7 +111,9 @@ def chunk_of(rows: Sequence[Any], wanted: Wanted = None) -> Chunk:
             f"{len(rows)} rows have {len(names)} different keys, such as {names[-1]!r}, and each "
             "would be a column: put them into one with map(lambda row: {'data': row})"
         )
-    return Chunk({name: [row.get(name) for row in rows] for name in names}, len(rows), bare)
+    return Chunk(
+        {name: without_models([row.get(name) for row in rows]) for name in names}, len(rows), bare
+    )
 
 
 def table_of(chunk: Chunk, likely: Iterable[pa.Field] = ()) -> pa.Table:
@@ -173,8 +175,8 @@ def fitted(
 def _as_mapping(row: Any) -> Mapping[str, Any]:
     if isinstance(row, Mapping):
         return row
-    if dataclasses.is_dataclass(row) and not isinstance(row, type):
-        return dataclasses.asdict(row)
+    if is_model(type(row)):
+        return _as_mapping(as_plain(row))
     return row._asdict() if hasattr(row, "_fields") else {VALUE: row}
 
 
@@ -202,7 +204,7 @@ def guessed_array(name: str, values: Any) -> Any:
             "row, return it in a list"
         )
     try:
-        values = list(values)
+        values = without_models(list(values))
         return pa.array(values, pa.string()) if types_of(values) == {str} else array_of(values)
     except ValueError as error:
         kinds = " and ".join(sorted({type(one).__name__ for one in values if one is not None}))

@@ -1,0 +1,50 @@
+"""Tells the user that a job goes on, and perhaps costs money, although nobody waits for it."""
+
+from __future__ import annotations
+
+import atexit
+import sys
+from collections import deque
+from contextlib import suppress
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.errors import PeerdiscoError
+
+WATCHED_MAX = 16
+"""How many of its latest paid jobs a program checks when it dies of an exception."""
+STATUS_TIMEOUT_S = 2.0
+
+_watched: deque[tuple[Cluster, str]] = deque(maxlen=WATCHED_MAX)
+
+
+def how_to_stop(job: str, *, is_embedded: bool) -> str:
+    """Return a sentence, without its full stop, that says how to stop a running job."""
+    if is_embedded:
+        return f'The job continues until this program exits; peerdisco.Job("{job}").kill() stops it'
+    return f"The job continues in the cluster; `peerdisco job kill {job}` stops it"
+
+
+def report_if_running(cluster: Cluster, job: str) -> None:
+    """Print how to stop a paid job, unless it has ended."""
+    with suppress(ValueError):
+        _watched.remove((cluster, job))
+    with suppress(PeerdiscoError):
+        if not cluster.job(job, patience_s=STATUS_TIMEOUT_S).state.is_final:
+            advice = how_to_stop(job, is_embedded=cluster.ends_with_us)
+            sys.stderr.write(f"peerdisco: job {job} is still making calls. {advice}.\n")
+
+
+def watch(cluster: Cluster, job: str) -> None:
+    """Report a paid job if the program dies of an exception while the job runs."""
+    if not cluster.ends_with_us:
+        _watched.append((cluster, job))
+
+
+@atexit.register
+def _report_after_exception() -> None:
+    if (error := getattr(sys, "last_value", None)) is None:
+        return
+    notes = str(getattr(error, "__notes__", ""))
+    for cluster, job in list(_watched):
+        if how_to_stop(job, is_embedded=False) not in notes:
+            report_if_running(cluster, job)

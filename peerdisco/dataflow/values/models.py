@@ -1,0 +1,69 @@
+"""Dataclasses and pydantic models as plain values, since a column cannot hold such objects."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Sequence
+from enum import Enum
+from itertools import chain
+from pathlib import PurePath
+from typing import Any
+
+from peerdisco.native import types_of
+
+DEPTH_MAX = 32
+"""How deeply models are searched for within lists and dictionaries."""
+
+
+def is_model(kind: type) -> bool:
+    """Return True for a dataclass, and for the class of a pydantic model."""
+    return hasattr(kind, "__dataclass_fields__") or hasattr(kind, "model_dump")
+
+
+def without_models(values: list[Any]) -> list[Any]:
+    """Return the values of a column with dictionaries for models, and values for Enum members."""
+    return list(map(as_plain, values)) if _contain_models(values) else values
+
+
+def as_plain(value: Any) -> Any:
+    """Convert the models and Enum members within one value."""
+    kind = type(value)
+    if isinstance(value, Enum):
+        return as_plain(value.value)
+    if hasattr(kind, "model_dump"):
+        return as_plain(value.model_dump())
+    if dataclasses.is_dataclass(kind):
+        return as_plain(dataclasses.asdict(value))
+    if kind is dict:
+        return {key: as_plain(item) for key, item in value.items()}
+    if kind in (list, tuple):
+        return kind(map(as_plain, value))
+    if isinstance(value, PurePath) or _is_of_pydantic(kind):
+        return str(value)
+    return value
+
+
+def _contain_models(values: Sequence[Any]) -> bool:
+    """Look at one level of nesting at a time, so that a column of scalars costs a single pass."""
+    for _ in range(DEPTH_MAX):
+        kinds = types_of(values)
+        if any(map(_needs_conversion, kinds)):
+            return True
+        if kinds.isdisjoint((dict, list, tuple)):
+            return False
+        containers = (
+            value.values() if type(value) is dict else value
+            for value in values
+            if type(value) in (dict, list, tuple)
+        )
+        values = list(chain.from_iterable(containers))
+    return False
+
+
+def _needs_conversion(kind: type) -> bool:
+    return is_model(kind) or issubclass(kind, Enum | PurePath) or _is_of_pydantic(kind)
+
+
+def _is_of_pydantic(kind: type) -> bool:
+    """Return True for pydantic's own value types, such as URLs."""
+    return kind.__module__.partition(".")[0] in ("pydantic", "pydantic_core")
