@@ -37,6 +37,7 @@ from peerdisco.client.jobs.links import linked
 from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.jobs.progress import Show, is_interactive, new_display
 from peerdisco.client.resolve import Peer, connect
+from peerdisco.spec.asynchrony import is_async
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.jobs import DoneBatch, JobView
 from peerdisco_common.urls import BLOB, blob_id
@@ -121,7 +122,7 @@ def map(  # noqa: A001 - it stands for the builtin
         sys.stderr.write(f"peerdisco: resuming {old}: {items.resumed}\n")
     results: Map[T] = Map.__new__(Map)
     results._begin(items, items.count, True, return_exceptions, show)  # noqa: SLF001 - it is a constructor
-    if rate or max_calls or remember or concurrency:
+    if rate or max_calls or remember or concurrency or is_async(function):
         results._is_paid = True  # noqa: SLF001
         left_running.watch(items.job.cluster, items.job.name)
     return results

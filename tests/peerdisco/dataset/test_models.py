@@ -6,7 +6,9 @@ from enum import Enum
 import pytest
 
 pytest.importorskip("duckdb")
-pydantic = pytest.importorskip("pydantic")
+pytest.importorskip("pydantic")
+
+import pydantic
 
 from peerdisco import from_items, read
 

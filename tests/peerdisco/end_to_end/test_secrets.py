@@ -26,7 +26,7 @@ def leak(*_):
     key = os.environ["API_KEY"]
     print("sending", key)
     warnings.warn(f"weak: {key}", stacklevel=1)
-    raise ValueError(f"refused: {key}", {"Authorization": key})
+    raise ValueError(f"refused: {key}", {"sent": key})
 
 
 def test_every_kind_of_job_receives_them_and_no_other_job_does(cluster, peerdisco, three):
@@ -90,7 +90,7 @@ def test_a_value_is_in_no_file_backup_or_response(nodes, connect_to, peerdisco, 
         (error,) = library.map(
             leak, [1], peer=cluster, secrets=["API_KEY"], return_exceptions=True, **limits
         )
-        assert (ValueError, {"Authorization": "*" * 35}) == (type(error), error.args[1])
+        assert (ValueError, {"sent": "*" * 35}) == (type(error), error.args[1])
     command = ("map", "--secrets", "API_KEY", "env; env >&2; exit {}", ":::", "1")
     seen.append(repr(peerdisco(*command, peer=node.http, code=1)))
     ends = ("", "/events", "/errors", "/description", "/pack", "/results/download?format=csv")
