@@ -24,6 +24,9 @@ STORE_S = 1.0
 UNSTORED_S_MAX = 2.0
 """A task with an older result that is not stored yet begins no call."""
 
+SERVER_WARNING = "calls of "
+"""Begins a warning that quotes a server, which waiting clients show at once."""
+
 RESULT_BYTES_MAX = 32 << 20
 MESSAGE_BYTES_MAX = 8 << 20
 """A message with this many bytes of results takes no further one."""

@@ -31,7 +31,10 @@ _HTTP_LIBRARY = re.compile(
     r"|aiohttp|yarl|multidict|(aio)?botocore|azure\.core|tornado|curl_cffi|niquests)(\.|$)"
 )
 _SENSITIVE_WORDS = "key|token|secret|password|passwd|auth|signature|credentials?"
-_SECRET_HEADER = rf"(?:proxy-)?authorization|(?:set-)?cookie|api_?key|(?:\w{{1,20}}-){{1,4}}(?:{_SENSITIVE_WORDS})"
+_SECRET_HEADER = (
+    r"(?:proxy-)?authorization|(?:set-)?cookie|api_?key"
+    rf"|(?:\w{{1,20}}-){{1,4}}(?:{_SENSITIVE_WORDS})"
+)
 _SECRET_NAME = re.compile(_SECRET_HEADER, re.IGNORECASE)
 _SECRETS_IN_TEXT = [
     re.compile(pattern, re.IGNORECASE)
@@ -63,7 +66,7 @@ def without_credentials(error: BaseException, *, as_plain_data: bool = False) ->
 def content_of(error: BaseException) -> tuple[tuple[Any, ...], dict[str, Any]]:
     """Return an exception's arguments and attributes, bypassing a `__reduce__` of its class."""
     _, arguments, *rest = builtin_base(type(error)).__reduce__(error)
-    attributes = {**(next(iter(rest), None) or {}), **_slot_values(error)}
+    attributes = {**((rest and rest[0]) or {}), **_slot_values(error)}
     if isinstance(error, OSError) and error.strerror and error.strerror not in arguments:
         attributes.update(errno=error.errno, strerror=error.strerror)  # aiohttp replaces `args`
     return arguments, attributes
@@ -128,7 +131,8 @@ class _Cleaner:
         self._cuts_cycles = False
 
     def clean_error(self, error: BaseException) -> BaseException:
-        if self._clean(error, 0) is error:
+        is_safe = self._clean(error, 0) is error
+        if is_safe:
             return error
         # A cycle would lead from the copy back to an original, so copy again without cycles.
         self._cleaned.clear()

@@ -19,7 +19,14 @@ from peerdisco.coordination.limits.throttle import HOPELESS_S
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.messages import ErrorKind, TaskError
-from peerdisco.spec.call_limits import STORE_S, CallCounts, CallGrant, CallRequest, Claim
+from peerdisco.spec.call_limits import (
+    SERVER_WARNING,
+    STORE_S,
+    CallCounts,
+    CallGrant,
+    CallRequest,
+    Claim,
+)
 from peerdisco_common.background import each, set_within
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht import Denied, OverQuota
@@ -88,7 +95,9 @@ class CallService:
             self._storage_failed(gate.limits.remember, error)
             return None
         if request.warning:
-            self._warn(f"{gate.limits.function}: {request.warning}", request.server_message)
+            self._warn(
+                f"{SERVER_WARNING}{gate.limits.function}: {request.warning}", request.server_message
+            )
         if request.is_last:  # so that the job ends with its final numbers
             self._count(gate)
         if grant is not None and not grant.is_lost:

@@ -17,6 +17,7 @@ from operator import attrgetter
 from peerdisco.coordination.state.log_events import NodeChecked
 from peerdisco.coordination.state.messages import Event, JobStatus
 from peerdisco.messages import ALWAYS_SHOWN, FILES_LEFT, NO_SLOT
+from peerdisco.spec.call_limits import SERVER_WARNING
 from peerdisco.spec.call_warnings import CALL_WARNING
 from peerdisco.spec.column_orders import Order, order_warnings
 from peerdisco.spec.counters import Counters
@@ -164,7 +165,7 @@ class JobHistory:
 def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
     """The warnings among events that clients always show."""
     texts = [one.message for one in events]
-    beginnings = (*VERSIONS_WARNINGS, *ALWAYS_SHOWN)
+    beginnings = (*VERSIONS_WARNINGS, *ALWAYS_SHOWN, f"WARNING: {SERVER_WARNING}")
     doubts = [text for text in texts if text.startswith(beginnings)]
     left = [text for text in texts if text.startswith(f"WARNING: {FILES_LEFT}")]
     starved = [job for text in texts if is_active and NO_SLOT in text for job in _starved_in(text)]

@@ -9,8 +9,8 @@ whether every call would fail. Such an item is a *suspect*, and is held back:
 - When no more evidence is to be expected, the number of suspects in the whole job decides
   (`coordination/limits/health.py`). A few are bad records, since some item has to be the last one.
   More are an outage, which fails the job.
-- It is also an outage if the function's own API has recently failed for SUSPECTS_MAX more items than
-  have succeeded: a function may return some values without asking the server.
+- It is also an outage if the function's own API has recently failed for SUSPECTS_MAX more items
+  than have succeeded: a function may return some values without asking the server.
 """
 
 from __future__ import annotations
