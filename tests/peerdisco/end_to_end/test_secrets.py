@@ -98,6 +98,7 @@ def test_a_value_is_in_no_file_backup_or_response(nodes, connect_to, peerdisco, 
     seen += [str(fetch(f"http://{node.http}/api/v1/{path}")) for path in paths]
     assert any(f"sending {'*' * 35}" in text for text in seen)
     assert [] == [text for text in seen if key in text]
+    cluster.append("kept", [["raw://a"]])
     peerdisco("backup", "create", str(tmp_path / "backup"), peer=node.http)
     node.stop()
     files = [path for path in tmp_path.rglob("*") if path.is_file()]
