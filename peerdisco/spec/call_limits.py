@@ -24,6 +24,8 @@ STORE_S = 1.0
 UNSTORED_S_MAX = 2.0
 """A task with an older result that is not stored yet begins no call."""
 
+PAUSED_TASKS_FACTOR = 4
+"""While tasks wait for a paused host, a map may have this many for each call in flight."""
 SERVER_WARNING = "calls of "
 """Begins a warning that quotes a server, which waiting clients show at once."""
 
@@ -47,6 +49,7 @@ class CallLimits(Message, frozen=True, array_like=True):
         rows: About how many rows a dataset's function gets, for display; 0 if that is unknown.
         batch_size: The most items in one call; with 0 the function takes an item, not a list.
         max_failures: No call begins once this many items have failed.
+        implies_max_cores: Whether a map's `max_cores` only follows from its `concurrency`.
     """
 
     step: int = 0
@@ -61,6 +64,7 @@ class CallLimits(Message, frozen=True, array_like=True):
     rows: int = 0
     batch_size: int = 0
     max_failures: int = 0
+    implies_max_cores: bool = False
 
 
 class Tally(Message, frozen=True, array_like=True):
@@ -101,6 +105,7 @@ class CallCounts(Message, frozen=True, array_like=True):
         slowed_to: The rate to which refusals have lowered the job's; else 0.
         server_message: The status and the words of a recent refusal.
         paused_s: How much longer a server has paused all calls.
+        has_paused_hosts: Whether a host of a crawl has paused the items that name it.
     """
 
     step: int
@@ -112,6 +117,7 @@ class CallCounts(Message, frozen=True, array_like=True):
     slowed_to: float = 0.0
     server_message: str = ""
     paused_s: float = 0.0
+    has_paused_hosts: bool = False
 
 
 class Result(Message, frozen=True, array_like=True, gc=False):

@@ -31,7 +31,7 @@ def calls_of(job: JobStatus) -> Iterator[CallsView]:
             in_flight=now.in_flight,
             rate=now.rate,
             slowed_to=now.slowed_to,
-            left_s=left / now.finishing if left and now.finishing else None,
+            left_s=now.paused_s + left / now.finishing if left and now.finishing else None,
             spent=max(counts.spent, limits.spent),
             concurrency=limits.concurrency,
             max_rate=limits.rate,

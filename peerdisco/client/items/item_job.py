@@ -179,6 +179,7 @@ class ItemJob:
         cluster, values = self.job.cluster, maker.values
         if most := limits.concurrency:
             maker.values = {**values, "max_cores": min(most, values.get("max_cores", most))}
+            limits = replace(limits, implies_max_cores="max_cores" not in values)
         limits = with_code(
             limits, function, cluster, with_env(values.get("required_files"), values.get("env"))
         )

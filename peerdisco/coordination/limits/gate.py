@@ -192,4 +192,5 @@ class Gate:
             self.throttle.rate if self.throttle.rate < math.inf else 0.0,
             server_message=self.health.server_message,
             paused_s=max(0.0, self.throttle.paused_until - now),
+            has_paused_hosts=bool(self.health.host_pauses),
         )

@@ -94,6 +94,9 @@ class CallService:
         except (Unusable, *STORAGE_ERRORS) as error:
             self._storage_failed(gate.limits.remember, error)
             return None
+        counted = self._core.calls.get(request.step)
+        if request.host_pauses and not (counted and counted.has_paused_hosts):
+            self._count(gate)  # before further batches are cut
         if request.warning:
             self._warn(
                 f"{SERVER_WARNING}{gate.limits.function}: {request.warning}", request.server_message

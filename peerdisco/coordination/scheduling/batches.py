@@ -203,6 +203,11 @@ class BatchCutter:
 
     def _size(self, width: int) -> int:
         """How many items the next batch should have, for this number of slots."""
+        counts = self._draft.calls.get(0)
+        if counts is not None and counts.has_paused_hosts:
+            # A task with an item of that host cannot end. Small batches would soon occupy all
+            # processes that way, while a large one continues with the items of other hosts.
+            return max(1, -(-self._backlog // width))
         if self._concurrency:
             return self._overlapping_size(width)
         if self._item_s is None:

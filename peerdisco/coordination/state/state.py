@@ -60,7 +60,7 @@ from peerdisco.messages import (
 )
 from peerdisco.spec.auto_labels import label_count
 from peerdisco.spec.bundle_messages import Bundled
-from peerdisco.spec.call_limits import CallCounts
+from peerdisco.spec.call_limits import PAUSED_TASKS_FACTOR, CallCounts
 from peerdisco.spec.contributions import Gathered
 from peerdisco.spec.findings import Findings, joined
 from peerdisco.spec.resources import memory_limit, resources_of
@@ -271,6 +271,9 @@ class JobState:
     def is_at_limit(self) -> bool:
         """Whether as many tasks run as the job may have at the same time."""
         limit = self.spec.options.max_cores if self.spec is not None else 0
+        has_paused_hosts = 0 in self.calls and self.calls[0].has_paused_hosts
+        if has_paused_hosts and self.spec is not None and self.spec.calls[0].implies_max_cores:
+            limit *= PAUSED_TASKS_FACTOR
         return 0 < limit <= len(self.attempts)
 
     @property

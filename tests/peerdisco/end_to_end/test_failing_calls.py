@@ -115,6 +115,20 @@ def test_only_rows_that_keep_failing_are_skipped(rows, server):
     assert "HTTP Error 500" in str(list(found.jobs[0].bad_records()))
 
 
+@pytest.mark.parametrize("concurrency", [None, 2, 10])
+def test_a_crawl_gets_past_many_pages_of_a_paused_host(cluster, server, until, concurrency):
+    with providers.provider() as closed:
+        closed.refuse = lambda _: (503, {"Retry-After": "600"})
+        hosts = [closed.url, *[server.url] * 4] * 150
+        pages = pd.map(
+            fetch, hosts, range(750), concurrency=concurrency, rate="999/s", peer=cluster
+        )
+        try:
+            until(lambda: len(server.calls) == 600, "the other host's pages are fetched")
+        finally:
+            pages.cancel()
+
+
 def test_a_dataset_raises_the_error_of_requests(rows, server):
     requests = pytest.importorskip("requests")
     server.refuse = lambda _: (404, {})
