@@ -26,6 +26,7 @@ COMPUTED = {
     "peerdisco.client.packages.requests": (),  # those that a requirements file names
     "peerdisco.client.packages.tools": (),
     "peerdisco.disco.settings": DEFAULTS,
+    "peerdisco.worker.process.environment": (),  # those that a job names
     "peerdisco.worker.process.subprocesses": INHERITED,
     "peerdisco.daemon.capacity": EMBEDDED_OPTIONS.values(),
 }

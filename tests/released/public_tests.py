@@ -21,6 +21,8 @@ SCAFFOLD = {
 _MODULE = r"peerdisco(?:_[a-z]+)?(?:\.[a-z_]+)*"
 _UNIT_TESTS = r"tests\.peerdisco\.host\.test_\w+"
 """Their helpers are as internal as what they test."""
+_CUT_HELPERS = r"tests\.peerdisco\.end_to_end\.test_written_output"
+"""Other tests import `as_one_file` from there, which uses an internal name and so is cut."""
 _IMPORT_IN_TEXT = re.compile(rf"from ({_MODULE}) import (\w+(?:, \w+)*)|import ({_MODULE})\b")
 _PATCHED = re.compile(r"peerdisco(_[a-z]+)?(\.\w+){2,}")
 
@@ -49,7 +51,7 @@ def public_part(source):
 
 
 def _is_ours(module):
-    return re.fullmatch(f"{_MODULE}|{_UNIT_TESTS}", module or "") is not None
+    return re.fullmatch(f"{_MODULE}|{_UNIT_TESTS}|{_CUT_HELPERS}", module or "") is not None
 
 
 def _home(module, name):
