@@ -199,6 +199,11 @@ def _full_name(_context: click.Context, _option: click.Parameter, name: str | No
 @click.option(
     "--accept-remembered", is_flag=True, help="Reuse it even if it is from another directory."
 )
+@click.option(
+    "--wait-for-remembered/--no-wait-for-remembered",
+    default=True,
+    help="Wait for running jobs with the same --remember.",
+)
 @job_flags({*ITEM_OPTIONS} - {"timeout"})
 @peer_command
 def map_command(

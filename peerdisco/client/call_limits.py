@@ -18,6 +18,7 @@ from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.call_options import CONCURRENCY, checked_limits
 from peerdisco.spec.job_options import BadOption, checked
 from peerdisco.spec.remembered import CODE, Listing, objection
+from peerdisco.spec.running_task import RUNNING
 
 CODE_BYTES = 16
 
@@ -52,6 +53,8 @@ def with_code(limits: CallLimits, function: Any, cluster: Cluster, files: object
             "connections with peerdisco.per_process"
         ) from None
     limits = replace(limits, code=digest[:CODE_BYTES].hex())
+    if RUNNING.facts is not None:
+        limits = replace(limits, parent=RUNNING.facts.jobname)
     if problem := objection(_stored(cluster, limits.remember), limits):
         raise BadJob(problem)
     return limits

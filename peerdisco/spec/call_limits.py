@@ -50,6 +50,8 @@ class CallLimits(Message, frozen=True, array_like=True):
         batch_size: The most items in one call; with 0 the function takes an item, not a list.
         max_failures: No call begins once this many items have failed.
         implies_max_cores: Whether a map's `max_cores` only follows from its `concurrency`.
+        waits: Whether the job waits for earlier jobs with the same `remember`.
+        parent: The job whose task has submitted this one, if any.
     """
 
     step: int = 0
@@ -65,6 +67,8 @@ class CallLimits(Message, frozen=True, array_like=True):
     batch_size: int = 0
     max_failures: int = 0
     implies_max_cores: bool = False
+    waits: bool = True
+    parent: str = ""
 
 
 class Tally(Message, frozen=True, array_like=True):

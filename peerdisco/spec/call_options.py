@@ -13,7 +13,14 @@ from peerdisco.spec.amounts import BadOption
 from peerdisco.spec.option_checks import boolean
 from peerdisco_common.urls import TAG
 
-CALL_OPTIONS = ("concurrency", "rate", "remember", "max_calls", "accept_remembered")
+CALL_OPTIONS = (
+    "concurrency",
+    "rate",
+    "remember",
+    "max_calls",
+    "accept_remembered",
+    "wait_for_remembered",
+)
 MAP_OPTIONS = ("batch_size", "max_failures")
 """Further options of `peerdisco.map`, which not every kind of function takes."""
 BATCH_SIZE_MAX = 100_000
@@ -52,6 +59,11 @@ def checked_limits(given: Mapping[str, Any]) -> dict[str, Any]:
         if tag is None:
             raise BadOption("accept_remembered is for the results of remember=NAME: pass that too")
         fields["accepts_old"] = True
+    waits = given.get("wait_for_remembered")
+    if waits is not None and not boolean("wait_for_remembered", waits):
+        if tag is None:
+            raise BadOption("wait_for_remembered is for jobs with remember=NAME: pass that too")
+        fields["waits"] = False
     return fields
 
 

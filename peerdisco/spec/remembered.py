@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Collection, Sequence
+from contextlib import ExitStack
 from typing import NamedTuple, Protocol
 
 from peerdisco.spec.call_limits import CallLimits, Result
@@ -36,6 +37,9 @@ class Listing(NamedTuple):
 
 class Shelf(Protocol):
     """Holds the runs of one name. Methods raise StorageError and OSError."""
+
+    def try_lock(self, job: str, locks: ExitStack) -> str:
+        """Exclude other clusters until `locks` closes. If one has the lock, describe its job."""
 
     async def list(self, known: Listing) -> Listing:
         """What is there now; `known` itself if that is still true."""

@@ -73,6 +73,7 @@ def map(  # noqa: A001 - it stands for the builtin
     remember: str | None = None,
     max_calls: int | None = None,
     accept_remembered: bool = False,
+    wait_for_remembered: bool = True,
     batch_size: int | None = None,
     max_failures: int | None = None,
     **options: Any,
@@ -95,6 +96,7 @@ def map(  # noqa: A001 - it stands for the builtin
         remember: The tag in which results are kept by their arguments, for this and later jobs.
         max_calls: The job fails rather than make more calls, with those of a map that it resumes.
         accept_remembered: Use the remembered results although the function has changed.
+        wait_for_remembered: Begin only after running jobs with the same `remember` have ended.
         batch_size: Call the function with a list of up to this many items for each iterable. It
             returns a list of the same length. Limits count calls; results are remembered per item.
         max_failures: Begin no further call once this many items have failed; the job then fails.
@@ -116,6 +118,7 @@ def map(  # noqa: A001 - it stands for the builtin
         "batch_size": batch_size,
         "max_failures": max_failures,
         "accept_remembered": accept_remembered,
+        "wait_for_remembered": wait_for_remembered,
     }
     items = ItemJob.of_items(function, zip(*iterables, strict=False), name, peer, options, old)
     if items.resumed is not None:

@@ -680,7 +680,7 @@ class Coordinator:
             self._call_service = CallService(
                 core, self._ports, leader, is_successor=not self._is_new
             )
-            spawn(self._call_service.run())
+            spawn(self._call_service.run(self._job, self._config))
         if core.reusable.is_awaited and core.spec.reuse is not None and not core.ended:
             is_open = self._replica.state.recipe_changes is not None
             await stored.read(core.spec, core.spec.reuse, is_open=is_open)

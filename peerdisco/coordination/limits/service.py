@@ -9,14 +9,17 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from peerdisco.coordination.limits.gate import CONFIRMED_S, Gate
+from peerdisco.coordination.limits.job_queue import JobQueue
 from peerdisco.coordination.limits.results import RememberedResults, Unusable
 from peerdisco.coordination.limits.throttle import HOPELESS_S
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
+from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.messages import ErrorKind, TaskError
 from peerdisco.spec.call_limits import (
@@ -80,9 +83,26 @@ class CallService:
         self._own_keys: BoundedDict[tuple[int, bytes], None] = BoundedDict(OWN_KEYS_MAX)
         self._warned: dict[str, None] = {}
 
-    async def run(self) -> None:
+    async def run(self, job: str, config: CoordinationConfig) -> None:
         """Keep the numbers and the results up to date, until the job has ended."""
-        await each([self._count_all, self._refresh_all], lambda loop: loop())
+        core = self._core
+        assert core.spec is not None
+        with ExitStack() as locks:
+            if self._results and not core.attempts:  # else it got its turn before a failover
+                queue = JobQueue(job, self._ports, config, self._show_wait)
+                if overtaken := await queue.wait(core.spec, locks):
+                    self._warn(
+                        f"{SERVER_WARNING}this job and of {overtaken[0]} may be paid twice: both "
+                        "have the same remember=, and a job that a task has submitted waits only "
+                        "for those with the same parent job"
+                    )
+            core.reusable.has_turn = True
+            self._leader.wake()
+            await each([self._count_all, self._refresh_all], lambda loop: loop())
+
+    def _show_wait(self, reason: str) -> None:
+        self._core.reusable.queue_reason = reason
+        self._leader.wake()
 
     async def exchange(self, attempt: int, request: CallRequest) -> CallGrant | None:
         """Respond to a task; None if it is to ask again, since storage has failed."""

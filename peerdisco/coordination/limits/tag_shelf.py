@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import ExitStack
 
 from peerdisco.spec.remembered import CODE, EXTENSION, Listing
 from peerdisco_common.rest.file_names import file_url
@@ -18,6 +19,10 @@ class TagShelf:
         self._storage, self._tags = storage, storage.tags
         self._name = name
         self._caller = Caller(name=owner)
+
+    def try_lock(self, job: str, locks: ExitStack) -> str:
+        del job, locks  # no other cluster can use this tag
+        return ""
 
     async def list(self, known: Listing) -> Listing:
         try:

@@ -418,6 +418,8 @@ class CoordinatorCore:
             pull.needs = self._offers.next_needs(pull.node, refused, self._able, now)
         starved = self._starvation.warnings(self._able, now)
         lacks = waits or self._placement.lacks(self._draft.idle) or starved
+        if self.reusable.is_queued and self.reusable.queue_reason:
+            lacks = (self.reusable.queue_reason,)
         if lacks != self._draft.lacks:
             self._record(NodesLacking(lacks, self._wall))
 

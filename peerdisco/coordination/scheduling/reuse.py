@@ -27,6 +27,8 @@ class Reusable:
     Attributes:
         used: For each tag of the cache, the keys that tasks were given.
         partitioned_into: For each stage, the number that resumed tasks gave `partitioned_output`.
+        has_turn: Whether the earlier jobs with the same `remember` names have ended.
+        queue_reason: Until then, what the job is waiting for.
     """
 
     def __init__(self, draft: JobState, locate: Callable[[Input], Sequence[str]]) -> None:
@@ -36,6 +38,17 @@ class Reusable:
         self._resumed: ByStage = ()
         self.used: dict[str, dict[bytes, None]] = {}
         self.partitioned_into: dict[int, int] = {}
+        self.has_turn = False
+        self.queue_reason = ""
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether no task may begin yet, since another job may be paying for the same results."""
+        spec = self._draft.spec
+        if self.has_turn or spec is None:
+            return False
+        self.has_turn = not any(limits.remember for limits in spec.calls.values())
+        return not self.has_turn
 
     @property
     def is_awaited(self) -> bool:

@@ -265,7 +265,8 @@ class Scheduler:
 
         Changes only the times of waiting tasks.
         """
-        if state.is_at_limit or (self._reusable is not None and self._reusable.is_awaited):
+        reusable = self._reusable
+        if state.is_at_limit or (reusable and (reusable.is_awaited or reusable.is_queued)):
             return Choice()
         admits = self.placement.admits
         if (first := self._due_first(state, node, alive, now)) and admits(first[0], node, need):

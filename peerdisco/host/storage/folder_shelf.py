@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import os
 import tempfile
 from collections.abc import Collection
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from hashlib import sha256
 from pathlib import Path
 
 from peerdisco.spec.remembered import EXTENSION, Listing
 
 CODE_FILE = "code"
+LOCK_FILE = ".lock"
 
 
 def folder_of(name: str) -> Path:
@@ -33,6 +35,22 @@ class FolderShelf:
             code = (self._folder / CODE_FILE).read_text()
             return Listing(tuple(sorted(p.name for p in self._folder.glob(f"*.{EXTENSION}"))), code)
         return Listing()
+
+    def try_lock(self, job: str, locks: ExitStack) -> str:
+        # A folder that is read-only, or whose file system has no locks, is used without one.
+        with suppress(OSError), ExitStack() as opened:
+            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            file = opened.enter_context((self._folder / LOCK_FILE).open("a+b", buffering=0))
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                file.seek(0)
+                return file.read().decode(errors="replace") or "another program"
+            opened.callback(fcntl.flock, file, fcntl.LOCK_UN)  # a forked child may keep it open
+            file.truncate(0)
+            file.write(f"job {job} of process {os.getpid()}".encode())
+            locks.push(opened.pop_all())
+        return ""
 
     async def list(self, known: Listing) -> Listing:
         found = await asyncio.to_thread(self.listing)
