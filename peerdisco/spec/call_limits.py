@@ -202,6 +202,7 @@ class CallGrant(Message, frozen=True, array_like=True):
         has_values: Whether any item of the job has a value.
         repeated: The positions of the KNOWN keys whose results this job has stored itself.
         is_busy: Whether any task has calls in flight or ready to begin.
+        superseded: The key and the stored value for each result that another task stored first.
     """
 
     share: int = 0
@@ -221,6 +222,7 @@ class CallGrant(Message, frozen=True, array_like=True):
     has_values: bool = False
     is_busy: bool = False
     repeated: tuple[int, ...] = ()
+    superseded: tuple[tuple[bytes, bytes], ...] = ()
 
 
 class CallResponse(Message, frozen=True, array_like=True):

@@ -10,6 +10,7 @@ import asyncio
 import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Sequence
+from dataclasses import dataclass
 
 from msgspec.structs import replace
 
@@ -34,6 +35,14 @@ class Unusable(Exception):
     """What is stored under the name is not for this function; the message is for users."""
 
 
+@dataclass(slots=True)
+class _Submission:
+    """The results of one request and, once they are stored, all that their run contains."""
+
+    results: Sequence[Result]
+    written: dict[bytes, Result] | None = None
+
+
 class RememberedResults:
     """The results under one name. Coroutines raise Unusable, and as the shelf does.
 
@@ -49,7 +58,7 @@ class RememberedResults:
         self._index = ResultIndex()
         self._pages: BoundedDict[tuple[str, int], bytes] = BoundedDict(PAGES_MAX)
         self._changing = asyncio.Lock()
-        self._unwritten: dict[bytes, Result] = {}
+        self._unwritten: list[_Submission] = []
         self._missing: dict[str, None] = {}
         self._holders: dict[bytes, Hashable] = {}
         self._held: dict[Hashable, list[bytes]] = {}
@@ -84,15 +93,34 @@ class RememberedResults:
         found = {place: await self._read(*place) for place in sorted(places)}
         return tuple(map(found.__getitem__, places))
 
-    async def store(self, results: Sequence[Result]) -> None:
-        """Return when these results are stored, and can be found."""
-        self._unwritten.update((one.key, one) for one in results)
+    async def store(self, results: Sequence[Result]) -> tuple[tuple[bytes, bytes], ...]:
+        """Return when these keys can be found, with those that already had another value."""
+        submission = _Submission(results)
+        self._unwritten.append(submission)
         await asyncio.sleep(GATHER_S)
         async with self._changing:
-            some, self._unwritten = self._unwritten | {one.key: one for one in results}, {}
-            if new := [one for one in some.values() if self._index.find(one.key) is None]:
-                run = remembered.run_of(new)
-                await self._add(await self._shelf.put(run), run)
+            if submission.written is None:
+                gathered, self._unwritten = [*self._unwritten, submission], []
+                written = await self._write({r.key: r for one in gathered for r in one.results})
+                for one in gathered:
+                    one.written = written
+        assert submission.written is not None
+        superseded = []
+        for result in results:
+            is_written = submission.written.get(result.key) is result
+            place = None if is_written else self._index.find(result.key)
+            if place is not None and (value := await self._read(*place)) != result.value:
+                superseded.append((result.key, value))
+        return tuple(superseded)
+
+    async def _write(self, results: dict[bytes, Result]) -> dict[bytes, Result]:
+        """Store and return those results whose keys have no value yet."""
+        for _ in range(CONFLICTS_MAX):
+            new = {key: one for key, one in results.items() if self._index.find(key) is None}
+            run = remembered.run_of(new.values())
+            if not new or await self._add(await self._shelf.put(run), run, new_keys=new):
+                return new
+        raise TimeoutError("other jobs keep storing the same results")
 
     async def refresh(self) -> None:
         """Learn what other jobs have stored, and merge small runs."""
@@ -115,19 +143,29 @@ class RememberedResults:
             async with self._changing:
                 await self._add(name, run, dict(due))
 
-    async def _add(self, name: str, run: bytes, instead_of: Collection[str] = ()) -> None:
+    async def _add(
+        self,
+        name: str,
+        run: bytes,
+        instead_of: Collection[str] = (),
+        new_keys: Collection[bytes] = (),
+    ) -> bool:
+        """List a run. Return False if another coordinator's change has made it obsolete."""
+        checked = self._listing
         for _ in range(CONFLICTS_MAX):
             if not all(map(self._index.sizes.__contains__, instead_of)):
-                return  # another job has merged them, or the user has deleted them
+                return False  # another job has merged them, or the user has deleted them
             if self._listing.code != self._limits.code:
                 await self._list()
                 await self._shelf.mark(self._limits.code)
                 await self._list()
+            if self._listing is not checked and any(map(self._index.find, new_keys)):
+                return False
             if (listing := await self._shelf.add(self._listing, name, instead_of)) is not None:
                 await self._index_run(name, run[: remembered.records_offset(run)])
                 self._listing = listing
                 self._index.keep(listing.runs)
-                return
+                return True
             await self._list()
         raise TimeoutError("other jobs keep changing it")
 

@@ -130,6 +130,7 @@ class CallService:
     async def _respond(
         self, gate: Gate, attempt: int, request: CallRequest
     ) -> tuple[CallGrant | None, float]:
+        superseded: tuple[tuple[bytes, bytes], ...] = ()
         if (results := self._results.get(gate.limits.remember)) is not None:
             await set_within(results.is_loaded, LOAD_WAIT_S)
             if not results.is_loaded.is_set():
@@ -137,7 +138,7 @@ class CallService:
             for result in request.results:
                 self._own_keys[request.step, result.key] = None
             if request.results:
-                await results.store(request.results)
+                superseded = await results.store(request.results)
                 self._stored_at = self._clock()
         while (now := self._clock()) >= self._confirmed_at + CONFIRMED_S:
             await self._leader.confirm()
@@ -160,7 +161,7 @@ class CallService:
             for position, key in enumerate(request.keys)
             if claims[position] == Claim.KNOWN and (request.step, key) in self._own_keys
         )
-        grant = replace(grant, repeated=repeated)
+        grant = replace(grant, repeated=repeated, superseded=superseded)
         return replace(grant, claims=claims, values=await results.values(places)), now
 
     async def _reserve(self, gate: Gate) -> None:

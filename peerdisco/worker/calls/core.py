@@ -251,6 +251,7 @@ class DispatcherCore:
         self._refusals_in_a_row = 0
         for call, value in zip(batch, stored, strict=True):
             if value:
+                self.window.unconfirmed[call.key] = None
                 self.window.finish(call)
                 self._unstored.append((now, Result(call.key, value, call.stored_arguments)))
             else:
@@ -334,6 +335,8 @@ class DispatcherCore:
         return began_at
 
     def _finish_unremembered(self, call: Call) -> None:
+        if not self.window.counts["failed"]:
+            self._store_at = None  # the error may end the task, but only after the earlier results
         self.window.finish(call)
         self.window.forget(call.key)
 
@@ -353,7 +356,7 @@ class DispatcherCore:
         if self._suspects.are_too_many:
             items = [call for call in items if call.tries]
         results = self._results_to_store(now)
-        is_last = self.state is State.STORING and len(results) == len(self._unstored)
+        is_last = self.state is State.STORING and not self._unstored
         in_flight = 0 if is_last else len(self._in_flight)
         if self.state is not State.READING:
             needed = in_flight + self._calls_for(window.waiting)
@@ -393,6 +396,8 @@ class DispatcherCore:
         if grant.is_lost:
             raise ConnectionError("the job has given this attempt up")
         self._is_spent = grant.is_spent
+        if grant.superseded:
+            self.window.supersede(dict(grant.superseded))
         for _ in request.results:
             self.window.forget(self._unstored.popleft()[1].key)
         oldest_at = self._unstored[0][0] if self._unstored else math.inf

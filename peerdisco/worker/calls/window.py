@@ -25,6 +25,8 @@ class Window:
     Attributes:
         done: The items that have their outcome, as all before them have.
         held: The keys that are called for, until their results are stored.
+        unconfirmed: The keys whose results are not handed over until they are stored, since a
+            task that was cut off may store another result first.
         begun: How many items wait no longer for their first try.
         taken_bytes: The size of the results that the other thread has taken, which counts it.
         is_cut: Whether the last items were dropped.
@@ -38,6 +40,7 @@ class Window:
         self.ready: deque[Call] = deque()
         self.done: deque[Call] = deque()
         self.held: dict[bytes, None] = {}
+        self.unconfirmed: dict[bytes, None] = {}
         self.counts: Counter[str] = Counter()
         self.begun = self.taken_bytes = self._result_bytes = 0
         self.is_cut = False
@@ -152,14 +155,24 @@ class Window:
             equal.is_bad_record = call.is_bad_record
             self.finish(equal)
 
+    def supersede(self, stored: dict[bytes, bytes]) -> None:
+        """Give the items with these keys the values that another task has stored first."""
+        for call in self._items:
+            if call.key in stored and call.is_done and not call.has_failed:
+                self._result_bytes -= call.result_bytes
+                call.pickled = Pickled.decoded(stored[call.key])
+                call.counters = call.pickled.counters
+                self._result_bytes += call.result_bytes
+
     def forget(self, key: bytes) -> None:
         """Leave later items with this key to the coordinator."""
         self._first_of.pop(key, None)
         self.held.pop(key, None)
+        self.unconfirmed.pop(key, None)
 
     def hand_over(self) -> None:
         """Move the first items to `done`, as far as they are."""
-        while self._items and self._items[0].is_done:
+        while self._items and self._items[0].is_done and self._items[0].key not in self.unconfirmed:
             call, self._has_result = self._items.popleft(), True
             if call.key and not call.tries:  # counted only now, since it might have been dropped
                 self.counts["failed" if call.has_failed else "remembered"] += 1

@@ -5,7 +5,8 @@ from collections import Counter
 import pytest
 
 from peerdisco.coordination.limits.gate import Gate
-from peerdisco.spec.call_limits import CallCounts, CallLimits
+from peerdisco.dataflow.remembered import Pickled
+from peerdisco.spec.call_limits import CallCounts, CallGrant, CallLimits, Claim
 from peerdisco.worker.calls.call import Call
 from peerdisco.worker.calls.classification import classify
 from peerdisco.worker.calls.core import DispatcherCore, State
@@ -120,3 +121,21 @@ def test_one_bad_item_does_not_take_its_batch_with_it(error):
     assert [*range(21), *range(22, 64)] == sorted(answered)
     assert all(call.is_done for call in calls)
     assert 4 + 2 * 4 == len(log)
+
+
+def test_equal_items_get_the_answer_that_was_stored_first():
+    core, key = DispatcherCore(CallLimits(remember="n"), SKIPPING), bytes(16)
+    for call in (Call(tuple, key=key), Call(tuple, key=key), None):
+        core.add(call, 0.0)
+    exchange = core.next_request(0.0)
+    grant = CallGrant(share=1, permits=1, claims=bytes([Claim.CALL]))
+    core.take_results(exchange, grant, 0.0)
+    core.take_permits(exchange, grant, 0.0)
+    (call,) = core.begin_call(0.0)
+    call.pickled, first = Pickled(b"own", {}), Pickled(b"first", {})
+    core.call_returned([call], [call.pickled.encoded()], 0.1)
+    exchange = core.next_request(0.1)
+    assert not core.window.done
+    core.take_results(exchange, CallGrant(superseded=((key, first.encoded()),)), 0.2)
+    assert core.next_request(0.2).request.is_last
+    assert [first, first] == [one.pickled for one in core.window.done]

@@ -59,3 +59,13 @@ async def test_one_task_at_a_time_may_call_for_a_key(opened):
     assert [Claim.CALL, Claim.WAIT, Claim.CALL] == claims
     results.release("a")
     assert Claim.CALL == results.claim("b", wish, may_call=True)[0][0]
+
+
+async def test_the_first_stored_value_of_a_key_wins(opened):
+    deposed, successor = await opened(), await opened()
+    key, other = bytes(16), b"o" * 16
+    assert () == await deposed.store([Result(key, b"first", b"")])
+    late = [Result(key, b"second", b""), Result(other, b"own", b"")]
+    for _ in range(2):  # the response may be lost
+        assert ((key, b"first"),) == await successor.store(late)
+    assert {key: b"first", other: b"own"} == await known(await opened(), [key, other])
