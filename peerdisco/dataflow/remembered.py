@@ -41,7 +41,8 @@ class Pickled(NamedTuple):
         return stored if len(stored) < COMPRESSED_BYTES_MIN else zstandard.compress(stored, 1)
 
     def loaded(self, *, trusted: bool = True, placeholders: bool = False) -> Any:
-        return loader_for(self.classes, trusted=trusted, placeholders=placeholders)(self.data)
+        load = loader_for(self.classes, trusted=trusted, placeholders=placeholders, is_old=True)
+        return load(self.data)
 
 
 def read_run(

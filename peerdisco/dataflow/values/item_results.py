@@ -86,12 +86,15 @@ def load_results(
 
 
 def loader_for(
-    classes: dict[str, bytes], *, trusted: bool, placeholders: bool = False
+    classes: dict[str, bytes], *, trusted: bool, placeholders: bool = False, is_old: bool = False
 ) -> Callable[[bytes], Any]:
-    """The function that loads pickles of results which came with these classes."""
+    """The function that loads pickles of results which came with these classes.
+
+    With `is_old` they may be from an earlier run, whose classes have been defined again since.
+    """
     if not trusted:
         return partial(loads_untrusted, placeholders=placeholders)
-    return _Classes(classes).loads if classes else class_ids.loads
+    return _Classes(classes, is_old=is_old).loads if classes else class_ids.loads
 
 
 def _unloadable(number: int, error: BaseException) -> BaseException:
@@ -123,8 +126,9 @@ def _exception(raised: Raised, loads: Callable[[bytes], Any] | None) -> BaseExce
 class _Classes:
     """Resolves the classes of a trusted frame, without changing those that this program has."""
 
-    def __init__(self, whole: dict[str, bytes]) -> None:
+    def __init__(self, whole: dict[str, bytes], *, is_old: bool) -> None:
         self._whole = whole
+        self._is_old = is_old
         self.known = internals.classes()
         self._found: dict[str, Any] = {}
 
@@ -138,7 +142,14 @@ class _Classes:
         if key not in self._found:
             from peerdisco.dataflow.values.program_values import find_loaded
 
-            found = class_ids.known_class(key) or find_loaded(names["__module__"], name)
+            module = names["__module__"]
+            named, known = find_loaded(module, name), class_ids.known_class(key)
+            if not self._is_old:
+                found = known or named
+            elif isinstance(named, type):
+                found = named
+            else:
+                found = known or self._redefined(key, module, name.rpartition(".")[2])
             if not isinstance(found, type):
                 if not self._whole.get(key):
                     raise pickle.UnpicklingError(
@@ -148,6 +159,18 @@ class _Classes:
                 found = _ClassUnpickler(self._whole[key], self.known).load()
             self._found[key] = found
         return self._found[key]
+
+    def _redefined(self, key: str, module: str, name: str) -> type | None:
+        """Find the one class with this name, preferring one that also has the same fields."""
+        namesakes = {
+            class_id: kind
+            for class_id, kind in list(self.known.items())
+            if (kind.__module__, kind.__name__) == (module, name)
+        }
+        prefix = key[: class_ids.NAME_CHARACTERS]
+        alike = [kind for class_id, kind in namesakes.items() if class_id.startswith(prefix)]
+        candidates = alike or list(namesakes.values())
+        return candidates[0] if len(set(map(id, candidates))) == 1 else None
 
 
 class _ResultUnpickler(class_ids.RecordUnpickler):

@@ -5,10 +5,12 @@ from __future__ import annotations
 import _thread
 import pickle
 from collections.abc import Generator, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from peerdisco.items.blocks import Entry
+from peerdisco.program.class_ids import known_class
 from peerdisco.spec.error_groups import FAILED_COMMAND
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.timing import Phase
@@ -105,6 +107,11 @@ class CallsTask(ItemsTask):
             return self._add_outcome(Raised(call.error), results)
         if call.pickled is None:
             return self._add_outcome(self._call(call.context), results)
+        if any(known_class(class_id) is None for class_id in call.pickled.classes):
+            # An earlier job has pickled the value. If it cannot be given this job's classes, the
+            # client gets it as it is, and reports any error.
+            with suppress(Exception):
+                return results.add(call.pickled.loaded())
         is_full = results.add_pickled(call.pickled.data, call.pickled.classes)
         if call.is_failure:
             results.mark_failed()
