@@ -17,7 +17,7 @@ from peerdisco.spec.asynchrony import is_async
 from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.call_options import CONCURRENCY, checked_limits
 from peerdisco.spec.job_options import BadOption, checked
-from peerdisco.spec.remembered import CODE, Listing, objection
+from peerdisco.spec.remembered import CODE, Listing, encode_note, objection
 from peerdisco.spec.running_task import RUNNING
 
 CODE_BYTES = 16
@@ -40,22 +40,24 @@ def with_code(limits: CallLimits, function: Any, cluster: Cluster, files: object
     """Add the hash of a function and its `files`. Raises BadJob if it may not use the results."""
     if not limits.remember:
         return limits
+    from peerdisco.client.function_notes import describe
     from peerdisco.program.fingerprint import LastingFingerprint, Unkeyable  # few jobs need it
 
     if hasattr(type(function), "peerdisco_code"):
         function = function.peerdisco_code
     try:
         with PICKLING, own_modules_by_value():
-            digest = LastingFingerprint((function, files or None)).digest
+            whole = LastingFingerprint((function, files or None))
+            parts = describe(function, files, whole)
     except Unkeyable as error:
         raise BadJob(
             f"{limits.function} cannot be sent to the nodes: {error}. Build clients and "
             "connections with peerdisco.per_process"
         ) from None
-    limits = replace(limits, code=digest[:CODE_BYTES].hex())
+    limits = replace(limits, code=whole.digest[:CODE_BYTES].hex(), description=encode_note(parts))
     if RUNNING.facts is not None:
         limits = replace(limits, parent=RUNNING.facts.jobname)
-    if problem := objection(_stored(cluster, limits.remember), limits):
+    if problem := objection(listing_of(cluster, limits.remember), limits):
         raise BadJob(problem)
     return limits
 
@@ -81,14 +83,15 @@ def spent_by(cluster: Cluster, job: str) -> dict[int, int]:
     return {}
 
 
-def _stored(cluster: Cluster, name: str) -> Listing:
+def listing_of(cluster: Cluster, name: str) -> Listing:
+    """Return what is stored under a `remember` name."""
     if cluster.ends_with_us:
         from peerdisco.host.storage.folder_shelf import FolderShelf  # it needs asyncio
 
         return FolderShelf(name).listing()
     with suppress(NotFound):
         tag = cluster.tag(name)
-        return Listing(
-            tuple(urls[0] for urls in tag.urls if urls), cluster.attributes(name).get(CODE, "")
-        )
+        runs = tuple(urls[0] for urls in tag.urls if urls)
+        attributes = cluster.attributes(name)
+        return Listing(runs, attributes.get(CODE, ""), tag.version, attributes)
     return Listing()

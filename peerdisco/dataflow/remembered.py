@@ -17,27 +17,36 @@ from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.values.item_results import loader_for
 from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.spec.counters import Counters
-from peerdisco.spec.remembered import ENTRY, HEAD, records_offset
+from peerdisco.spec.remembered import ENTRY, FILE, HEAD, records_offset
 
 COMPRESSED_BYTES_MIN = 512
 
 
 class Pickled(NamedTuple):
-    """A value with the classes that it needs, and what its call has counted."""
+    """A value with the classes that it needs, and what its call has counted.
+
+    `files` has the hashes of the files that the arguments named. They are stored among the classes,
+    where 0.5.0 ignores them.
+    """
 
     data: bytes
     classes: dict[str, bytes]
     counters: Counters = ()
+    files: tuple[tuple[str, str], ...] = ()
 
     @classmethod
     def decoded(cls, stored: bytes, *, trusted: bool = True) -> Pickled:
         if stored.startswith(zstandard.FRAME_HEADER):
             stored = zstandard.decompress(stored)
         fields: Any = (pickle.loads if trusted else loads_untrusted)(stored)
-        return cls(*fields)
+        found = cls(*fields)
+        names = [name for name in found.classes if name.startswith(FILE)]
+        files = [(name.removeprefix(FILE), found.classes.pop(name).decode()) for name in names]
+        return found._replace(files=tuple(files)) if files else found
 
     def encoded(self) -> bytes:
-        stored = pickle.dumps(tuple(self), 5)
+        files = {FILE + name: digest.encode() for name, digest in self.files}
+        stored = pickle.dumps((self.data, self.classes | files, self.counters), 5)
         return stored if len(stored) < COMPRESSED_BYTES_MIN else zstandard.compress(stored, 1)
 
     def loaded(self, *, trusted: bool = True, placeholders: bool = False) -> Any:

@@ -249,11 +249,14 @@ class Fingerprint(ValueHash):
             if self._with_code:
                 self.modules.add(str(function.__globals__.get("__name__")))
                 yield from (function.__name__, function.__doc__, function.__annotations__)
-                yield from (vars(function), function.__code__)
+                yield from (self._attributes(function), function.__code__)
                 yield from self._globals(function)
                 yield from self._imports(function)
             elif function.__name__ == "<lambda>":
                 yield function.__code__
+
+    def _attributes(self, function: FunctionType) -> dict[str, Any]:
+        return vars(function)
 
     def _globals(self, function: FunctionType) -> Iterator[Any]:
         space = function.__globals__
@@ -334,7 +337,36 @@ class Fingerprint(ValueHash):
 
 
 class LastingFingerprint(Fingerprint):
-    """A hash that outlasts an upgrade of peerdisco, whose names may move to other modules."""
+    """A hash that outlasts an upgrade of peerdisco, whose names may move to other modules.
+
+    Attributes:
+        paths: The `Path` objects within the value.
+    """
+
+    def __init__(self, value: object, *, with_code: bool = True) -> None:
+        self.paths: dict[Path, None] = {}
+        super().__init__(value, with_code=with_code)
+
+    def versions(self) -> dict[str, str]:
+        """The versions of Python and of the libraries on whose internals the hash may depend."""
+        found = {"Python": f"{sys.version_info.major}.{sys.version_info.minor}"}
+        for package in sorted({module.partition(".")[0] for module in self.modules}):
+            version = getattr(sys.modules.get(package), "__dict__", {}).get("__version__")
+            is_library = package not in (*OURS, "__main__", "cloudpickle")
+            if is_library and package not in sys.stdlib_module_names and isinstance(version, str):
+                found[package] = str(version)
+        return found
+
+    def _object(self, value: Any) -> Parts:
+        if issubclass(type(value), Path):
+            self.paths[value] = None
+        return super()._object(value)
+
+    def _attributes(self, function: FunctionType) -> dict[str, Any]:
+        attributes = vars(function)
+        if "retry_with" in attributes and attributes.get("statistics"):
+            return attributes | {"statistics": {}}  # tenacity records the times of the last call
+        return attributes
 
     def _named(self, module: str, name: str) -> Parts:
         is_ours = module.partition(".")[0] in OURS

@@ -29,6 +29,9 @@ PAUSED_TASKS_FACTOR = 4
 SERVER_WARNING = "calls of "
 """Begins a warning that quotes a server, which waiting clients show at once."""
 
+CHANGED_FILES_MAX = 5
+"""How many changed files a job names in warnings."""
+
 RESULT_BYTES_MAX = 32 << 20
 MESSAGE_BYTES_MAX = 8 << 20
 """A message with this many bytes of results takes no further one."""
@@ -52,6 +55,7 @@ class CallLimits(Message, frozen=True, array_like=True):
         implies_max_cores: Whether a map's `max_cores` only follows from its `concurrency`.
         waits: Whether the job waits for earlier jobs with the same `remember`.
         parent: The job whose task has submitted this one, if any.
+        description: The parts of the function, as a note of `spec/remembered.py`.
     """
 
     step: int = 0
@@ -69,6 +73,7 @@ class CallLimits(Message, frozen=True, array_like=True):
     implies_max_cores: bool = False
     waits: bool = True
     parent: str = ""
+    description: str = ""
 
 
 class Tally(Message, frozen=True, array_like=True):
@@ -150,6 +155,8 @@ class CallRequest(Message, frozen=True, array_like=True, tag="calls"):
         server_message: The status and the words of a recent refusal.
         warning: Why the user should see that message at once.
         success_age_s, working_hosts, suspects: See `worker/calls/suspects.py`.
+        versions: Those of Python and of the libraries on which its keys may depend.
+        changed_files: Files that items name, and that differ from when their results were stored.
     """
 
     step: int
@@ -173,6 +180,8 @@ class CallRequest(Message, frozen=True, array_like=True, tag="calls"):
     success_age_s: float | None = None
     working_hosts: tuple[str, ...] = ()
     suspects: tuple[tuple[int, str], ...] = ()
+    versions: tuple[tuple[str, str], ...] = ()
+    changed_files: tuple[str, ...] = ()
 
 
 class Claim(enum.IntEnum):

@@ -10,10 +10,13 @@ clients decode a record (`dataflow/remembered.py`).
 
 from __future__ import annotations
 
+import json
 import struct
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack
 from typing import NamedTuple, Protocol
+
+import msgspec
 
 from peerdisco.spec.call_limits import CallLimits, Result
 
@@ -25,6 +28,15 @@ EXTENSION = "remembered"
 """That of a run's file name, by which `peerdisco.read` knows it."""
 CODE = "remembered:code"
 """The tag's attribute with the hash of the function that has made its results."""
+FUNCTION_NOTE = "remembered:function"
+"""The attribute that describes the function's parts; see `client/function_notes.py`."""
+VERSIONS_NOTE = "remembered:versions"
+"""The attribute with the versions of Python and of the libraries that have made the keys."""
+NOTES = (FUNCTION_NOTE, VERSIONS_NOTE)
+NOTE_BYTES_MAX = 4000
+FILE, VERSION = "file:", "version:"
+"""Prefixes of the entries that describe a file or a library."""
+CHANGES_SHOWN_MAX = 6
 
 
 class Listing(NamedTuple):
@@ -33,6 +45,7 @@ class Listing(NamedTuple):
     runs: tuple[str, ...] = ()
     code: str = ""
     version: int = 0
+    notes: Mapping[str, str] = {}
 
 
 class Shelf(Protocol):
@@ -46,6 +59,9 @@ class Shelf(Protocol):
 
     async def mark(self, code: str) -> None:
         """Note the function whose results the runs are."""
+
+    async def note(self, key: str, text: str) -> None:
+        """Set one of the NOTES, after `mark`."""
 
     async def put(self, run: bytes) -> str:
         """Store a run, and return its name for `add`."""
@@ -64,11 +80,39 @@ def objection(found: Listing, limits: CallLimits) -> str:
         return f"the tag {name!r} has other data than remembered results: choose another name"
     if not found.runs or found.code == limits.code or limits.accepts_old:
         return ""
+    changes = _changes(decode_note(found.notes.get(FUNCTION_NOTE)), decode_note(limits.description))
+    named = f" (changed: {', '.join(changes[:CHANGES_SHOWN_MAX])})" if changes else ""
     return (
         f"the results in {name!r} were not made by today's {limits.function}: its code, or a value "
-        "that it uses, differs. To ask again for everything, give remember= a new name. To keep "
-        "the old results, pass accept_remembered=True (--accept-remembered) once"
+        f"that it uses, differs{named}. To ask again for everything, give remember= a new name. To "
+        "keep the old results, pass accept_remembered=True (--accept-remembered) once"
     )
+
+
+def _changes(old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:
+    return [
+        f"{key.removeprefix(VERSION)} from {old[key]} to {value}"
+        if key.startswith(VERSION)
+        else key
+        for key, value in new.items()
+        if old.get(key, value) != value and not key.startswith(FILE)
+    ]
+
+
+def encode_note(entries: Mapping[str, str]) -> str:
+    """Encode as many of the first entries as fit into an attribute."""
+    kept = dict(entries)
+    while len(text := json.dumps(kept)) > NOTE_BYTES_MAX:
+        kept.popitem()
+    return text
+
+
+def decode_note(text: str | None) -> dict[str, str]:
+    """Return no entries for a note that is missing or damaged."""
+    try:
+        return msgspec.json.decode(text or "{}", type=dict[str, str])
+    except msgspec.DecodeError:
+        return {}
 
 
 def run_of(results: Collection[Result]) -> bytes:

@@ -10,16 +10,19 @@ import asyncio
 import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from msgspec.structs import replace
 
 from peerdisco.coordination.limits.index import Place, ResultIndex
+from peerdisco.coordination.limits.provenance import Provenance
 from peerdisco.spec import remembered
 from peerdisco.spec.call_limits import MESSAGE_BYTES_MAX, CallLimits, CallRequest, Claim, Result
 from peerdisco.spec.remembered import HEAD, Listing, Shelf
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_dht import Denied
 
 GATHER_S = 0.02
 """How long results wait for those of other tasks."""
@@ -62,6 +65,7 @@ class RememberedResults:
         self._missing: dict[str, None] = {}
         self._holders: dict[bytes, Hashable] = {}
         self._held: dict[Hashable, list[bytes]] = {}
+        self._provenance = Provenance(limits, warn)
         self.is_loaded = asyncio.Event()
 
     def claim(
@@ -82,6 +86,8 @@ class RememberedResults:
                 places.append(place)
                 size += place.size
                 claims.append(Claim.KNOWN)
+        if problem := self._provenance.check(request, pays=Claim.CALL in claims):
+            raise Unusable(problem)
         return bytes(claims), places
 
     def release(self, task: Hashable) -> None:
@@ -127,6 +133,11 @@ class RememberedResults:
         async with self._changing:
             missing, self._missing = self._missing, {}
             await self._list()  # a run that another job has merged is not lost
+            if not self.is_loaded.is_set():
+                self._provenance.load(self._listing)
+                if self._listing.runs:
+                    with suppress(Denied):  # a job may read results that it cannot add to
+                        await self._write_notes()
             if any(run in self._index.sizes for run in missing):
                 self._index.keep(tuple(run for run in self._index.sizes if run not in missing))
                 self._warn_of_loss()
@@ -159,6 +170,7 @@ class RememberedResults:
                 await self._list()
                 await self._shelf.mark(self._limits.code)
                 await self._list()
+            await self._write_notes()
             if self._listing is not checked and any(map(self._index.find, new_keys)):
                 return False
             if (listing := await self._shelf.add(self._listing, name, instead_of)) is not None:
@@ -168,6 +180,13 @@ class RememberedResults:
                 return True
             await self._list()
         raise TimeoutError("other jobs keep changing it")
+
+    async def _write_notes(self) -> None:
+        if notes := self._provenance.unwritten():
+            for key, text in notes.items():
+                await self._shelf.note(key, text)
+                self._provenance.written[key] = text
+            await self._list()
 
     async def _list(self) -> None:
         if (found := await self._shelf.list(self._listing)) is self._listing:

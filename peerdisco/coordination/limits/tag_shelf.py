@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from contextlib import ExitStack
 
-from peerdisco.spec.remembered import CODE, EXTENSION, Listing
+from peerdisco.spec.remembered import CODE, EXTENSION, NOTES, Listing
 from peerdisco_common.rest.file_names import file_url
 from peerdisco_common.urls import BLOB, blob_id, blob_url
 from peerdisco_dht import Caller, Conflict, NoSuchTag, Storage
@@ -35,12 +35,16 @@ class TagShelf:
             return Listing()
         runs = tuple(urls[0] for urls in found.urls if urls)
         is_ours = all(run.startswith(BLOB) for run in runs)
-        return Listing(runs, found.attrs.get(CODE, "") if is_ours else "", found.version)
+        notes = {key: found.attrs[key] for key in NOTES if key in found.attrs}
+        return Listing(runs, found.attrs.get(CODE, "") if is_ours else "", found.version, notes)
 
     async def mark(self, code: str) -> None:
         await self._storage.admit(self._name, self._caller.name)
         await self._tags.append(self._name, [], caller=self._caller)
         await self._tags.set_attribute(self._name, CODE, code, caller=self._caller)
+
+    async def note(self, key: str, text: str) -> None:
+        await self._tags.set_attribute(self._name, key, text, caller=self._caller)
 
     async def put(self, run: bytes) -> str:
         return blob_url((await self._storage.blobs.put_bytes(run, owner=TAG_OWNER)).id)
@@ -60,7 +64,7 @@ class TagShelf:
                 )
         except Conflict:
             return None
-        return Listing(runs, known.code, changed.version)
+        return Listing(runs, known.code, changed.version, known.notes)
 
     async def read(self, run: str, offset: int, size: int) -> bytes:
         async with self._storage.blobs.get(blob_id(run), offset=offset, size=size) as pieces:

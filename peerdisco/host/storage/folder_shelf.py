@@ -11,7 +11,7 @@ from contextlib import ExitStack, suppress
 from hashlib import sha256
 from pathlib import Path
 
-from peerdisco.spec.remembered import EXTENSION, Listing
+from peerdisco.spec.remembered import EXTENSION, NOTES, Listing
 
 CODE_FILE = "code"
 LOCK_FILE = ".lock"
@@ -33,7 +33,10 @@ class FolderShelf:
     def listing(self) -> Listing:
         with suppress(FileNotFoundError, NotADirectoryError):
             code = (self._folder / CODE_FILE).read_text()
-            return Listing(tuple(sorted(p.name for p in self._folder.glob(f"*.{EXTENSION}"))), code)
+            runs = sorted(path.name for path in self._folder.glob(f"*.{EXTENSION}"))
+            paths = {key: self._folder / _note_file(key) for key in NOTES}
+            notes = {key: path.read_text() for key, path in paths.items() if path.exists()}
+            return Listing(tuple(runs), code, notes=notes)
         return Listing()
 
     def try_lock(self, job: str, locks: ExitStack) -> str:
@@ -58,6 +61,9 @@ class FolderShelf:
 
     async def mark(self, code: str) -> None:
         await asyncio.to_thread(self._write, CODE_FILE, code.encode())
+
+    async def note(self, key: str, text: str) -> None:
+        await asyncio.to_thread(self._write, _note_file(key), text.encode())
 
     async def put(self, run: bytes) -> str:
         name = f"{sha256(run).hexdigest()[:32]}.{EXTENSION}"
@@ -95,3 +101,7 @@ class FolderShelf:
         except BaseException:
             os.unlink(temporary)
             raise
+
+
+def _note_file(key: str) -> str:
+    return key.partition(":")[2] + ".json"

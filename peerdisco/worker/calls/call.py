@@ -19,7 +19,7 @@ from peerdisco.spec.call_limits import RESULT_BYTES_MAX
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.running_task import CALL_COUNTS, CallHost
 from peerdisco.worker.calls.hosts import hosts_in
-from peerdisco.worker.calls.keys import key_of
+from peerdisco.worker.calls.keys import identify
 from peerdisco.worker.failure import add_note
 from peerdisco.worker.items.results import ResultPickles
 
@@ -44,6 +44,7 @@ class Call:
         context: Whatever its task needs with the result.
         function: Replaces the task's function, as when the arguments are a part of that.
         key: The hash of the arguments, if results are remembered.
+        versions, files: See `Identity`.
         equals: Later items with the same key, which get this one's outcome.
         tries, refusals: How often the function was called, and a server has refused that.
         retries: How often the call was repeated after a transient error.
@@ -61,6 +62,8 @@ class Call:
     renewed: Callable[[], tuple[Any, ...]] | None = None
     size: int = CALL_BYTES
     key: bytes = b""
+    versions: dict[str, str] = field(default_factory=dict)
+    files: dict[str, str] = field(default_factory=dict)
     stored_arguments: bytes = b""
     equals: list[Call] = field(default_factory=list)
     tries: int = 0
@@ -127,7 +130,7 @@ class Callee:
             call.size += weight(arguments)
             call.hosts = hosts_in(arguments)
             if self.remembers:
-                call.key = key_of(arguments)
+                call.key, call.versions, call.files = identify(arguments)
         except Exception as error:
             add_note(error, "The arguments cannot be compared with those of remembered results.")
             call.error, call.is_done = error, True
@@ -185,7 +188,9 @@ class Callee:
             call.value, call.value_bytes = value, weight(value)
             return b""
         try:
-            call.pickled = Pickled(*self._results.of(value), call.counters)
+            call.pickled = Pickled(
+                *self._results.of(value), call.counters, tuple(call.files.items())
+            )
         except Exception as error:
             add_note(error, f"The result, a {type(value).__qualname__}, cannot be pickled.")
             raise

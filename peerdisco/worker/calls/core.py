@@ -384,6 +384,8 @@ class DispatcherCore:
             success_age_s=None if success_at is None else now - success_at,
             working_hosts=self._suspects.working_hosts,
             suspects=self._suspects.report(),
+            versions=tuple(window.versions.items()),
+            changed_files=tuple(window.changed_files),
         )
         return Exchange(request, items, now)
 

@@ -7,29 +7,45 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from types import FunctionType
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from blake3 import blake3
 
 from peerdisco.program.fingerprint import LastingFingerprint, Unkeyable
+from peerdisco.program.named_files import file_hashes
 from peerdisco.program.value_hash import ATOMS, encoded
 from peerdisco.spec.remembered import KEY_BYTES
 
 PLAIN_DEPTH_MAX = 8
 
-_digests: WeakKeyDictionary[type, bytes] = WeakKeyDictionary()
-"""The hash of each class as it was when the process first met it; calls may change it later."""
+_digests: WeakKeyDictionary[type, tuple[bytes, set[str]]] = WeakKeyDictionary()
+"""The hash and the modules of each class when the process first met it; calls may change it."""
+
+
+class Identity(NamedTuple):
+    """A key, the versions on which it may depend, and the hashes of the files that it names."""
+
+    key: bytes
+    versions: dict[str, str]
+    files: dict[str, str]
 
 
 def key_of(arguments: tuple[Any, ...]) -> bytes:
     """Raises Unkeyable."""
+    return identify(arguments).key
+
+
+def identify(arguments: tuple[Any, ...]) -> Identity:
+    """Raises Unkeyable."""
     if _is_plain(arguments, PLAIN_DEPTH_MAX):
-        return blake3(encoded(arguments)).digest(KEY_BYTES)
+        return Identity(blake3(encoded(arguments)).digest(KEY_BYTES), {}, {})
+    found: _Graph
     try:
-        return _Tree(arguments, with_code=False).digest[:KEY_BYTES]
+        found = _Tree(arguments, with_code=False)
     except Unkeyable:
-        return _Graph(arguments, with_code=False).digest[:KEY_BYTES]
+        found = _Graph(arguments, with_code=False)
+    return Identity(found.digest[:KEY_BYTES], found.versions(), file_hashes(found.paths))
 
 
 def _is_plain(value: Any, depth: int) -> bool:
@@ -44,12 +60,17 @@ class _Graph(LastingFingerprint):
     """Functions and classes count with their code: two may have one name."""
 
     def _function(self, function: FunctionType) -> Iterator[Any]:
-        yield LastingFingerprint(function).digest
+        found = LastingFingerprint(function)
+        self.modules |= found.modules
+        yield found.digest
 
     def _class(self, kind: type) -> Iterator[Any]:
         if kind not in _digests:
-            _digests[kind] = LastingFingerprint(kind).digest
-        yield _digests[kind]
+            found = LastingFingerprint(kind)
+            _digests[kind] = found.digest, found.modules
+        digest, modules = _digests[kind]
+        self.modules |= modules
+        yield digest
 
 
 class _Tree(_Graph):

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from itertools import islice
 
 from peerdisco.dataflow.remembered import Pickled
-from peerdisco.spec.call_limits import CallGrant, Claim, Tally
+from peerdisco.spec.call_limits import CHANGED_FILES_MAX, CallGrant, Claim, Tally
 from peerdisco.worker.calls.call import Call
 
 HELD_BYTES_MAX = 64 << 20
@@ -29,6 +29,7 @@ class Window:
             task that was cut off may store another result first.
         begun: How many items wait no longer for their first try.
         taken_bytes: The size of the results that the other thread has taken, which counts it.
+        versions, changed_files: See `CallRequest`.
         is_cut: Whether the last items were dropped.
     """
 
@@ -43,6 +44,8 @@ class Window:
         self.unconfirmed: dict[bytes, None] = {}
         self.counts: Counter[str] = Counter()
         self.begun = self.taken_bytes = self._result_bytes = 0
+        self.versions: dict[str, str] = {}
+        self.changed_files: dict[str, None] = {}
         self.is_cut = False
 
     @property
@@ -77,6 +80,7 @@ class Window:
 
     def add(self, call: Call) -> None:
         self._items.append(call)
+        self.versions |= call.versions
         first = self._first_of.setdefault(call.key, call) if call.key else call
         if first is call and not call.is_done:
             (self._unclaimed if call.key else self.ready).append(call)
@@ -98,6 +102,10 @@ class Window:
             if call in known:
                 call.error, call.pickled = None, Pickled.decoded(known[call])
                 call.counters = call.pickled.counters
+                for name, digest in call.pickled.files:
+                    is_changed = call.files.get(name, digest) != digest
+                    if is_changed and len(self.changed_files) < CHANGED_FILES_MAX:
+                        self.changed_files[name] = None
                 self.note_begun(call)
                 self.finish(call)
                 self.forget(call.key)

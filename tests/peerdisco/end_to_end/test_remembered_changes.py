@@ -1,0 +1,62 @@
+"""What a job says when its function, its files or its libraries have changed."""
+
+import pytest
+
+import peerdisco as pd
+from peerdisco.program.fingerprint import LastingFingerprint
+from peerdisco.spec.remembered import VERSIONS_NOTE
+
+
+@pytest.fixture
+def options(request, cluster):
+    return {"remember": request.node.originalname, "peer": cluster}
+
+
+def test_the_refusal_names_what_has_changed(options):
+    def asking(prompt):
+        return lambda text: prompt + text
+
+    list(pd.map(asking("a"), ["x"], **options))
+    with pytest.raises(pd.BadJob, match=r"\(changed: the closure variable 'prompt'\)"):
+        pd.map(asking("b"), ["x"], **options)
+    with pytest.raises(pd.BadJob, match=r"\(changed: env\)"):
+        pd.map(asking("a"), ["x"], env={"A": "1"}, **options)
+    with pytest.raises(pd.BadJob, match=r"\(changed: the code of <lambda>\)"):
+        pd.map(lambda text: text, ["x"], **options)
+
+
+def test_changed_files_are_named(options, tmp_path, capsys):
+    prompt, document = tmp_path / "prompt", tmp_path / "document"
+    for text in ("old", "old", "new"):
+        prompt.write_text(text)
+        document.write_text(text)
+        results = pd.map(lambda path: prompt.read_text() + path.read_text(), [document], **options)
+        assert ["oldold"] == list(results)
+        shown = capsys.readouterr().err
+        for path in (prompt, document):
+            assert (text == "new") == (f"{path} has changed" in shown)
+
+
+def test_nothing_is_paid_silently_after_an_upgrade(options, cluster):
+    np = pytest.importorskip("numpy")
+    name = options["remember"]
+    list(pd.map(int, np.arange(1), **options))
+    note = cluster.attributes(name)[VERSIONS_NOTE]
+    cluster.set_attribute(name, VERSIONS_NOTE, note.replace(np.__version__, "1.0"))
+    assert [0] == list(pd.map(int, np.arange(1), **options))
+    refused = pd.map(int, np.arange(2), **options)
+    with pytest.raises(pd.JobError, match=r"numpy from 1\.0 to"):
+        list(refused)
+    assert 0 == refused.job.status().calls[0].made
+    assert [0, 1] == list(pd.map(int, np.arange(2), accept_remembered=True, **options))
+    assert [0, 1, 2] == list(pd.map(int, np.arange(3), **options))
+
+
+def test_the_statistics_of_a_retry_decorator_are_no_change():
+    def ask():
+        pass
+
+    ask.retry_with, ask.statistics = None, {}
+    before = LastingFingerprint(ask).digest
+    ask.statistics["start_time"] = 1.5
+    assert before == LastingFingerprint(ask).digest
