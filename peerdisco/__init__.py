@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from peerdisco.client.items.executor import Executor
     from peerdisco.client.items.mapping import Map
     from peerdisco.client.items.mapping import map as map  # noqa: A004 - see _NOT_STARRED
+    from peerdisco.client.remembered import Remembered as Remembered
     from peerdisco.dataflow.columns.columns import Columns
     from peerdisco.dataflow.texts.csv_rows import csv_reader
     from peerdisco.dataset.dataset import Dataset as Dataset
@@ -105,6 +106,7 @@ _NOT_STARRED = [
     "sql",
     "Dataset",
     "BadQuery",
+    "Remembered",
 ]
 """Public too, but `import *` must not hide a builtin, or a name that programs have used."""
 
@@ -113,6 +115,7 @@ _HOMES = {
     "sql": "peerdisco.dataset.sql.expressions",
     "BadQuery": "peerdisco.errors",
     "Backups": "peerdisco.client.backup.backups",
+    "Remembered": "peerdisco.client.remembered",
     "Incomplete": "peerdisco.client.errors",
     "map": "peerdisco.client.items.mapping",
     "Map": "peerdisco.client.items.mapping",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -57,9 +58,24 @@ def with_code(limits: CallLimits, function: Any, cluster: Cluster, files: object
     limits = replace(limits, code=whole.digest[:CODE_BYTES].hex(), description=encode_note(parts))
     if RUNNING.facts is not None:
         limits = replace(limits, parent=RUNNING.facts.jobname)
-    if problem := objection(listing_of(cluster, limits.remember), limits):
+    stored = listing_of(cluster, limits.remember)
+    if problem := objection(stored, limits):
         raise BadJob(problem)
+    if not (stored.runs or cluster.ends_with_us):
+        _warn_of_local_results(limits.remember)
     return limits
+
+
+def _warn_of_local_results(name: str) -> None:
+    from peerdisco.host.storage.folder_shelf import FolderShelf, folder_of  # it needs asyncio
+
+    with suppress(OSError):
+        if FolderShelf(name).listing().runs:
+            sys.stderr.write(
+                f"peerdisco: WARNING: this job pays again for the results in {folder_of(name)}, "
+                "which were stored without a cluster. To use them, even while the job runs, call "
+                f"peerdisco.Remembered({name!r}).upload()\n"
+            )
 
 
 def with_env(files: object, env: object) -> object:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import struct
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from typing import NamedTuple, Protocol
 
@@ -128,6 +128,15 @@ def records_offset(head: bytes) -> int:
         raise ValueError("it does not hold remembered results")
     count: int = HEAD.unpack_from(head)[1]
     return HEAD.size + count * ENTRY.size
+
+
+def results_in(run: bytes) -> Iterator[Result]:
+    """Decode a run. Raises ValueError."""
+    end = records_offset(run)
+    for key, value_bytes, argument_bytes in ENTRY.iter_unpack(run[HEAD.size : end]):
+        start, middle = end, end + value_bytes
+        end = middle + argument_bytes
+        yield Result(key, run[start:middle], run[middle:end])
 
 
 def merged(runs: Sequence[bytes]) -> bytes:

@@ -66,7 +66,7 @@ class FolderShelf:
         await asyncio.to_thread(self._write, _note_file(key), text.encode())
 
     async def put(self, run: bytes) -> str:
-        name = f"{sha256(run).hexdigest()[:32]}.{EXTENSION}"
+        name = _run_file(run)
         self._unlisted[name] = run
         return name
 
@@ -89,6 +89,12 @@ class FolderShelf:
 
         return await asyncio.to_thread(read)
 
+    def replace(self, old: str, run: bytes) -> None:
+        """Replace a run by a part of it, or by nothing."""
+        if run:
+            self._write(_run_file(run), run)
+        (self._folder / old).unlink()
+
     def _write(self, name: str, data: bytes) -> None:
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor, temporary = tempfile.mkstemp(dir=self._folder, prefix=".")
@@ -105,3 +111,7 @@ class FolderShelf:
 
 def _note_file(key: str) -> str:
     return key.partition(":")[2] + ".json"
+
+
+def _run_file(run: bytes) -> str:
+    return f"{sha256(run).hexdigest()[:32]}.{EXTENSION}"

@@ -1,6 +1,9 @@
 """Reading, forgetting and moving remembered results."""
 
 import enum
+import os
+import subprocess
+import sys
 
 import pytest
 
@@ -26,3 +29,38 @@ def test_values_belong_to_the_current_classes(options):
         return Mood
 
     assert run_cell() is not run_cell()
+
+
+def calls_for(items, options):
+    results = pd.map(abs, items, **options)
+    assert [abs(item) for item in items] == list(results)
+    results.job.result()
+    return results.job.status().calls[0].made
+
+
+def test_only_forgotten_results_are_asked_again(options, cluster):
+    remembered = pd.Remembered(options["remember"], cluster)
+    with pytest.raises(pd.BadInput, match="no remembered results"):
+        remembered.forget(max)
+    assert 20 == calls_for(range(-10, 10), options)
+    with pytest.raises(ZeroDivisionError):
+        remembered.forget(lambda _, result: 1 / result)
+    assert 3 == remembered.forget(lambda argument, result: argument == -1 or result == 5)
+    assert 3 == calls_for(range(-10, 10), options)
+
+
+def test_results_move_from_the_embedded_node(options, cluster, tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    name = options["remember"]
+    program = (
+        f"import peerdisco as pd; list(pd.map(abs, range(9), remember={name!r}))\n"
+        f"assert 1 == pd.Remembered({name!r}).forget(lambda argument, _: argument == 8)"
+    )
+    variables = os.environ | {"PEERDISCO": ":embedded:"}
+    subprocess.run([sys.executable, "-c", program], env=variables, check=True)
+    assert 1 == calls_for([0], options)
+    assert ".upload()" in capsys.readouterr().err
+    assert 7 == pd.Remembered(name, cluster).upload()
+    cluster.delete_tag(name)
+    assert 8 == pd.Remembered(name, cluster).upload()
+    assert 1 == calls_for(range(9), options)
