@@ -21,6 +21,7 @@ from peerdisco_dht.errors import Limit, Unavailable
 
 KEY = "secrets"
 NONCE_BYTES = 12
+SHOWN_NAME_MAX = 24
 STORE_BYTES_MAX = 512 << 10
 CHANGES_MAX = 32
 """How often a change is tried while other nodes change the register."""
@@ -76,8 +77,12 @@ class SecretStore:
         found = []
         for variable, name in secrets:
             if name not in entries:
+                # A long name in a mapping may be the key itself, passed by mistake.
+                is_shown = name == variable or len(name) <= SHOWN_NAME_MAX
+                shown = name if is_shown else f"{name[:6]}..."
                 raise MissingSecret(
-                    f"the cluster has no secret {name}. Store it with: peerdisco secret set {name}"
+                    f"the cluster has no secret named {shown}. Store it with: "
+                    f"peerdisco secret set {shown}"
                 )
             if (value := self._decrypt(name, entries[name])) is None:
                 raise MissingSecret(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial, reduce
@@ -26,6 +26,7 @@ from peerdisco.client.warnings import warn
 from peerdisco.dataflow.columns import is_table
 from peerdisco.dataflow.columns.json_types import has_json
 from peerdisco.dataflow.columns.tables import as_table, copied
+from peerdisco.dataflow.remembered import remembered_rows, shown_rows
 from peerdisco.dataflow.snapshot_records import copied as snapshot
 from peerdisco.dataset.arguments import (
     Format,
@@ -42,7 +43,7 @@ from peerdisco.dataset.arguments import (
 from peerdisco.dataset.execution.running import Run, explained, with_listings, with_sources
 from peerdisco.dataset.habits import DATASET_WAYS, GROUPS_WAYS, refuse_attribute, showing_ways
 from peerdisco.dataset.plan.binding import node_of
-from peerdisco.dataset.plan.nodes import Node, has_unseen, walk
+from peerdisco.dataset.plan.nodes import Node, has_unseen, is_from_csv, walk
 from peerdisco.dataset.plan.order import break_ties, check_sort_lasts, limited
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
@@ -72,7 +73,7 @@ from peerdisco.dataset.plan.sql_steps import (
 from peerdisco.dataset.plan.windows import filtered, projected
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources import decoding
-from peerdisco.dataset.sources.declared import Columns, declared_schema
+from peerdisco.dataset.sources.declared import Columns, declared_schema, types_of
 from peerdisco.dataset.sources.filenames import with_filename
 from peerdisco.dataset.sources.files import files_of
 from peerdisco.dataset.sources.json_lines import is_json
@@ -155,9 +156,18 @@ def read(
     found = None if format or version is not None else remembered_source(source, peer)
     if found and filename:
         raise BadQuery(f"{found.name} holds remembered results, not files: leave out filename=")
-    found = found or source_of(LazyCluster(peer), source, format, schema, encoding, given, version)
-    if filename:
-        found = with_filename(found, filename)
+
+    def find(columns: Columns | None) -> Source:
+        files = source_of(LazyCluster(peer), source, format, columns, encoding, given, version)
+        return with_filename(files, filename) if filename else files
+
+    def with_strings(names: Sequence[str]) -> Source:
+        return find({**dict.fromkeys(names, str), **types_of(schema or {})})
+
+    source = list(source) if isinstance(source, Iterator) else source
+    found = found or find(schema)
+    if found.is_from_csv:
+        found = replace(found, with_strings=with_strings)
     return _reading(found, peer, schema if found.schema is None else None)
 
 
@@ -465,7 +475,9 @@ class Dataset:
         _note_draws(self._table)
         run = Run(self._peer, options)
         query, listings = with_listings(self._table, run.cluster, None)
-        source = replace(run.result(query).source(), listings=listings)
+        source = replace(
+            run.result(query).source(), listings=listings, is_from_csv=is_from_csv(query)
+        )
         return _reading(source, options.get("peer") or self._peer)
 
     def describe(self, **options: Any) -> Summary:
@@ -670,6 +682,10 @@ def _is_known(node: Node) -> bool:
 
 def _tabulated(rows: Node, schema: pa.Schema | None) -> Node:
     """Give rows a schema: this one, or one that is learnt."""
+    nodes = list(walk(rows))
+    has_function = any(isinstance(node.step, RowFunction) for node in nodes)
+    if schema is None and any(map(_reads_remembered, nodes)) and not has_function:
+        rows = rewritten(rows, _with_shown_rows)  # a function gets the objects themselves
     if schema is None and rows.gives_rows and any(map(_has_json, walk(rows))):
         return _node(Settle(), _node(Tabulate(is_irregular=True), rows))
     return _node(Tabulate(schema), rows)
@@ -678,7 +694,17 @@ def _tabulated(rows: Node, schema: pa.Schema | None) -> Node:
 def _has_json(node: Node) -> bool:
     if node.schema is not None:
         return any(map(has_json, node.schema.types))
-    return is_json(node.source)
+    return is_json(node.source) or _reads_remembered(node)
+
+
+def _reads_remembered(node: Node) -> bool:
+    return node.source is not None and node.source.reader in (remembered_rows, shown_rows)
+
+
+def _with_shown_rows(node: Node, inputs: tuple[Node, ...]) -> Node:
+    if node.source is not None and node.source.reader is remembered_rows:
+        return replace(node, source=replace(node.source, reader=shown_rows))
+    return node.over(*inputs)
 
 
 def _follows_learning(node: Node) -> bool:

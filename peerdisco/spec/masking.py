@@ -19,6 +19,7 @@ FRAGMENT_BYTES_MIN = 12
 """Messages are cut, so the beginning or the end of a value is masked too, from this length."""
 
 _PASSWORD = re.compile(r"://[^/:@]*:([^@]+)@")
+_JSON_VALUE = re.compile(r'":\s*"([^"]+)"')
 
 
 class Mask:
@@ -79,6 +80,8 @@ def _forms(value: str) -> Iterator[str]:
     yield from (value.strip(), repr(value)[1:-1], json.dumps(value)[1:-1], quote(value, safe=""))
     lines = (line.strip() for line in value.splitlines())
     yield from (line for line in lines if len(line) >= FRAGMENT_BYTES_MIN)
+    for field in _JSON_VALUE.findall(value):  # as in the key file of a service account
+        yield from (line for line in field.split("\\n") if len(line) >= FRAGMENT_BYTES_MIN)
     for password in _PASSWORD.findall(value):
         yield from (password, unquote(password))
 

@@ -25,6 +25,7 @@ from urllib.parse import unquote
 
 from peerdisco.messages import TableChange, TableSnapshot
 from peerdisco.spec.table_folders import NULL, is_partition, name_in_table
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import DIGITS_MIN, FORMATS, is_part, mark_of
 
 REPLACE, REPLACE_PARTITIONS, APPEND = MODES = "replace", "replace_partitions", "append"
@@ -32,6 +33,8 @@ UPSERT, REPLACE_WHERE = MERGES = "upsert", "replace_where"
 """The writes that replace single rows; the client finds the parts that contain them."""
 CONFLICT = "conflict with another write"
 """Clients recognize the error of a conflict by these words."""
+REPLACING = "0000"
+"""Begins the id of a write that replaces rows, so that later writes can tell it from an append."""
 FOLDERS_MAX = 10_000
 """The most partitions of one write. Each is a file to move, or an output in the job's log."""
 TOO_MANY_FOLDERS = (
@@ -136,7 +139,10 @@ class Write(NamedTuple):
     @property
     def id(self) -> str:
         """It is longer than a mark, since an append with a known id is left out."""
-        return blake2b(self.first_job.encode(), digest_size=8).hexdigest()
+        digits = blake2b(self.first_job.encode(), digest_size=8).hexdigest()
+        if self.change.mode == APPEND or not supports(self.change.wire, Feature.SAFE_WRITES):
+            return digits
+        return REPLACING + digits[len(REPLACING) :]
 
     @property
     def applies_once(self) -> bool:
@@ -207,6 +213,7 @@ class Write(NamedTuple):
         if unsure := listed.intersection(snapshot.partly_listed):
             raise Misfit(f"only some of the query's reads have seen {min(unsure)}")
         if self.change.mode not in MERGES:
+            _check_new_partitions(affected - listed, listed, own_folders)
             return listed
         if added := affected - listed:
             raise Misfit(f"{min(added)} was added, which might contain matching rows")
@@ -234,6 +241,18 @@ class Write(NamedTuple):
             return set(), []
         removed, added = self.applied(present, new)
         return removed, list(map(name_in_table, added))
+
+
+def _check_new_partitions(added: set[str], listed: set[str], own_folders: Collection[str]) -> None:
+    """Raise Misfit if a rewrite fills a new partition that another write has just replaced.
+
+    No listed part is gone in that case, yet the rows of both writes would add up.
+    """
+    listed_folders = {part.folder for part in _parts(listed).values()}
+    new_folders = set(own_folders) - in_partitions(own_folders, listed_folders)
+    for path, part in _parts(sorted(added)).items():
+        if part.write.startswith(REPLACING) and part.folder in new_folders:
+            raise Misfit(f"{path} has replaced the same partition")
 
 
 def _parts(paths: Iterable[str]) -> dict[str, PartName]:

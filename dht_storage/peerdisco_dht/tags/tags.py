@@ -488,6 +488,11 @@ class Tags:
                 await asyncio.sleep(0)
         return found
 
+    async def entries(self, name: str) -> tuple[int, Sequence[Urls]]:
+        """A tag's version and entries, for internal use without tokens; 0 if it is missing."""
+        version, head = await self._head(check_name(name), stale_ok=False)
+        return (0, ()) if head is None else (version, await self._expand(head.items))
+
     async def links(self, name: str) -> Sequence[str]:
         """The URLs of a tag's entries that have no blob, for internal use without tokens."""
         _, head = await self._head(name, stale_ok=False)

@@ -239,6 +239,10 @@ def _drop(head: TagHead | None, request: DropVersions) -> Decision:
         return Refuse(NO_SUCH_TAG)
     if not may_write(head, request.claim.token):
         return Refuse(DENIED)
+    if head.deleted:  # its last entries would stay readable
+        return Refuse(
+            f"{CONFLICT}: it is deleted; `peerdisco ddfs rm --now` drops all its versions"
+        )
     return Change(replace(head, log=None), quiet=True)
 
 

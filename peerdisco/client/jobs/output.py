@@ -24,7 +24,7 @@ from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import WRITE_TOKEN_VARIABLE, default_token
 from peerdisco.client.warnings import warn
 from peerdisco.messages import Grouping, Input, JobSpec, StageSpec
-from peerdisco.spec.table_changes import APPEND, Misfit, Write, parsed
+from peerdisco.spec.table_changes import REPLACE, Misfit, Write, parsed
 from peerdisco.spec.table_folders import PARQUET, partition_folders
 from peerdisco.spec.written_output import (
     COMMIT,
@@ -135,7 +135,7 @@ def store_parts(
                 name,
                 [*kept, *map(entry_of, blobs, added)],
                 if_version=version,
-                as_append=spec.output_change.mode == APPEND,
+                as_append=spec.output_change.mode != REPLACE,
             )
             return
         except Refused as refusal:

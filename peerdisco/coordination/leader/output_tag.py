@@ -9,7 +9,7 @@ from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.parts.commit import stored_outputs
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import ErrorKind, JobSpec, TaskError
-from peerdisco.spec.table_changes import APPEND, Misfit, Write
+from peerdisco.spec.table_changes import REPLACE, Misfit, Write
 from peerdisco.spec.written_output import PATHS, final_parts, part_names
 from peerdisco_common.codec import decode
 from peerdisco_common.rest.file_names import file_name, file_url
@@ -69,7 +69,7 @@ async def _change(
     """Replace the version of the tag that was read, so that no other write is lost or misfits."""
     name = tag_name(spec.output)
     for _ in range(RACES_MAX):
-        version, present = await _read(tags, name)
+        version, present = await tags.entries(name)
         names = [file.name if (file := file_name(one)) else "" for one in present]
         try:
             removed, added = write.in_tag(names, paths)
@@ -88,19 +88,10 @@ async def _change(
     raise Conflict(f"tag {name}: other writes keep changing it")
 
 
-async def _read(tags: Tags, name: str) -> tuple[int, Entries]:
-    """Return the version and the entries of a tag; the version of a missing tag is 0."""
-    try:
-        tag = await tags.get(name)
-    except NoSuchTag:
-        return 0, ()
-    return tag.version, tag.urls
-
-
 async def _has_written(tags: Tags, name: str, job: str) -> bool:
     try:
         history = await tags.history(name)
-    except NoSuchTag:
+    except (NoSuchTag, Denied):
         return False
     return any(event.detail == job for event in history.events)
 
@@ -115,5 +106,5 @@ async def _replace(
         op_id=(session, 1),
         caller=Caller(name=spec.owner),
         source=spec.name,
-        as_append=spec.output_change is not None and spec.output_change.mode == APPEND,
+        as_append=spec.output_change is not None and spec.output_change.mode != REPLACE,
     )

@@ -133,6 +133,11 @@ def rewritten(root: Node, rewrite: Callable[[Node, tuple[Node, ...]], Node]) -> 
     return made[root]
 
 
+def is_from_csv(root: Node) -> bool:
+    """Return True if some of a query's types were inferred from CSV."""
+    return any(node.source and node.source.is_from_csv for node in walk(root))
+
+
 def has_unseen(*roots: Node) -> bool:
     """Whether some nodes read a CSV with a column of which the sample had no value."""
     return any(isinstance(node.step, Read) and node.step.unseen for node in walk(*roots))

@@ -45,6 +45,8 @@ class Source:
         may_widen: Whether some types are guessed from a part of its rows.
         drift: Finds out whether its files still have the columns that `read` has found.
         listings: The versions of the tables that its rows come from, once these are fixed.
+        is_from_csv: Whether some of its types were inferred from CSV.
+        with_strings: For CSV, returns the source again, with the named columns as strings.
     """
 
     name: str
@@ -65,6 +67,8 @@ class Source:
     may_widen: bool = False
     drift: Drift | None = None
     listings: Sequence[Listing] = ()
+    is_from_csv: bool = False
+    with_strings: Callable[[Sequence[str]], Source] | None = None
 
     def reader_for(self, wanted: Wanted) -> Callable[..., Any] | None:
         if not self.selects or self.reader is None:

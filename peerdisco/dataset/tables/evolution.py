@@ -35,11 +35,13 @@ class Evolution:
         empty_columns: The columns that have a placeholder type, and contain only nulls.
         fixed_paths: The columns and struct fields that must keep their types, because a wider
             type would not hold their stored values, or would rename their partitions.
+        string_columns: The columns that accept only strings; see `writes/csv_strings.py`.
     """
 
     is_allowed: bool = False
     empty_columns: tuple[str, ...] = ()
     fixed_paths: tuple[str, ...] = ()
+    string_columns: tuple[str, ...] = ()
 
     def apply(self, table: pa.Schema, rows: pa.Schema) -> pa.Schema:
         """Return the schema of a table after rows are added. Raises BadQuery."""
@@ -127,6 +129,12 @@ def fit_rows(rows: pa.Table, schema: pa.Schema, evolution: Evolution) -> pa.Tabl
         field = fields.get(given.name.lower())
         if field is None or field.type == given.type:
             continue
+        if field.name in evolution.string_columns and rows[number].null_count < len(rows):
+            raise BadQuery(
+                f"the column {field.name!r} is {given.type}, and string in the target. A value "
+                "inferred from CSV may have lost its text, as 1.10 does. Nothing was written. "
+                f"Read it with schema={{{field.name!r}: str}}, or cast it with with_columns"
+            )
         is_widening = _common(field.type, given.type) == field.type
         convert = converted if is_widening else convert_reversibly
         try:

@@ -26,6 +26,7 @@ from peerdisco.client.errors import WriteConflict
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.resumed_job import ended_job_spec
 from peerdisco.client.resolve import Peer
+from peerdisco.client.warnings import warn
 from peerdisco.dataflow.columns.folders import noted
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Result, Run
@@ -80,6 +81,8 @@ def merge(
         _new_schema(request, table.plan_change(request, rows.schema)[0], rows.schema)
     staged = jobs.stage(rows)
     if UNKNOWN in staged.schema.names and not table.paths_with_rows:
+        if not table.parts:
+            warn(f"{request.target} does not exist, so no rows were removed. Check its name")
         return staged.job  # there are no rows to add or remove, and no columns to create
     order = rows.step if isinstance(rows.step, Sort) else None
     job = _Merge(jobs, request, table, staged, order).run(read)

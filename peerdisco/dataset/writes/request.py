@@ -48,6 +48,7 @@ class Request:
     key: tuple[str, ...]
     condition: Expression | None
     evolve_schema: bool
+    is_from_csv: bool = False
 
     @property
     def is_plain(self) -> bool:

@@ -119,8 +119,17 @@ class Table:
             if rows is None
             or given.get(field.name.lower(), field.type) not in (field.type, pa.null())
         ]
-        empty = self._find_empty(one.name for one in differing if one.type in PLACEHOLDER_TYPES)
-        evolution = Evolution(request.evolve_schema, empty)
+        empty = self.find_empty_columns(
+            one.name for one in differing if one.type in PLACEHOLDER_TYPES
+        )
+        strings = [
+            one.name for one in differing if one.type == pa.string() and one.name not in empty
+        ]
+        evolution = Evolution(
+            request.evolve_schema,
+            empty,
+            string_columns=tuple(strings if request.is_from_csv else ()),
+        )
         if not request.evolve_schema:
             return evolution, bool(empty)
         fixed = set(self.partition_by)
@@ -128,7 +137,7 @@ class Table:
             fixed |= columns_with_large_values(footer)
         return replace(evolution, fixed_paths=tuple(sorted(fixed))), bool(differing)
 
-    def _find_empty(self, names: Iterable[str]) -> tuple[str, ...]:
+    def find_empty_columns(self, names: Iterable[str]) -> tuple[str, ...]:
         """Return those columns that are null in all rows. Types without any rows were declared."""
         empty = list(names)
         has_rows = False

@@ -6,6 +6,7 @@ Next: `table.py` for the target's schema, `merging.py` for upserts and `replace_
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -22,11 +23,12 @@ from peerdisco.client.resolve import Peer
 from peerdisco.dataflow.columns.folders import noted
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Run, with_listings
-from peerdisco.dataset.plan.nodes import Node, has_unseen
+from peerdisco.dataset.plan.nodes import Node, has_unseen, is_from_csv
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.writes import notices
 from peerdisco.dataset.writes.committing import commit, partitioned, snapshot_of
+from peerdisco.dataset.writes.csv_strings import keep_csv_strings
 from peerdisco.dataset.writes.merging import merge
 from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.table import Table
@@ -43,6 +45,9 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
         return _write_file(run, rows, request.target, request.format)
     check_target(run.cluster, request.target)
     notices.warn_if_temporary(request, options.get("peer") or peer)
+    if request.mode != REPLACE and is_from_csv(rows):
+        request = dataclasses.replace(request, is_from_csv=True)
+        rows = keep_csv_strings(rows, Table(run.cluster, request.target))
     listings: Sequence[Listing] = ()
     if request.mode != APPEND:  # an append removes nothing, whatever it has read
         rows, listings = with_listings(rows, run.cluster, request.target)

@@ -12,7 +12,7 @@ pytest.importorskip("duckdb")
 
 import pyarrow as pa
 
-from peerdisco import DDFS, BadJob, BadQuery, NotFound, WriteConflict, from_items, read
+from peerdisco import DDFS, BadJob, BadQuery, NotFound, Refused, WriteConflict, from_items, read
 from tests.peerdisco.end_to_end.tables import before_commit
 
 BY_DAY = {"partition_by": "day"}
@@ -289,6 +289,7 @@ def test_a_delete_treats_null_and_nan_as_sql_does(cluster, condition, left):
     assert left == sorted(row["id"] for row in read(target, peer=cluster).collect(**INLINE))
 
 
+@pytest.mark.filterwarnings("ignore:.*does not exist")
 def test_a_daily_load_may_begin_with_days_without_rows(cluster, tmp_path):
     target, file = new_tag(), tmp_path / "day.jsonl"
     for day, text in enumerate(["", "", '{"id": 1}', ""]):
@@ -296,3 +297,52 @@ def test_a_daily_load_may_begin_with_days_without_rows(cluster, tmp_path):
         rows = read(file, peer=cluster).with_columns(day=day)
         rows.write(target, replace_where=f"day = {day}", **BY_DAY, **INLINE)
     assert [{"id": 1, "day": 2}] == list(read(target, peer=cluster).collect(**INLINE))
+
+
+def test_a_delete_from_a_missing_table_warns(cluster):
+    with pytest.warns(UserWarning, match="does not exist"):
+        from_items([], peer=cluster).write(new_tag(), replace_where="id = 1", **INLINE)
+
+
+def test_two_runs_that_derive_the_same_new_partition_do_not_add_up(table):
+    derived = table.read().filter("day = 2").with_columns(day="day + 1")
+    rival = before_commit(lambda: table.rewrite(derived, "replace_partitions"))
+    with rival, pytest.raises(WriteConflict, match="has replaced the same partition"):
+        table.rewrite(derived, "replace_partitions")
+    assert [(1, 1, 10), (2, 2, 20), (2, 3, 20)] == table.rows()
+
+
+@pytest.mark.filterwarnings("ignore:.*'id'")
+def test_csv_keys_that_look_like_numbers_keep_their_text(cluster, tmp_path):
+    target, file = new_tag(), tmp_path / "day.csv"
+    for text in ("1.1,1\nA7,2", "1.10,3\n2.50,4"):
+        file.write_text(f"id,n\n{text}\n")
+        rows = read(file, peer=cluster).select("id", "n").filter("n > 0").distinct("id")
+        rows.write(target, **UPSERT, **INLINE)
+    for unsafe in (rows.map(dict), rows.filter("id > 1"), rows.persist(**INLINE)):
+        with pytest.raises(BadQuery, match="'id': str"):
+            unsafe.write(target, mode="append", **INLINE)
+    found = dict(read(target, peer=cluster).collect(**INLINE).rows())
+    assert {"1.1": 1, "A7": 2, "1.10": 3, "2.50": 4} == found
+
+
+def test_a_forgotten_mode_is_noticed_after_daily_loads_and_a_compaction(tag):
+    tag.target = new_tag()
+    tag.new((1, 1, 10)).write(tag.target, replace_where="day = 1", **BY_DAY)
+    tag.rewrite(tag.read())
+    with pytest.warns(UserWarning, match="ddfs revert"):
+        tag.new((2, 2, 20)).write(tag.target, **BY_DAY)
+
+
+def test_a_tag_with_a_read_token_can_be_rewritten(tag, cluster, monkeypatch):
+    DDFS(cluster).setattr(tag.name, "ddfs:read-token", "word")
+    monkeypatch.setenv("DDFS_READ_TOKEN", "word")
+    with before_commit(lambda: tag.append((3, 1, 30))):
+        tag.rewrite(read(tag.name, peer=cluster).filter("id = 2"))
+    assert [(2, 2, 20), (3, 1, 30)] == tag.rows()
+
+
+def test_dropping_the_versions_of_a_deleted_tag_does_not_pretend_to_erase_it(tag, cluster):
+    DDFS(cluster).delete(tag.name)
+    with pytest.raises(Refused, match="rm --now"):
+        DDFS(cluster).drop_versions(tag.name)

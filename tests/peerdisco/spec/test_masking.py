@@ -31,3 +31,8 @@ def test_the_password_of_a_url_and_each_line_of_a_key_are_masked():
 def test_a_masked_pickle_can_be_loaded():
     masked = Mask(["hunter2"]).apply(pickle.dumps(KeyError("hunter2", 401)))
     assert ("*******", 401) == pickle.loads(masked).args
+
+
+def test_a_long_field_of_a_json_secret_is_masked():
+    mask = Mask([json.dumps({"type": "user", "key": "first line of it\nsecond line of it"})])
+    assert f"user {'*' * 17}" == mask.apply("user second line of it")

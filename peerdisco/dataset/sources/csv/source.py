@@ -112,7 +112,7 @@ def csv_source(
     may_widen = any(not (one.is_whole or name in kinds) for name, one in columns.items())
     find_columns = partial(_find_columns, source.encoding, options)
     drift = Drift(_column_names(samples), stamps, find_columns)
-    source = replace(source, may_widen=may_widen, drift=drift)
+    source = replace(source, may_widen=may_widen, drift=drift, is_from_csv=True)
     return replace(source, read=read, reader=reader, schema=guess.schema, selects=True)
 
 

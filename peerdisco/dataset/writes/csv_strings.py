@@ -1,0 +1,57 @@
+"""Keeps the text of CSV fields that are written to string columns.
+
+On a day when all product codes look like numbers, CSV inference reads `1.10` as 1.1. Converting
+that number to the table's string would store another code. So the column is read again as strings.
+Where that might change the meaning of the query, `Evolution.string_columns` refuses the numbers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+import pyarrow as pa
+
+from peerdisco.dataset.plan.binding import node_of
+from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.python_steps import Read
+from peerdisco.dataset.plan.sql_steps import EVERY, Distinct, Project, SqlStep, Step
+from peerdisco.dataset.tables.schemas import lowered
+from peerdisco.dataset.writes.table import Table
+
+
+def keep_csv_strings(rows: Node, table: Table) -> Node:
+    """Read as strings the CSV columns that pass unchanged into string columns of the table."""
+    first, *later = walk(rows)
+    source, read = first.source, first.step
+    is_chain = all(isinstance(node.step, SqlStep) and len(node.inputs) == 1 for node in later)
+    if not (is_chain and source and source.with_strings and isinstance(read, Read)):
+        return rows
+    used = lowered(name for node in later for name in _computes_with(node.step))
+    guessed = lowered(
+        field.name
+        for field in source.schema or ()
+        if field.type not in (pa.string(), pa.null()) or field.name in read.unseen
+    )
+    strings = [field.name for field in table.schema if field.type == pa.string()]
+    names = [name for name in strings if name.lower() in guessed - used]
+    still_untyped = table.find_empty_columns(names)
+    names = [name for name in names if name not in still_untyped]
+    if not names or used.issuperset(EVERY):
+        return rows
+    source = source.with_strings(names)
+    rows = node_of(replace(source.read, draws=read.draws), source=source)
+    for node in later:
+        rows = node_of(node.step, rows)
+    return rows
+
+
+def _computes_with(step: Step) -> Iterable[str]:
+    """Return the columns for which a step would give another result if they were strings."""
+    if isinstance(step, Project):
+        results = step.results.items()
+        computed = [one for name, one in results if not (one.is_column and one.columns == (name,))]
+        return [name for expression in computed for name in expression.columns]
+    if isinstance(step, Distinct):
+        return [name for expression in step.expressions for name in expression.columns]
+    return step.reads(0)
