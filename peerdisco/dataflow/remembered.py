@@ -15,11 +15,15 @@ import zstandard
 from peerdisco.dataflow.errors import CorruptRecords
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.values.item_results import loader_for
+from peerdisco.dataflow.values.models import DEPTH_MAX, as_plain
 from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.remembered import ENTRY, FILE, HEAD, records_offset
 
 COMPRESSED_BYTES_MIN = 512
+_CELLS = (str, bytes, bytearray, int, float)
+_CELL_MODULES = ("datetime", "decimal", "uuid", "numpy")
+"""Columns can also hold the values of these modules."""
 
 
 class Pickled(NamedTuple):
@@ -89,6 +93,32 @@ def remembered_rows(file: BinaryIO, size: int, url: str) -> Iterator[dict[str, A
         later = {f"argument{number}": one for number, one in enumerate(others, 2)}
         row = {"argument": first, **later, "result": result}
         yield {name: _as_data(value) for name, value in row.items()}
+
+
+@reads(ReaderKind.STORED)
+def shown_rows(file: BinaryIO, size: int, url: str) -> Iterator[dict[str, Any]]:
+    """Like `remembered_rows`, for a table: other objects become their attributes, or text."""
+    for row in remembered_rows(file, size, url):
+        yield {name: _as_cell(value, ()) for name, value in row.items()}
+
+
+def _as_cell(value: Any, parents: tuple[int, ...]) -> Any:
+    if id(value) in parents or len(parents) >= DEPTH_MAX:
+        return "..."
+    parents = (*parents, id(value))
+    if not isinstance(value, dict | list | tuple):
+        value = as_plain(value)
+    kind: Any = type(value)
+    has_column_type = any(base.__module__ in _CELL_MODULES for base in kind.__mro__)
+    if value is None or isinstance(value, _CELLS) or has_column_type:
+        return value
+    if isinstance(value, dict):
+        return {str(key): _as_cell(item, parents) for key, item in value.items()}
+    if isinstance(value, list | tuple | set | frozenset):
+        return [_as_cell(item, parents) for item in value]
+    if kind.__repr__ is object.__repr__ and getattr(value, "__dict__", None):
+        return _as_cell(vars(value), parents)
+    return repr(value)
 
 
 def _as_data(value: Any) -> Any:

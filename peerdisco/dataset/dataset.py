@@ -43,7 +43,7 @@ from peerdisco.dataset.arguments import (
 from peerdisco.dataset.execution.running import Run, explained, with_listings, with_sources
 from peerdisco.dataset.habits import DATASET_WAYS, GROUPS_WAYS, refuse_attribute, showing_ways
 from peerdisco.dataset.plan.binding import node_of
-from peerdisco.dataset.plan.nodes import Node, has_unseen, is_from_csv, walk
+from peerdisco.dataset.plan.nodes import Node, has_unseen, is_from_csv, rewritten, walk
 from peerdisco.dataset.plan.order import break_ties, check_sort_lasts, limited
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,

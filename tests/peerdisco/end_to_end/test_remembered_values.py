@@ -64,3 +64,16 @@ def test_results_move_from_the_embedded_node(options, cluster, tmp_path, monkeyp
     cluster.delete_tag(name)
     assert 8 == pd.Remembered(name, cluster).upload()
     assert 1 == calls_for(range(9), options)
+
+
+def test_read_shows_results_of_any_type(options, cluster):
+    class Answer:
+        def __init__(self):
+            self.score = 1
+
+    list(pd.map(lambda n: [3, "N/A", Answer(), 1j, (1, "a")][n], range(5), **options))
+    rows = pd.read(f"tag://{options['remember']}", peer=cluster)
+    shown = [row["result"] for row in rows.sort("argument").collect()]
+    assert [3, "N/A", {"score": 1}, "1j", [1, "a"]] == shown
+    assert 5 == len(rows.take(5))
+    assert "Answer" in list(rows.map(lambda row: type(row["result"]).__name__).collect())
