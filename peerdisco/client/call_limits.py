@@ -14,6 +14,7 @@ from peerdisco.client.errors import BadJob, NotFound
 from peerdisco.client.items.function_names import function_name
 from peerdisco.client.jobs.packing import PICKLING
 from peerdisco.program.modules import own_modules_by_value
+from peerdisco.program.pickling import CLIENT_HINT
 from peerdisco.spec.asynchrony import is_async
 from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.call_options import CONCURRENCY, checked_limits
@@ -52,8 +53,8 @@ def with_code(limits: CallLimits, function: Any, cluster: Cluster, files: object
             parts = describe(function, files, whole)
     except Unkeyable as error:
         raise BadJob(
-            f"{limits.function} cannot be sent to the nodes: {error}. Build clients and "
-            "connections with peerdisco.per_process"
+            f"{limits.function} cannot be sent to the nodes: {error}. {CLIENT_HINT}; or "
+            "build it in a class for peerdisco.per_process"
         ) from None
     limits = replace(limits, code=whole.digest[:CODE_BYTES].hex(), description=encode_note(parts))
     if RUNNING.facts is not None:

@@ -25,7 +25,7 @@ from peerdisco.items.parcels import BLOB_BYTES_MIN, Parcel, Part, Reference, Tab
 from peerdisco.items.sharing import Pinned, Sharer
 from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, Need, StageSpec
 from peerdisco.program.libraries import Imports, merged
-from peerdisco.program.pickling import Unpicklable, culprit_in
+from peerdisco.program.pickling import CLIENT_HINT, Unpicklable, culprit_in
 from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.job_options import Destination, sent_to
 from peerdisco.spec.limits import OverLimit
@@ -485,7 +485,7 @@ def _pinned(
         raise Unpicklable(
             f"the {what} cannot be sent to the nodes{culprit_in(function)}: {error}. Open "
             "files, sockets, threads and connections cannot leave this machine: create them "
-            f"inside the {what}"
+            f"inside the {what}. {CLIENT_HINT}"
         ) from error
 
 

@@ -50,7 +50,8 @@ def per_process(kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwa
     if isinstance(kind, type) and call is None:
         raise TypeError(
             f"{function!r} cannot stand for a function: give {function.__name__} a method "
-            "__call__, which gets the function's arguments"
+            "__call__, which gets the function's arguments. If it is a library's client, return "
+            "it from a function that has @functools.cache instead"
         )
     if inspect.iscoroutinefunction(kind) or inspect.isasyncgenfunction(kind):
         raise TypeError(

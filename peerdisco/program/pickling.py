@@ -32,6 +32,11 @@ from peerdisco_common.bounded import BoundedDict
 THREAD_CLASS = "threading.Thread"
 """A thread must be refused explicitly: it consists of locks, which can be pickled here."""
 
+CLIENT_HINT = (
+    "To share one client among the calls of a process, return it from a function that has "
+    "@functools.cache, and call that where you need the client"
+)
+
 STATELESS_CLASSES = frozenset({"_thread._local", "random.SystemRandom"})
 """Classes whose state means nothing in another process, so they are unpickled as new objects."""
 
@@ -457,7 +462,7 @@ def _explain(name: str, value: object, error: Exception) -> str:
     return (
         f"{what} cannot be sent to the nodes{culprit_in(value)}: {error}. Open files, sockets, "
         "threads and connections cannot leave this machine: create them inside the "
-        "function"
+        f"function. {CLIENT_HINT}"
     )
 
 

@@ -41,6 +41,7 @@ def missing_note(node: str) -> str:
     """The note for a FileNotFoundError of the user's code."""
     return (
         f"This ran on node {node}, in a temporary directory and not in your program's. To read a "
-        "file there, use an absolute path that all nodes have, as on a shared file system; or "
-        'send it with required_files=["NAME"] and open "lib/NAME"; or pass its content.'
+        'file there, pass its content; or send it with required_files=["NAME"] and open '
+        '"lib/NAME"; or use an absolute path that all nodes have, as on a shared file system. '
+        "With an absolute path, remember= keeps its results when the file changes."
     )
