@@ -72,6 +72,7 @@ class Feature(enum.Enum):
     SAFE_WRITES = 6, "A write names the parts that it has read, and may evolve the table's schema."
     VARIABLES = 6, "Tasks receive the job's `env` and `secrets` as environment variables."
     CALL_BATCHES = 6, "Calls with limits may have a `batch_size` and `max_failures`."
+    SHOWN_RESULTS = 6, "Nodes can read remembered objects of any type into a table."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since
