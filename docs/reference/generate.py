@@ -133,6 +133,7 @@ def python() -> Blocks:
     names = [name for name in peerdisco.__all__ if name[0] != "_"]
     names.insert(names.index("Map"), "map")
     names.insert(names.index("per_process"), "shared")
+    names.insert(names.index("Executor"), "Remembered")
     public = {name: getattr(peerdisco, name) for name in names}
     errors = {
         name: value
