@@ -62,7 +62,14 @@ def test_the_version_is_that_of_the_package():
 
 def test_completion_and_help_show_public_names_and_real_defaults():
     names = {*dir(peerdisco)} - {"read", "from_items", "sql", "Dataset"}  # these need an extra
-    assert {*peerdisco.__all__, "BadQuery", "increment_counter", "map", "shared"} == names
+    assert {
+        *peerdisco.__all__,
+        "BadQuery",
+        "Remembered",
+        "increment_counter",
+        "map",
+        "shared",
+    } == names
     assert all(getattr(peerdisco, name) for name in dir(peerdisco))
     parameters = signature(peerdisco.Job.run).parameters.values()
     defaults = {parameter.name: parameter.default for parameter in parameters}
