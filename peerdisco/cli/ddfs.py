@@ -272,7 +272,7 @@ def undelete(tags: tuple[str, ...], files: DDFS, output: Printer) -> None:
 @prefix_option
 @tag_command
 def stat(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Printer) -> None:
-    """Show version, entries, owner, tokens and stored size of tags."""
+    """Show version, entries, owner, tokens and size of tags."""
     for name in expanded(files, tags, prefix=prefix):
         found = files.get(name)
         blobs = [entry[0] for entry in files.blobs_of(found) if entry[0].startswith(BLOB)]
@@ -299,7 +299,7 @@ def stat(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Printer) -> N
 @click.argument("tag")
 @tag_command
 def history(tag: str, files: DDFS, output: Printer) -> None:
-    """List the changes of a tag, who made them, and which versions can still be read.
+    """List the changes of a tag, and its readable versions.
 
     Works for deleted tags too.
     """

@@ -36,7 +36,7 @@ _KIND = click.argument("kind", type=click.Choice(["owner", "prefix"]))
 @click.command()
 @client_command
 def df(cluster: Cluster, output: Printer) -> None:
-    """Show the data on each node and what repair still has to send."""
+    """Show the data on each node, and pending repairs."""
     view = cluster.storage()
     rows = [
         (
@@ -254,7 +254,7 @@ def remove_quota(kind: str, name: str, cluster: Cluster, output: Printer) -> Non
 @click.option("--status", "action", flag_value="status", help="Show the latest collection.")
 @client_command
 def gc(dry_run: bool, action: str | None, cluster: Cluster, output: Printer) -> None:
-    """Delete blobs that no tag refers to, a day after they were found."""
+    """Delete unreferenced blobs, a day after they were found."""
     from peerdisco_common.rest.upkeep import CollectionAction
 
     if action == "status":

@@ -505,7 +505,7 @@ def test_ctrl_c_ends_the_waiting_and_not_the_job(cluster, monkeypatch):
     monkeypatch.setattr(cluster, "ends_with_us", True)
     with pytest.raises(KeyboardInterrupt) as caught:
         job.wait()
-    assert not hasattr(caught.value, "__notes__")
+    assert "continues until this program exits" in caught.value.__notes__[0]
 
 
 def test_a_job_is_pickled_without_its_connections(cluster):

@@ -215,6 +215,7 @@ def test_names_that_differ_in_case_are_one_column(rows):
     assert [{"N": 1.0}, {"N": 2.0}] == rows("N\n1\n", "n\n2\n", schema={"n": float})
 
 
+@pytest.mark.filterwarnings("ignore:.*have changed since read was called")
 def test_a_file_that_comes_after_read_is_not_taken_for_nulls(tmp_path):
     (tmp_path / "a.csv").write_text("id,n\n1,10\n")
     found = read(f"{tmp_path}/*.csv")
