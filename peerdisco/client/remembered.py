@@ -8,6 +8,7 @@ from typing import Any
 from peerdisco.client.call_limits import listing_of
 from peerdisco.client.errors import BadInput
 from peerdisco.client.resolve import Peer, connect
+from peerdisco.dataflow.errors import TRUST_HINT, UnsafeRecord
 from peerdisco.dataflow.remembered import Pickled
 from peerdisco.host.storage.folder_shelf import FolderShelf, folder_of
 from peerdisco.spec.amounts import BadOption
@@ -106,8 +107,13 @@ class Remembered:
         def load(data: bytes) -> Any:
             return Pickled.decoded(data, trusted=self._is_trusted).loaded(trusted=self._is_trusted)
 
-        arguments = load(result.arguments) if result.arguments else (None,)
-        return arguments[0] if len(arguments) == 1 else arguments, load(result.value)
+        try:
+            arguments = load(result.arguments) if result.arguments else (None,)
+            value = load(result.value)
+        except UnsafeRecord as error:
+            remedy = "use Remembered(..., trusted=True) if you trust every node of this cluster"
+            raise UnsafeRecord(str(error).replace(TRUST_HINT, remedy)) from None
+        return arguments[0] if len(arguments) == 1 else arguments, value
 
     def _put(self, results: list[Result]) -> str:
         return self._cluster.put_blob(run_of(results), tag=self._name).url

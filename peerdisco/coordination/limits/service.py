@@ -208,8 +208,8 @@ class CallService:
         if gate.has_failed:
             self._fail(
                 f"{name} has reached max_failures={limits.max_failures:,}: {tally.failed:,} failed "
-                f"in {tally.made:,} calls. `peerdisco job show` lists the errors; fix their cause, "
-                "and resume the map"
+                f"in {tally.made:,} calls. `peerdisco job show` lists the errors; fix their cause "
+                "or raise max_failures, and resume the map"
             )
             return
         before = f", and {limits.spent:,} before this job" if limits.spent else ""

@@ -118,6 +118,8 @@ class DispatcherCore:
         self._pausing: list[tuple[float, int, Call]] = []
         """A heap by the end of the pause, and then by a serial number."""
         self._suspects = Suspects()
+        self._suspect_batches: dict[Call, tuple[list[Call], int]] = {}
+        """For each suspect, the items that it stands for, and the size of their last batch."""
         self._unstored: deque[tuple[float, Result]] = deque()
         self._pause_numbers = count()
         self._request_numbers = count(1)
@@ -168,6 +170,7 @@ class DispatcherCore:
         self._abandoned_at = now
         self._pausing.clear()
         self._suspects.clear()
+        self._suspect_batches.clear()
         self.window.clear()
 
     def advance(self, now: float) -> None:
@@ -271,6 +274,7 @@ class DispatcherCore:
         if may_be_outage and batch[0].tries == 1 and not _likely_host(batch[0], diagnosis):
             self._suspects.note_api_failure()
         is_retried = False
+        suspects = []
         for call in batch:
             call.error = error
             if cause is Cause.THROTTLED and not call.refusals:
@@ -282,10 +286,15 @@ class DispatcherCore:
                 is_retried = True
                 self._pause(call, now + pause_s)
             elif len(batch) > 1 and self._splits_batch(error, cause):
-                call.batch_size_max = math.ceil(len(batch) / 2)
-                self._pause(call, now)
+                self._retry_in_half(call, len(batch), now)
+            elif may_be_outage and self._policy.skips_bad_records:
+                suspects.append(call)
             else:
-                self._give_up(call, diagnosis)
+                call.is_bad_record = True if cause is Cause.REJECTED else None
+                self._finish_unremembered(call)
+        if suspects:
+            self._suspects.add(suspects[0], _likely_host(suspects[0], diagnosis), cause)
+            self._suspect_batches[suspects[0]] = suspects, len(batch)
         if cause is Cause.THROTTLED and is_retried:
             self._slow_down(batch[0], diagnosis, now)
 
@@ -299,13 +308,23 @@ class DispatcherCore:
             return self._policy.skips_bad_records and not isinstance(error, BadBatch)
         return cause is Cause.REJECTED
 
-    def _give_up(self, call: Call, diagnosis: Diagnosis) -> None:
-        if diagnosis.cause is Cause.REJECTED:
-            call.is_bad_record = True
-        elif diagnosis.cause is not Cause.OTHER and self._policy.skips_bad_records:
-            self._suspects.add(call, _likely_host(call, diagnosis), diagnosis.cause)
-            return
-        self._finish_unremembered(call)
+    def _retry_in_half(self, call: Call, batch_size: int, now: float) -> None:
+        call.batch_size_max = math.ceil(batch_size / 2)
+        if call.batch_size_max == 1:  # its earlier failures may have been another item's fault
+            call.retries = 0
+        self._pause(call, now)
+
+    def _apply_verdict(self, suspect: Call, now: float) -> None:
+        """Finish the items of a judged suspect, or look further for the one that is at fault."""
+        items, batch_size = self._suspect_batches.pop(suspect)
+        is_bad_record = suspect.is_bad_record
+        for call in items:
+            if is_bad_record and batch_size > 1:
+                call.is_bad_record = None
+                self._retry_in_half(call, batch_size, now)
+            else:
+                call.is_bad_record = is_bad_record
+                self._finish_unremembered(call)
 
     def _slow_down(self, call: Call, diagnosis: Diagnosis, now: float) -> None:
         self._server_message = diagnosis.message
@@ -413,7 +432,7 @@ class DispatcherCore:
         is_retrying = self._pausing and not self._suspects.are_too_many
         is_idle = not (self._in_flight or can_call or is_retrying)
         for call in self._suspects.judge(grant, asked_at, is_idle=is_idle):
-            self._finish_unremembered(call)
+            self._apply_verdict(call, now)
 
     def take_permits(self, exchange: Exchange, grant: CallGrant, now: float) -> None:
         """Apply the rest of a grant, once the function is ready to be called."""

@@ -10,7 +10,10 @@ whether every call would fail. Such an item is a *suspect*, and is held back:
   (`coordination/limits/health.py`). A few are bad records, since some item has to be the last one.
   More are an outage, which fails the job.
 - It is also an outage if the function's own API has recently failed for SUSPECTS_MAX more items
-  than have succeeded: a function may return some values without asking the server.
+  than have succeeded: a function may return some values without asking the server. For the same
+  reason, no success outweighs more than ACCOUNT_FAILURES_MAX refusals of the key or the quota.
+
+A failed batch is one suspect. If it is judged bad, the core halves it instead of skipping it.
 """
 
 from __future__ import annotations
@@ -28,6 +31,7 @@ SUSPECTS_MAX = 50
 TOLERATED = 3
 TOLERATED_FOR_ACCOUNT = 1
 """The same for a bad key or a used-up quota, which are rarely an item's fault."""
+ACCOUNT_FAILURES_MAX = 10
 EVIDENCE_S = 2.0
 """How long an idle task waits for successes of other tasks."""
 EVIDENCE_S_MAX = 120.0
@@ -51,6 +55,7 @@ class Suspects:
         self._worked_at = -math.inf
         """When the most recent successful call of any task began."""
         self._excess_failures = 0
+        self._account_failures = 0
         self._idle_since: float | None = None
         self.success_began_at: float | None = None
         self.working_hosts: tuple[str, ...] = ()
@@ -73,6 +78,8 @@ class Suspects:
         self._added += 1
         self._held[call] = self._added, host, cause
         self._by_host[host] += 1
+        if _is_of_account(cause, host):
+            self._account_failures += 1
         self._idle_since = None
 
     def note_api_failure(self) -> None:
@@ -102,10 +109,11 @@ class Suspects:
         for call in judged:
             _, host, cause = self._held.pop(call)
             self._by_host[host] -= 1
-            is_of_account = cause in (Cause.BAD_KEY, Cause.QUOTA) and not host
-            tolerated = TOLERATED_FOR_ACCOUNT if is_of_account else TOLERATED
-            are_few = grant.has_values and grant.suspects <= tolerated
-            mostly_fails = not host and self._excess_failures >= SUSPECTS_MAX
+            are_few = grant.has_values and grant.suspects <= _tolerated(cause, host, grant)
+            mostly_fails = not host and (
+                self._excess_failures >= SUSPECTS_MAX
+                or self._account_failures > ACCOUNT_FAILURES_MAX
+            )
             call.is_bad_record = not mostly_fails and (are_few or call.first_try_at < worked_at)
         self._by_host = +self._by_host
         return judged
@@ -113,3 +121,16 @@ class Suspects:
     def clear(self) -> None:
         self._held.clear()
         self._by_host.clear()
+
+
+def _is_of_account(cause: Cause, host: str) -> bool:
+    return cause in (Cause.BAD_KEY, Cause.QUOTA) and not host
+
+
+def _tolerated(cause: Cause, host: str, grant: CallGrant) -> int:
+    """Return how many suspects that no success has followed may still be bad records."""
+    if _is_of_account(cause, host):
+        return TOLERATED_FOR_ACCOUNT
+    # A rerun whose values are all remembered calls only for the rows that were forbidden before.
+    is_rerun = grant.has_values and grant.success_age_s is None
+    return SUSPECTS_MAX - 1 if is_rerun and cause is Cause.FORBIDDEN else TOLERATED

@@ -174,3 +174,9 @@ def test_threads_have_room_for_their_stacks_and_connections(cluster):
 
     options = {"concurrency": 100, "max_cores": 1, "memory": "400M", "peer": cluster}
     assert all(pd.map(pd.per_process(Meeting), range(100), **options))
+
+
+def test_a_rerun_skips_the_same_forbidden_rows(rows, server):
+    server.refuse = lambda text: (403, {}) if text.endswith("1") else None
+    answers = rows.map(partial(fetch_row, server.url), concurrency=2, remember="forbidden")
+    assert [54, 54] == [answers.count(max_bad_records=10) for _ in range(2)]

@@ -1,5 +1,6 @@
 """Reading, forgetting and moving remembered results."""
 
+import argparse
 import enum
 import os
 import subprocess
@@ -47,6 +48,17 @@ def test_only_forgotten_results_are_asked_again(options, cluster):
         remembered.forget(lambda _, result: 1 / result)
     assert 3 == remembered.forget(lambda argument, result: argument == -1 or result == 5)
     assert 3 == calls_for(range(-10, 10), options)
+
+
+def test_forgetting_objects_that_could_run_code_needs_trust(options, cluster):
+    def parser_for(name):
+        return argparse.ArgumentParser(name)
+
+    rows = pd.from_items(["a"], peer=options["peer"]).map(parser_for, remember=options["remember"])
+    assert ["a"] == list(rows.map(lambda parser: parser.prog).collect())
+    with pytest.raises(ValueError, match=r"Remembered\(\.\.\., trusted=True\)"):
+        pd.Remembered(options["remember"], cluster).forget(lambda *_: True)
+    assert 1 == pd.Remembered(options["remember"], cluster, trusted=True).forget(lambda *_: True)
 
 
 def test_results_move_from_the_embedded_node(options, cluster, tmp_path, monkeypatch, capsys):

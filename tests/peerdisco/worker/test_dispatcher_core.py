@@ -123,6 +123,31 @@ def test_one_bad_item_does_not_take_its_batch_with_it(error):
     assert 4 + 2 * 4 == len(log)
 
 
+@pytest.mark.parametrize("status", [403, 500])
+@pytest.mark.parametrize(
+    ("batch_size", "bad"), [(20, [70]), (64, [70]), (16, [0, 17, 35, 99, 299])]
+)
+def test_an_item_that_breaks_the_server_does_not_take_its_batch_with_it(status, batch_size, bad):
+    def respond(_, *items):
+        return set(bad) & set(items) and HttpError(status)
+
+    calls, _ = run(range(300), respond, batch_size=batch_size)
+    assert (False, bad) == (has_outage(calls), skipped(calls))
+
+
+@pytest.mark.parametrize("count", [170, 900])
+def test_an_outage_skips_no_batch(count):
+    calls, _ = run(
+        range(count), lambda _, first, *__: first >= 160 and HttpError(502), batch_size=20
+    )
+    assert (True, []) == (has_outage(calls), skipped(calls))
+
+
+def test_an_expired_key_is_noticed_even_if_most_rows_need_no_server():
+    calls, _ = run(range(300), lambda _, item: item % 5 == 0 and HttpError(401))
+    assert has_outage(calls)
+
+
 def test_equal_items_get_the_answer_that_was_stored_first():
     core, key = DispatcherCore(CallLimits(remember="n"), SKIPPING), bytes(16)
     for call in (Call(tuple, key=key), Call(tuple, key=key), None):
