@@ -10,6 +10,7 @@ import os
 import random
 import socket
 import subprocess
+import tempfile
 import threading
 import traceback
 from pathlib import Path
@@ -442,9 +443,17 @@ def test_a_missing_tool_is_named():
 # -- all together ---------------------------------------------------------------------------------
 
 
+@pytest.fixture
+def temporary_root(monkeypatch):
+    """A folder for this test's cluster, as other tests run theirs at the same time."""
+    with tempfile.TemporaryDirectory() as folder:
+        monkeypatch.setattr(tempfile, "tempdir", folder)
+        yield Path(folder)
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_real_daemons_survive_a_schedule_and_leave_nothing_behind(tmp_path):
+def test_real_daemons_survive_a_schedule_and_leave_nothing_behind(tmp_path, temporary_root):
     schedule = Schedule(
         nodes=3,
         duration_s=10.0,
@@ -460,7 +469,6 @@ def test_real_daemons_survive_a_schedule_and_leave_nothing_behind(tmp_path):
     )
     path = tmp_path / "schedule.json"
     path.write_bytes(msgspec.structs.replace(schedule, why="a test").encode())
-    before = set(Path(os.environ.get("TMPDIR", "/tmp")).glob(f"{PREFIX}*"))
     result = CliRunner().invoke(real, [str(path), "--loopback", "--json"])
     assert 0 == result.exit_code, result.output
     found = json.loads(result.output.splitlines()[-1])
@@ -470,6 +478,6 @@ def test_real_daemons_survive_a_schedule_and_leave_nothing_behind(tmp_path):
     assert ["disk_slow", "kill", "knobs raft.election_timeout", "partition"] == skipped
     assert found["ops"] > 20
     assert found["jobs"] >= 1
-    assert before == set(Path(os.environ.get("TMPDIR", "/tmp")).glob(f"{PREFIX}*"))
+    assert [] == list(temporary_root.glob(f"{PREFIX}*"))
     running = subprocess.run(["ps", "-eo", "args"], capture_output=True, text=True).stdout
-    assert f"/{PREFIX}-" not in running
+    assert f"{temporary_root}/{PREFIX}-" not in running

@@ -157,5 +157,6 @@ def test_a_commit_goes_on_with_the_copy_that_another_gave_up(place, copies, monk
 
 
 def test_a_table_is_partitioned_and_added_to(place):
-    check_partitions_and_appends(place.url)
+    with pytest.warns(UserWarning, match="contains an empty string"):
+        check_partitions_and_appends(place.url)
     assert 4 == sum(not name.startswith(("_SUCCESS", "_writes/")) for name in place.contents())

@@ -119,7 +119,8 @@ def check_partitions_and_appends(url):
 
 
 def test_a_table_is_partitioned_and_added_to(place):
-    check_partitions_and_appends(f"{place.url}/out")
+    with pytest.warns(UserWarning, match="contains an empty string"):
+        check_partitions_and_appends(f"{place.url}/out")
     assert 4 == sum(not name.startswith(("_SUCCESS", "_writes/")) for name in place.objects("out/"))
 
 
