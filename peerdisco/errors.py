@@ -9,7 +9,7 @@ from __future__ import annotations
 
 
 class PeerdiscoError(Exception):
-    """Base of all errors that users see."""
+    """The base class of all errors that peerdisco reports to users."""
 
     exit_code = 1
 

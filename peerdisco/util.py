@@ -23,12 +23,18 @@ _NO_KEY = object()
 
 
 def kvgroup(pairs: Iterable[tuple[K, V]]) -> Iterator[tuple[K, Iterator[V]]]:
-    """Group consecutive pairs that have equal keys: yields (key, values).
+    """Group consecutive pairs that have equal keys, and yield `(key, values)` for each group.
 
-    It does not sort: `kvgroup(sorted(iter))` is the idiom, or `sort=True` in the job. The values
-    of a group are lazy and gone once the next group is asked for.
+    This function does not sort, so call `kvgroup(sorted(pairs))` or run the job with `sort=True`.
+    As with `itertools.groupby`, consume each group's values before you advance to the next group.
 
-    Raises ValueError for a list in which NaN has made `sorted` separate equal keys.
+    Raises:
+        ValueError: `pairs` is a list in which NaN keys have caused `sorted` to separate equal keys.
+
+    Example:
+        >>> from peerdisco.util import kvgroup
+        >>> [(key, sum(values)) for key, values in kvgroup([("a", 1), ("a", 2), ("b", 5)])]
+        [('a', 3), ('b', 5)]
     """
     groups = groupby(pairs, _first)
     if isinstance(pairs, list) and pairs and not isinstance(pairs[0][0], str | bytes):

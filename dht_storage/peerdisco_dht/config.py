@@ -14,41 +14,42 @@ class StorageConfig:
         transfer_timeout_s: Timeout of a transfer without progress.
         operation_timeout_s: Timeout of one register operation, all retries included.
         hedge_s: How long to wait for a response before a second node is asked too.
-        transfers_max: Streams that one node receives from others, writes for clients, and sends for
-            puts, at a time.
+        transfers_max: The maximum number of simultaneous blob transfers of each kind on a node:
+            from other nodes, from clients, and to replicas.
         repair_interval_s: How often a node checks that its blobs have all their copies; one with
             millions of them does so less often.
         repair_concurrency: Copies that one node sends at a time for repair.
-        repair_bytes_per_s: Limit of what one node sends for repair, and of what it receives, while
-            no client puts or reads blobs through it and no task runs there.
+        repair_bytes_per_s: The bandwidth limit for repair traffic in each direction, while a node
+            is neither serving clients nor running tasks.
         repair_busy_bytes_per_s: Replaces `repair_bytes_per_s` while the node serves clients or runs
             tasks. A blob that has only one copy left is exempt.
         retry_s: Pause before repair or handover retries what failed.
-        scrub_period_s: Time between the beginnings of two scrubs, which read every copy again.
+        scrub_period_s: The interval between scrubs. A scrub verifies the checksum of every stored
+            copy.
         scrub_bytes_per_s: Maximum rate at which one node reads for a scrub.
-        low_share: A node with less free space than this share of its file system accepts no new
-            copies of blobs, unless it has `low_bytes`.
-        low_bytes: A node with this much free space accepts new copies of blobs, whatever
-            `low_share` is.
-        read_only_share: Clients cannot put blobs through a node with less free space than this
-            share of its file system, unless it has `read_only_bytes`.
-        read_only_bytes: A node with this much free space accepts puts, whatever `read_only_share`
-            is.
+        low_share: A node stops accepting blobs when its free space is below both this fraction of
+            the file system and `low_bytes`.
+        low_bytes: A node with at least this much free space always accepts blobs.
+        read_only_share: A node rejects client uploads when its free space is below both this
+            fraction of the file system and `read_only_bytes`.
+        read_only_bytes: A node with at least this much free space always accepts client uploads.
         lease_s: How long the garbage collection keeps a blob after it was put or pinned.
         trash_s: How long a blob stays readable after it was marked for deletion; an hour at most on
             a node that is low on space.
         quarantine_s: Minimum time for which a deleted tag, or an earlier version of a tag, can be
             restored; 0 turns restoring off.
-        versions_bytes: Space that the replaced versions of each tag may use, without copies,
-            unless `versions_factor` allows more. Beyond it the oldest are released.
-        versions_factor: The replaced versions of a tag may use this multiple of its size, or of
-            the most that one change has removed from it.
-        collection_interval_s: Time between the beginnings of two garbage collections; an hour at
-            most while a node is low on space.
-        mark_timeout_s: Timeout of a node that reads the registers of some partitions.
-        tombstone_s: Time between two rounds that forget purged jobs and tags whose quarantine is
-            over; each stays for one to two of them. A client must not repeat a request for longer.
-        released_s: How long after its lease a node remembers that a blob's owners have released it.
+        versions_bytes: The space that each tag's earlier versions may use, not counting replicas,
+            unless `versions_factor` allows more. Above the limit, the oldest versions are deleted.
+        versions_factor: A tag's earlier versions may use this multiple of the tag's size, or of the
+            largest amount that one change removed from the tag.
+        collection_interval_s: The interval between garbage collections. While a node is low on
+            space, the interval is at most an hour.
+        mark_timeout_s: The timeout for one node's part of the mark phase of garbage collection.
+        tombstone_s: The interval between removals of the tombstones of purged jobs and permanently
+            deleted tags. A tombstone lasts one to two intervals, so clients must not retry a
+            request for longer than one interval.
+        released_s: How long after a blob's lease expires a node remembers that the blob's owners
+            have released the blob.
     """
 
     call_timeout_s: float = 2.0

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import inspect
 import re
+import textwrap
 import tomllib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
@@ -22,7 +23,7 @@ from peerdisco import functions, util
 from peerdisco.cli.start import peerdisco as root_command
 from peerdisco.client.jobs.records import Records
 from peerdisco.daemon.settings import describe_settings
-from peerdisco.spec.job_options import OPTIONS, Option
+from peerdisco.spec.job_options import OPTIONS, Option, Source
 from peerdisco.spec.running_task import TaskFacts
 
 FOLDER = Path(__file__).parent
@@ -49,7 +50,10 @@ MAIN_SETTINGS = (
     "execution.shared_bytes_max", "environments.size_bytes_max", "environments.builds_max",
     "environments.build_timeout_s",
 )  # fmt: skip
+SOURCE_NAMES = {Source.CLASS: "class attribute", Source.MODULE: "global variable"}
 SECTION = re.compile(r"^(Args|Attributes|Raises):\n((?: {4}.*\n?)+)", re.MULTILINE)
+RESULT = re.compile(r"^(Returns|Yields):\n((?: {4}.*\n?)+)", re.MULTILINE)
+EXAMPLE = re.compile(r"^Examples?:\n((?: {4}.*\n?|\n(?= {4}))+)", re.MULTILINE)
 ENTRY = re.compile(r"^ {4}(\S.*?): (.*(?:\n {8}.*)*)", re.MULTILINE)
 
 Blocks = Iterator[str]
@@ -81,8 +85,8 @@ def commands() -> Blocks:
     groups = [path for path, _ in found if path.count(" ") == 1]
     yield ", ".join(f"[{path.split()[1]}](#{path.replace(' ', '-')})" for path in groups)
     yield (
-        "Every command takes `-h` or `--help`. Text in [brackets] after an option's meaning is its "
-        "default. See also the [exit codes](../operations.md#exit-codes)."
+        "Every command accepts `-h` or `--help`. See also the "
+        "[exit codes](../operations.md#exit-codes)."
     )
     yield "## Common options"
     yield _table(("option", "default", "meaning"), common)
@@ -185,7 +189,7 @@ def datasets() -> Blocks:
     from peerdisco.dataset.results import Rows
 
     yield from (
-        "# Methods of datasets",
+        "# Dataset methods",
         "See the [guide](../datasets.md) and the [rules](datasets.md).",
     )
     for name in ("read", "from_items", "sql"):
@@ -259,32 +263,37 @@ def _shown(default: object) -> object:
 def job_options() -> Blocks:
     """The arguments of `Job.run`."""
     yield "# Job options"
-    yield "The keyword arguments of `Job.run`; the [guide to jobs](../jobs.md) has examples."
+    yield "These are the keyword arguments of `Job.run`. The [guide](../jobs.md) has more examples."
+    yield _example(EXAMPLE.findall(_doc(peerdisco.Job))[0])
     yield (
-        "The column *also from* says where else an option can be set: by an attribute of the job "
-        "(*class*), by a global of a file that has no Job class (*module*), or by a flag of "
+        "Some options can also be set as an attribute of a Job subclass, as a global variable in a "
+        "file that has no Job class, or as a flag of "
         "[`peerdisco job submit`](commands.md#peerdisco-job-submit)."
     )
     others = [name for name in OPTIONS if name not in MAIN_OPTIONS + DISCO_OPTIONS]
-    yield from ("## Main options", _option_table(MAIN_OPTIONS))
-    yield from ("## More options", _option_table(others))
+    yield from ("## Main options", *_describe_options(MAIN_OPTIONS))
+    yield from ("## More options", *_describe_options(others))
     yield "## Disco's options"
-    yield "[Programs written for Disco](../from-disco.md) use these; new ones rarely need them."
-    yield _option_table(DISCO_OPTIONS)
+    yield "These options exist mainly for [programs that were written for Disco](../from-disco.md)."
+    yield from _describe_options(DISCO_OPTIONS)
     yield from ("## Submitting", _markdown(_doc(peerdisco.Job.run).partition("Args:\n")[0]))
 
 
-def _option_table(names: Iterable[str]) -> str:
-    options = (OPTIONS[name] for name in names)
-    return _table(
-        ("option", "default", "also from", "meaning"),
-        ((f"`{one.name}`", f"`{one.default!r}`", _sources(one), one.help) for one in options),
-    )
+def _describe_options(names: Iterable[str]) -> Blocks:
+    for name in names:
+        option = OPTIONS[name]
+        yield f"### {name}"
+        yield _escaped(option.help)
+        yield "\n".join(_option_facts(option))
 
 
-def _sources(option: Option) -> str:
-    flag = [f"`--{option.name.replace('_', '-')}`"] if option.flag else []
-    return ", ".join([*(str(source.name).lower() for source in option.sources), *flag])
+def _option_facts(option: Option) -> Iterator[str]:
+    if option.default not in (None, (), ""):
+        yield f"- Default: `{option.default!r}`"
+    if option.flag:
+        yield f"- Flag: `--{option.name.replace('_', '-')}`"
+    if option.sources:
+        yield "- Also read from: " + ", ".join(SOURCE_NAMES[source] for source in option.sources)
 
 
 def settings() -> Blocks:
@@ -336,7 +345,7 @@ def environment() -> Blocks:
         yield from (f"## {title}", _table(("variable", "meaning"), rows))
     yield "## Options of a node"
     yield (
-        "Each stands for an [option of `peerdisco`](commands.md#peerdisco). It overrides the "
+        "Each variable sets an [option of `peerdisco`](commands.md#peerdisco). It overrides the "
         "[configuration files](../operations.md#settings), and the command line overrides it. "
         "Flags take `1` or `0`; `PEERDISCO_SET` takes several settings with spaces between them."
     )
@@ -370,7 +379,19 @@ def _markdown(docstring: str) -> str:
             f"- `{name.replace(', ', '`, `')}`: {text}\n" for name, text in entries
         )
 
-    return _prose(SECTION.sub(listed, docstring)).strip()
+    examples = [_example(section) for section in EXAMPLE.findall(docstring)]
+    text = EXAMPLE.sub("", docstring)
+    text = RESULT.sub(lambda section: f"{section[1]}: {textwrap.dedent(section[2])}", text)
+    return "\n\n".join([_prose(SECTION.sub(listed, text)).strip(), *examples])
+
+
+def _example(section: str) -> str:
+    """Convert an `Example:` section to Markdown, with a code block for each `>>>` paragraph."""
+    paragraphs = textwrap.dedent(section).strip().split("\n\n")
+    return "\n\n".join(
+        f"```pycon\n{paragraph}\n```" if paragraph.startswith(">>>") else _escaped(paragraph)
+        for paragraph in paragraphs
+    )
 
 
 def _prose(text: str) -> str:

@@ -26,8 +26,8 @@ class RaftConfig:
             respond; it doubles, up to an election timeout.
         first_entry_delay: How long the first leader of a new group waits for a command before it
             writes an empty entry instead; 0 for not at all.
-        notice_delay: How long the notice of a commit waits to share a message with entries; 0 for
-            not at all.
+        notice_delay: How long a commit notification may wait in order to be sent together with new
+            entries. 0 disables the wait.
         append_bytes_max: Maximum size of the entries in one Append; a single larger entry is sent
             alone.
         append_entries_max: Maximum number of entries in one Append.
@@ -38,8 +38,8 @@ class RaftConfig:
         proposals_max: Maximum number of proposals of one group that wait for the next turn.
         reads_max: Maximum number of reads of one group that wait for a quorum.
         apply_bytes_max: Maximum size of the entries that the state machine applies in one step.
-        snapshot_entries: A snapshot is taken after this many applied entries, once they are also
-            as many bytes as the last snapshot.
+        snapshot_entries: A snapshot is taken after this many applied entries, provided that the
+            entries are at least as large as the previous snapshot.
         trailing_entries: Entries kept before a snapshot, for followers that lag slightly.
         snapshot_step_bytes: How much of a snapshot is made between two turns of the event loop.
         snapshot_chunk_bytes: Size of one piece of a snapshot on the wire.

@@ -15,24 +15,31 @@ class GossipConfig:
 
     Attributes:
         probe_interval_s: One member is probed per interval (SWIM's protocol period).
-        probe_timeout_s: How long a ping waits before helpers are asked. A suspect has at least as
-            long to refute each confirmation.
-        indirect_probes: How many helpers are asked (SWIM's k).
-        nack_share: A helper reports failure after this share of the time that the requester has
-            left.
-        suspicion_mult: Shortest suspicion in probe intervals, times log10 of the members (alpha).
-        suspicion_max_mult: Longest suspicion, as a multiple of the shortest (beta).
-        confirmations: Independent accusers after which the shortest suspicion applies (K).
-        hint_timeout_s: How long the ping after a failure hint waits.
-        hint_suspicion_s: Length of a suspicion that a failure hint supports.
+        probe_timeout_s: How long to wait for a ping response before asking other members to probe.
+            A suspected member has at least this long to refute each confirmation.
+        indirect_probes: The number of other members that are asked to probe an unresponsive member
+            (SWIM's k).
+        nack_share: An indirect probe reports failure after this fraction of the requester's
+            remaining time.
+        suspicion_mult: The minimum suspicion timeout in probe intervals, multiplied by log10 of the
+            cluster size (Lifeguard's alpha).
+        suspicion_max_mult: The maximum suspicion timeout as a multiple of the minimum (Lifeguard's
+            beta).
+        confirmations: The number of independent confirmations after which the minimum suspicion
+            timeout applies (Lifeguard's K).
+        hint_timeout_s: The ping timeout after a sign of failure, such as a refused connection.
+        hint_suspicion_s: The suspicion timeout after a sign of failure, such as a refused
+            connection.
         awareness_max: Number of levels of local health; worse health slows down probes (S).
         stall_tolerance_s: How late a timer may fire before the node concludes that it has stalled.
         gossip_interval_s: How often rumours are sent while there are any.
         gossip_fanout: Number of members that get rumours per interval.
-        retransmit_mult: A node sends a rumour this often, times ln of the members (lambda).
+        retransmit_mult: How many times a node sends each update, multiplied by the natural
+            logarithm of the cluster size (SWIM's lambda).
         metadata_share: Share of the updates in a packet that is reserved for metadata.
         queue_bytes_max: Longest queue of rumours, per class.
-        gossip_to_dead_s: How long dead members still get rumours, so that they can refute theirs.
+        gossip_to_dead_s: How long members that were declared dead still receive gossip, so that
+            they can refute the declaration.
         push_pull_interval_s: How often views are compared with a random member (TCP).
         reconnect_interval_s: How often a dead member is retried.
         remember_s: How long members that died or left are remembered.

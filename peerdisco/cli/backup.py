@@ -45,21 +45,25 @@ def _read_tokens(
 _target = click.argument("backups", metavar="TARGET", callback=_opened)
 _patterns = click.argument("patterns", nargs=-1, metavar="[PATTERN]...")
 _exclude = click.option(
-    "--exclude", multiple=True, metavar="PATTERN", help="Leave out these tags; may be repeated."
+    "--exclude",
+    multiple=True,
+    metavar="PATTERN",
+    help="Skip tags that match this pattern. Can be repeated.",
 )
 _cluster = click.option(
     "--cluster",
     "whose",
     metavar="ID",
-    help="The cluster's id, if TARGET has backups of several. [default: the current cluster]",
+    help="The cluster's ID, if TARGET holds backups of several clusters.  [default: the current "
+    "cluster]",
 )
 _tokens = click.option(
     "--tokens",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     callback=_read_tokens,
     metavar="FILE",
-    help="Lines of a pattern and a token, for protected tags.  [default: $DDFS_READ_TOKEN and "
-    "$DDFS_WRITE_TOKEN]",
+    help="A file with tokens for protected tags. Each line contains a pattern and a token.  "
+    "[default: $DDFS_READ_TOKEN and $DDFS_WRITE_TOKEN]",
 )
 
 
@@ -118,10 +122,11 @@ def backup() -> None:
 def create(backups: Backups, cluster: Cluster, output: Printer, **options: Any) -> None:
     """Back up all tags, or those that match a PATTERN.
 
-    A PATTERN has wildcards as in 'logs:*'.
+    A PATTERN is a glob, such as 'logs:*'. The tags that jobs create for themselves are included
+    only by a pattern that starts with `disco:`.
 
-    It copies only the blobs that TARGET lacks, while the cluster works. The jobs' own tags need a
-    pattern that begins with `disco:`. The exit code is 6 if a backup was made that lacks some tags.
+    The backup is incremental, and the cluster keeps working while it runs. The exit code is 6 if a
+    backup was created but some tags are missing from it.
     """
     with _reporting(output, "copied") as progress:
         report = backups.create(peer=cluster, progress=progress, **options)
@@ -132,20 +137,30 @@ def create(backups: Backups, cluster: Cluster, output: Printer, **options: Any) 
 @_target
 @_patterns
 @_exclude
-@click.option("--backup", metavar="ID", help="Backup id, or its start.  [default: the newest]")
+@click.option(
+    "--backup",
+    metavar="ID",
+    help="The backup's ID, or a prefix of the ID.  [default: the newest backup]",
+)
 @_cluster
-@click.option("--prefix", default="", metavar="TEXT", help="Put this before the name of each tag.")
-@click.option("--overwrite", is_flag=True, help="Replace tags of the same names that differ.")
+@click.option(
+    "--prefix", default="", metavar="TEXT", help="Add this prefix to the name of each restored tag."
+)
+@click.option(
+    "--overwrite", is_flag=True, help="Replace existing tags that differ from the backup."
+)
 @_tokens
 @click.option(
-    "--unprotected", is_flag=True, help="Restore protected tags even without a token for them."
+    "--unprotected",
+    is_flag=True,
+    help="Restore protected tags without protection if no token is given.",
 )
 @client_command
 def restore(backups: Backups, cluster: Cluster, output: Printer, **options: Any) -> None:
     """Restore the tags of a backup, or those that match a PATTERN.
 
-    Each blob that is sent is verified. Run it again to continue. The exit code is 6 if some tags
-    were not restored.
+    Each uploaded blob is verified. If the command is interrupted, run it again to continue. The
+    exit code is 6 if some tags were not restored.
     """
     with _reporting(output, "sent") as progress:
         report = backups.restore(
@@ -199,10 +214,10 @@ def list_backups(backups: Backups, chosen: str | None, output: Printer) -> None:
 @_cluster
 @_without_cluster
 def verify(backups: Backups, chosen: str | None, whose: str | None, output: Printer) -> None:
-    """Read all of a backup, and check each blob.
+    """Read a whole backup, and check each blob.
 
-    The default is the newest. It needs no cluster. The exit code is 6 if some tags could not be
-    restored from it.
+    By default, the newest backup is checked. This command does not need a cluster. The exit code is
+    6 if some tags could not be restored from the backup.
     """
     with _reporting(output, "read") as progress:
         report = backups.verify(chosen, cluster=whose, progress=progress)
@@ -212,23 +227,24 @@ def verify(backups: Backups, chosen: str | None, whose: str | None, output: Prin
 @backup.command()
 @_target
 @click.argument("ids", nargs=-1, metavar="[ID]...")
-@click.option("--keep", type=click.IntRange(1), metavar="N", help="Remove all but the newest N.")
+@click.option("--keep", type=click.IntRange(1), metavar="N", help="Keep only the newest N backups.")
 @click.option(
     "--older-than",
     "older_than_s",
     type=duration,
     metavar="DURATION",
-    help="Remove backups older than this, such as 30d; with --keep, only those beyond both.",
+    help="Remove backups older than this, such as 30d. With --keep, a backup must exceed both "
+    "limits.",
 )
 @_cluster
 @click.option("--dry-run", is_flag=True, help="Only list what would be removed.")
 @_without_cluster
 def prune(backups: Backups, ids: tuple[str, ...], output: Printer, **options: Any) -> None:
-    """Remove backups, and the blobs that no other one needs.
+    """Remove old backups and their unused blobs.
 
-    --keep and --older-than apply to one cluster, and there to each set of patterns. They spare its
-    newest backup, its newest complete one, and one that is much larger than all later ones. While
-    a backup is running, the blobs stay until the next prune.
+    --keep and --older-than apply to one cluster's backups, separately for each set of patterns.
+    They never remove the newest backup, the newest complete backup, or a backup that is much larger
+    than all later ones. If a backup is in progress, blobs are kept until the next prune.
     """
     pruned = backups.prune(ids, cluster=options.pop("whose"), **options)
     verb = "would remove" if options["dry_run"] else "removed"

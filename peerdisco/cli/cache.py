@@ -31,10 +31,10 @@ def cache() -> None:
 @_owner
 @client_command
 def list_stages(name: str | None, owner: str | None, cluster: Cluster, output: Printer) -> None:
-    """List the stored outputs of all jobs, or of those with a NAME.
+    """List cached outputs, optionally only for one job NAME.
 
-    A row is a stage, with one entry for each task. An "old cache" is of other code or options than
-    the one that its jobs have used last. Outside a terminal, times are dates in UTC.
+    Each row is a stage, with one entry per task. A row is marked "old cache" if the job has since
+    run with different code or options. When the output is piped, times are shown as UTC dates.
     """
     from peerdisco.client.errors import Unavailable
     from peerdisco_common.display import moment
@@ -80,13 +80,18 @@ def _purposes(stages: Sequence[CachedStage]) -> Iterator[str]:
     "--task",
     type=click.IntRange(0),
     metavar="NUMBER",
-    help="Only this task's outputs, in the first stage or --stage.",
+    help="Delete only this task's outputs, in the first stage or in --stage.",
 )
 @click.option(
     "--input", "text", metavar="TEXT", help="Only the outputs of tasks with TEXT in their input."
 )
 @_owner
-@click.option("--all", "everything", is_flag=True, help="Drop all jobs' outputs; give no NAME.")
+@click.option(
+    "--all",
+    "everything",
+    is_flag=True,
+    help="Delete the cached outputs of all jobs. Do not pass a NAME.",
+)
 @client_command
 def drop(
     name: str | None,
@@ -98,11 +103,11 @@ def drop(
     cluster: Cluster,
     output: Printer,
 ) -> None:
-    """Drop the stored outputs of the jobs with a NAME.
+    """Delete the cached outputs of the jobs with a NAME.
 
-    --task and --input mean what `peerdisco job tasks` shows for the job with this full name, or
-    for the newest one with this plain name. Without them, only a plain name drops a cache,
-    since all jobs of that name share it. The results of jobs stay.
+    Jobs that have the same name before the @ share one cache, so pass that short name to delete the
+    whole cache. --task and --input select tasks as `peerdisco job tasks` shows them, and with a
+    short name they refer to the newest job. Job results are not deleted.
     """
     from peerdisco.client.errors import NotFound
     from peerdisco_common.display import many

@@ -36,10 +36,11 @@ def status(cluster: Cluster, output: Printer) -> None:
 @click.command()
 @client_command
 def certificate(cluster: Cluster, output: Printer) -> None:
-    """Print the certificate by which other programs verify nodes.
+    """Print the cluster's CA certificate.
 
-    It is the certificate of the cluster's authority, in PEM, and checked against the client string.
-    Programs such as Prometheus must ask for the server name node.peerdisco.
+    Other programs use this PEM certificate to verify nodes. The command checks the certificate
+    against the client string. Programs such as Prometheus must request the server name
+    node.peerdisco.
     """
     pem = cluster.certificate()
     output.value({"certificate": pem}, pem.rstrip())
@@ -110,10 +111,13 @@ def nodes(ctx: click.Context, /, **options: Any) -> None:
 
 @nodes.command()
 @click.argument("node")
-@click.option("--reason", default="", help="Shown in the status of the node.")
+@click.option("--reason", default="", help="A note to show in the node's status.")
 @client_command
 def pause(node: str, reason: str, cluster: Cluster, output: Printer) -> None:
-    """Give a node no new tasks, even after a restart. Its running tasks continue."""
+    """Stop assigning new tasks to a node.
+
+    Running tasks continue. The node stays paused after a restart.
+    """
     view = cluster.pause_node(node, reason)
     output.value(view, f"{view.name} gets no new tasks; slots still busy: {view.slots_busy}")
 
@@ -122,7 +126,7 @@ def pause(node: str, reason: str, cluster: Cluster, output: Printer) -> None:
 @click.argument("node")
 @client_command
 def resume(node: str, cluster: Cluster, output: Printer) -> None:
-    """Give a paused node tasks again."""
+    """Allow a paused node to receive tasks again."""
     view = cluster.resume_node(node)
     output.value(view, f"{view.name} gets tasks again")
 
@@ -130,7 +134,7 @@ def resume(node: str, cluster: Cluster, output: Printer) -> None:
 @click.command()
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def version(as_json: bool) -> None:
-    """Print the version and the build of this program, and what its installation lacks."""
+    """Print the version, the build, and any missing optional components."""
     from peerdisco.host.own_build import own_build
     from peerdisco.native import missing
 

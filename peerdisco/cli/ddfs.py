@@ -178,7 +178,7 @@ def cp(source: str, target: str, files: DDFS, output: Printer) -> None:
 @prefix_option
 @tag_command
 def urls(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Printer) -> None:
-    """List the entries of tags, without resolving tags in them."""
+    """List the entries of tags, without expanding nested tags."""
     found = expanded(files, tags, prefix=prefix)
     print_urls([entry for name in found for entry in files.urls(name)], output)
 
@@ -191,7 +191,7 @@ def urls(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Printer) -> N
 def blobs(
     tags: tuple[str, ...], ignore_missing: bool, prefix: bool, files: DDFS, output: Printer
 ) -> None:
-    """List the blobs of tags and of the tags in them."""
+    """List the blobs of tags, including nested tags."""
     from peerdisco.client.storage.entries import as_stored
 
     found = existing(files, expanded(files, tags, prefix=prefix), ignore_missing=ignore_missing)
@@ -204,7 +204,7 @@ def blobs(
 
 @ddfs.command()
 @click.argument("tags", nargs=-1, required=True)
-@click.option("-w", "--walk", is_flag=True, help="List every path to a tag, not every tag once.")
+@click.option("-w", "--walk", is_flag=True, help="List a tag once for every path that leads to it.")
 @ignore_option
 @prefix_option
 @tag_command
@@ -299,9 +299,9 @@ def stat(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Printer) -> N
 @click.argument("tag")
 @tag_command
 def history(tag: str, files: DDFS, output: Printer) -> None:
-    """List the changes of a tag, and its readable versions.
+    """List a tag's changes and its readable versions.
 
-    Works for deleted tags too.
+    This also works for deleted tags.
     """
     found = files.history(tag)
     rows = [
@@ -324,7 +324,7 @@ def history(tag: str, files: DDFS, output: Printer) -> None:
 @click.argument("tag")
 @click.argument("version", type=click.IntRange(1), required=False)
 @click.option(
-    "--if-version", type=click.IntRange(1), help="Only if this is the tag's newest version."
+    "--if-version", type=click.IntRange(1), help="Revert only if this is the tag's newest version."
 )
 @tag_command
 def revert(
@@ -374,9 +374,10 @@ def attrs(tag: str, files: DDFS, output: Printer) -> None:
 @click.argument("attribute")
 @tag_command
 def get_attribute(tag: str, attribute: str, files: DDFS, output: Printer) -> None:
-    """Print an attribute of a tag. `ddfs:urls` prints its entries.
+    """Print an attribute of a tag.
 
-    `ddfs:read-token` and `ddfs:write-token` print its tokens; nothing if there is none.
+    The attribute `ddfs:urls` prints the tag's entries. `ddfs:read-token` and `ddfs:write-token`
+    print the tag's tokens, or nothing if the token is not set.
     """
     value = files.getattr(tag, attribute)
     if value is None or isinstance(value, str):

@@ -16,9 +16,9 @@ from peerdisco.cli.signals import exit_on_signals
 @click.option("--keep", is_flag=True, help="Leave the cluster running until Ctrl-C.")
 @click.option("--json", "as_json", is_flag=True, help="Print figures as JSON.")
 def demo(files: tuple[Path, ...], keep: bool, as_json: bool) -> None:
-    """Count words on three nodes, kill the one that leads the job, and check every count.
+    """Count words on three nodes, kill the node that coordinates the job, and check every count.
 
-    FILES are the text; without any it is the source code of this Python installation.
+    The job reads FILES. By default, it reads the source code of this Python installation.
     """
     from peerdisco.demo import run_demo
 

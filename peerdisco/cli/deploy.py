@@ -42,52 +42,61 @@ ARCHIVES = (".whl", ".zip", ".tar.gz")
 @click.argument("words", nargs=-1, required=True, metavar="HOST... [-- NODE OPTIONS]")
 @click.option("--upgrade", is_flag=True, help="Restart the nodes with this build, one at a time.")
 @click.option("--remove", is_flag=True, help="Drain the nodes, then delete them and their data.")
-@click.option("--force", is_flag=True, help="With --remove: do not drain, and keep the data.")
+@click.option(
+    "--force", is_flag=True, help="With --remove, skip draining and leave the data on the hosts."
+)
 @click.option(
     "--service",
     type=click.Choice(["auto", "system", "user", "process"]),
     default="auto",
-    help="Run nodes under systemd, as a service of the system or of the user, or as a background "
-    "process [the first that is possible].",
+    help="Run the nodes as a systemd system service, a systemd user service, or a background "
+    "process.  [default: the first of these that the host supports]",
 )
 @click.option(
-    "--python", default="", metavar="PATH", help="The hosts' Python [as before, else searched for]."
+    "--python",
+    default="",
+    metavar="PATH",
+    help="The Python interpreter to use on the hosts.  [default: the previous choice, or detected]",
 )
 @click.option(
     "--directory",
     default="",
     metavar="DIRECTORY",
-    help="Folder for programs and data on the hosts [as before, else the usual places].",
+    help="The directory for programs and data on the hosts.  [default: the previous choice, or "
+    "the standard locations]",
 )
 @click.option(
     "--extras",
     metavar="NAME,...",
-    help="Extras to install, such as arrow,packages, or none [as before, else those that are "
-    "installed here].",
+    help="The extras to install, such as arrow,packages, or none.  [default: the previous choice, "
+    "or the extras installed locally]",
 )
 @click.option(
     "--with",
     "packages",
     multiple=True,
     metavar="PACKAGE",
-    help="Library to install, such as s3fs or 'pandas==3.*'; repeatable. Hosts keep their earlier "
-    "ones.",
+    help="An additional library to install, such as s3fs or 'pandas==3.*'. Libraries from earlier "
+    "deployments are kept. Can be repeated.",
 )
 @click.option(
-    "--without", multiple=True, metavar="PACKAGE", help="Undo an earlier --with; repeatable."
+    "--without",
+    multiple=True,
+    metavar="PACKAGE",
+    help="Remove a library that --with installed earlier. Can be repeated.",
 )
 @click.option(
     "--env-file",
     type=click.File(encoding="utf-8-sig"),
     metavar="FILE",
-    help="The nodes' variables, as lines NAME=VALUE, in place of their earlier ones; /dev/null "
-    "for none [as before].",
+    help="A file of NAME=VALUE lines that replaces the nodes' environment variables. Pass "
+    "/dev/null to remove all variables.  [default: keep the previous variables]",
 )
 @click.option("-i", "--identity", type=FILE, help="Log in with this private key only.")
 @click.option(
     "--known-hosts",
     type=click.Path(dir_okay=False, resolve_path=True),
-    help="Check the keys of hosts against this file, in place of yours.",
+    help="Check host keys against this file instead of your own known_hosts.",
 )
 @click.option(
     "--accept-host-key",
@@ -100,8 +109,8 @@ ARCHIVES = (".whl", ".zip", ".tar.gz")
     "--offer",
     type=(FILE, str),
     metavar="KEY PATTERNS",
-    help="Let these nodes add machines from their pages: with this private key, which jobs can "
-    "read, and to hosts like ada@node*,10.0.0.0/24.",
+    help="Allow adding machines from the web UI, using this private key and only for hosts that "
+    "match patterns such as ada@node*,10.0.0.0/24. Jobs can read the key.",
 )
 @click.option(
     "--timeout",
@@ -113,11 +122,11 @@ ARCHIVES = (".whl", ".zip", ".tar.gz")
 @click.option("--keep-options", is_flag=True, hidden=True)  # for deployments from the pages
 @peer_command
 def deploy(words: Sequence[str], peer: str | None, output: Printer, **asked: Any) -> None:
-    """Make a cluster of machines that ssh reaches, or add them to the one in PEERDISCO.
+    """Create a cluster over SSH, or add machines to the cluster in PEERDISCO.
 
-    Installs this build on each [USER@]HOST[:PORT], starts a node, and waits until it is ready.
-    Repeat the command to complete it, or to start nodes that are down. Options after -- go to the
-    nodes, and replace those that they had:
+    The command installs this build on each [USER@]HOST[:PORT], starts a node, and waits until the
+    node is ready. Run the command again to finish an interrupted deployment, or to start nodes that
+    are down. Options after -- are passed to the nodes, and replace their previous options:
 
     \b
       peerdisco deploy node1 node2 node3 -- --slots 8

@@ -39,8 +39,9 @@ _PARAMETER = "job_"
 def job() -> None:
     """Submit, watch and stop jobs.
 
-    In place of a name, @ is the newest job, and @?TEXT the newest whose name contains TEXT.
-    Commands that only read also take a name without its part from @ on, if only one job has it.
+    Instead of a job name, you can pass @ for the newest job, or @?TEXT for the newest job whose
+    name contains TEXT. Read-only commands also accept the part of a name before the @, if only one
+    job matches.
     """
 
 
@@ -97,7 +98,7 @@ def given_options(parameters: Mapping[str, Any]) -> dict[str, Any]:
     type=(str, str),
     multiple=True,
     metavar="NAME VALUE",
-    help="An argument of the job, as in `-P params VALUE`; repeatable.",
+    help="Set an argument of Job.run, as in `-P params VALUE`. Can be repeated.",
 )
 @click.option("--wait", is_flag=True, help="Show progress, and print the result URLs.")
 @client_command
@@ -111,17 +112,18 @@ def submit(
     output: Printer,
     **options: Any,
 ) -> None:
-    """Run the job in a program.
+    """Submit the job that a Python file defines.
 
-    PROGRAM is FILE.py, FILE.py:CLASS or MODULE.CLASS. In a file without a Job class, the job is
-    made of the functions map and reduce, or of the pipeline. PROGRAM may also be a Disco job pack,
-    from a file or from standard input.
+    PROGRAM is FILE.py, FILE.py:CLASS or MODULE.CLASS. If the file has no Job class, the job uses
+    the file's `map` and `reduce` functions, or its `pipeline`. PROGRAM may also be a Disco job
+    pack, from a file or from standard input.
 
-    INPUT is a file on this machine, a tag or a URL. Default: the `input` of the job. Without
-    that, or with `-`, standard input lists one input per line, with spaces between replicas.
-    `-P inputs "{'orders': 'orders.csv'}"` gives named inputs instead.
-    `peerdisco job results NAME --records` prints the results; with `-P runner inline`, `--wait`
-    does.
+    INPUT is a local file, a tag or a URL. The default is the job's own `input`. If the job has no
+    input, or if you pass `-`, inputs are read from standard input, one per line, with spaces
+    between replicas. For named inputs, pass `-P inputs "{'orders': 'orders.csv'}"`.
+
+    To print the results, run `peerdisco job results NAME --records`. With `-P runner inline`,
+    `--wait` prints the results.
     """
     from peerdisco.cli.program import file_of, load, load_pack
     from peerdisco.client.errors import BadInput
@@ -251,9 +253,10 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
 def stack(
     name: str, stage: str | None, task: int | None, cluster: Cluster, output: Printer
 ) -> None:
-    """Show where running tasks are now, without stopping them.
+    """Show stack traces of running tasks.
 
-    TASK is a number within STAGE. Default: the three tasks that have run longest.
+    The tasks are not interrupted. TASK is a task number within STAGE. By default, the three
+    longest-running tasks are shown.
     """
     show_stacks(cluster, cluster.job(resolve_job(cluster, name)), stage, task, output)
 
@@ -265,7 +268,7 @@ def stack(
     "--only",
     type=click.Choice(["all", "running", "failed", "slowest"]),
     default="all",
-    help="Only running tasks, tasks with failed attempts, or the slowest first.",
+    help="Show only running tasks or tasks with failed attempts, or show the slowest tasks first.",
 )
 @click.option("--first", type=click.IntRange(0), default=0, help="Number of tasks to skip.")
 @click.option(
@@ -285,7 +288,7 @@ def tasks(
     cluster: Cluster,
     output: Printer,
 ) -> None:
-    """Show the tasks of a STAGE of a job; default: its first."""
+    """Show the tasks of a job's STAGE. The default is the first stage."""
     from peerdisco_common.display import many
 
     view = cluster.job(resolve_job(cluster, name))
@@ -340,7 +343,7 @@ def bad_records(name: str, cluster: Cluster, output: Printer) -> None:
 @click.argument("name")
 @client_command
 def rerun(name: str, cluster: Cluster, output: Printer) -> None:
-    """Run a job again, as a new one with the same inputs."""
+    """Submit a copy of a job with the same inputs."""
     new = cluster.rerun(resolve_job(cluster, name, only_reads=False))
     output.value({"name": new}, new)
 
@@ -394,9 +397,9 @@ def results(name: str, records: bool, cluster: Cluster, output: Printer) -> None
 @click.option("-S", "--stage", default="map", show_default=True, help="Name of the stage.")
 @client_command
 def stageresults(name: str, stage: str, cluster: Cluster, output: Printer) -> None:
-    """Print the URLs of what a finished stage keeps.
+    """Print the output URLs of a finished stage.
 
-    Another job can read them, also when this one has failed.
+    Another job can read these URLs, even if this job has failed.
     """
     from peerdisco.client.job import Job
 
@@ -428,13 +431,15 @@ def oob(
 
 @job.command()
 @click.argument("name")
-@click.option("-k", "--key", "keys", multiple=True, help="Sort by this column [cumulative].")
+@click.option(
+    "-k", "--key", "keys", multiple=True, help="Sort by this column.  [default: cumulative]"
+)
 @click.option("-S", "--stage", default="", help="Only the tasks of this stage.")
 @client_command
 def pstats(name: str, keys: tuple[str, ...], stage: str, cluster: Cluster, output: Printer) -> None:
     """Show what a job spent its time on.
 
-    It must have run with `profile=True`.
+    The job must have run with `profile=True`.
     """
     from peerdisco.client.job import Job
 
@@ -445,16 +450,21 @@ def pstats(name: str, keys: tuple[str, ...], stage: str, cluster: Cluster, outpu
 
 @job.command()
 @click.argument("inputs", nargs=-1, metavar="[INPUT]...")
-@click.option("-j", "--job-mode", is_flag=True, help="The inputs are jobs: print their results.")
+@click.option(
+    "-j",
+    "--job-mode",
+    is_flag=True,
+    help="Treat the inputs as job names, and print their result URLs.",
+)
 @click.option("-r", "--resolve", is_flag=True, help="Print the HTTP URLs of stored files.")
 @client_command
 def deref(
     inputs: tuple[str, ...], job_mode: bool, resolve: bool, cluster: Cluster, output: Printer
 ) -> None:
-    """Print the URLs that inputs stand for.
+    """Expand inputs to the URLs that they contain.
 
-    Tags and indexes are expanded; other URLs are printed as they are. Without INPUT, standard input
-    lists the inputs.
+    Tags and indexes are expanded, and other URLs are printed unchanged. Without INPUT, the inputs
+    are read from standard input.
     """
     from peerdisco.client.indexes import expand_indexes, resolved
     from peerdisco.client.job import Job
@@ -499,7 +509,11 @@ def kill(names: tuple[str, ...], cluster: Cluster, output: Printer) -> None:
 
 @job.command()
 @click.argument("names", nargs=-1, metavar="[NAME|PATTERN]...")
-@click.option("--older-than", type=duration, help="Only jobs that ended longer ago, such as 7d.")
+@click.option(
+    "--older-than",
+    type=duration,
+    help="Select only jobs that ended more than this long ago, such as 7d.",
+)
 @state_option
 @owner_option
 @click.option("--dry-run", is_flag=True, help="Only list what would be purged.")
@@ -517,9 +531,9 @@ def purge(
 ) -> None:
     """Stop and delete jobs with their uploaded inputs and results. Saved tags are kept.
 
-    A PATTERN has wildcards as in a shell: 'test-*'. Patterns, --older-than, --state and --owner
-    select many jobs. They spare those that other jobs or tags need, and running ones unless you
-    give --state running.
+    To select many jobs, use a glob PATTERN such as 'test-*', or --older-than, --state or --owner.
+    Such a selection skips jobs that other jobs or tags depend on. It also skips running jobs,
+    unless you pass --state running.
     """
 
     def existing(name: str) -> str:

@@ -32,8 +32,8 @@ state_option = click.option(
     type=click.Choice(["running", "done", "failed", "killed", "active", "ready", "dead"]),
     multiple=True,
     callback=lambda _context, _option, states: tuple(_API_STATES.get(one, one) for one in states),
-    help="Only jobs in this state; repeatable. Pipes and JSON say active for running, ready for "
-    "done, and dead for failed or killed.",
+    help="Select only jobs in this state. Can be repeated. Piped and JSON output use Disco's "
+    "names: active (running), ready (done) and dead (failed or killed).",
 )
 owner_option = click.option(
     "--owner", default="", metavar="USER[@HOST]", help="Only jobs of this owner."
@@ -53,7 +53,10 @@ owner_option = click.option(
     help="Maximum number of jobs.",
 )
 @click.option(
-    "-l", "--long", is_flag=True, help="Also in a pipe: sizes, failed or killed, and reasons."
+    "-l",
+    "--long",
+    is_flag=True,
+    help="Include sizes, exact states and failure reasons even when the output is piped.",
 )
 @click.option("-S", is_flag=True, hidden=True, expose_value=False)  # Disco hid the state without it
 @client_command
@@ -69,8 +72,8 @@ def list_jobs(
 ) -> None:
     """List jobs, newest first.
 
-    The size is what an ended job holds in DDFS, without copies: its results, uploaded inputs and
-    functions.
+    The size of a finished job covers its results, uploaded inputs and functions, without counting
+    replicas.
     """
     from peerdisco_common.display import job_state, listed_name, moment, with_failures
 

@@ -151,10 +151,10 @@ def _amount(jobs: Sequence[JobSummary]) -> str:
 
 @click.group(cls=Group)
 def retention() -> None:
-    """Purge ended jobs automatically, by their age or their number.
+    """Purge finished jobs automatically, by age or by count.
 
-    It applies to the whole cluster, and is off until it is set. Saved results stay, and so do jobs
-    that other jobs or tags need.
+    The retention policy applies to the whole cluster, and is off by default. Saved results are
+    always kept, and so are jobs that other jobs or tags depend on.
     """
 
 
@@ -177,7 +177,9 @@ def show_retention(cluster: Cluster, output: Printer) -> None:
 
 
 @retention.command("set")
-@click.option("--max-age", type=duration, help="Purge jobs that ended longer ago, such as 30d.")
+@click.option(
+    "--max-age", type=duration, help="Purge jobs that ended more than this long ago, such as 30d."
+)
 @click.option("--max-jobs", type=click.IntRange(1), help="Maximum number of ended jobs to keep.")
 @client_command
 def set_retention(

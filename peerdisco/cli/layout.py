@@ -79,14 +79,16 @@ def plan(action: str, what: str, cluster: Cluster, output: Printer) -> None:
 @click.option("--dry-run", is_flag=True, help="Only show what would be moved.")
 @client_command
 def drain(node: str, dry_run: bool, cluster: Cluster, output: Printer) -> None:
-    """Move all data off a node. It deletes its copies once other nodes have them."""
+    """Move all data off a node. The node deletes its copies once other nodes have stored them."""
     _change(_request("drain", node), dry_run, cluster, output)
 
 
 @layout.command()
 @click.argument("node")
 @click.option("--dry-run", is_flag=True, help="Only show what would be moved.")
-@click.option("--force", is_flag=True, help="Even if the node is dead or still has data to move.")
+@click.option(
+    "--force", is_flag=True, help="Remove the node even if it is dead or still has data to move."
+)
 @client_command
 def remove(node: str, dry_run: bool, force: bool, cluster: Cluster, output: Printer) -> None:
     """Remove a drained node from the layout."""
@@ -137,10 +139,12 @@ def replicas(number: int, dry_run: bool, cluster: Cluster, output: Printer) -> N
 def register_replicas(number: str, cluster: Cluster, output: Printer) -> None:
     """Change the number of replicas of tags and jobs.
 
-    With 5, any two nodes may be down at once.
+    With 5 replicas, any two nodes may be down at the same time. The number of blob copies does not
+    change.
 
-    Blobs keep their copies. The default, auto, means 5 from seven storing nodes on. A number stays
-    whatever the cluster's size. The change begins when all nodes that store data are up.
+    The default, auto, uses 5 replicas in clusters with at least seven storage nodes. An explicit
+    number applies regardless of the cluster's size. The change starts once all storage nodes are
+    up.
     """
     from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 

@@ -138,7 +138,9 @@ def _full_name(_context: click.Context, _option: click.Parameter, name: str | No
     help="File with one argument on each line; repeatable.  [default: standard input]",
 )
 @click.option("-0", "--null", is_flag=True, help="Arguments end with NUL, as from find -print0.")
-@click.option("-q", "--quote", is_flag=True, help="Quote the words of COMMAND, too.")
+@click.option(
+    "-q", "--quote", is_flag=True, help="Quote the words of COMMAND as well as the arguments."
+)
 @click.option("-k", "--keep-order", is_flag=True, help="Print in the order of the arguments.")
 @click.option("--dry-run", is_flag=True, help="Print the commands, and run nothing.")
 @click.option(
@@ -152,14 +154,14 @@ def _full_name(_context: click.Context, _option: click.Parameter, name: str | No
     "files",
     multiple=True,
     type=click.Path(exists=True, dir_okay=False),
-    help="File to copy into that temporary directory; implies --scratch; repeatable.",
+    help="A file to copy into the temporary directory. Implies --scratch. Can be repeated.",
 )
 @click.option(
     "--env",
     "variables",
     multiple=True,
     metavar="NAME",
-    help="Variable of this environment that the commands get; repeatable.",
+    help="The name of a local environment variable to pass to the commands. Can be repeated.",
 )
 @click.option(
     "--max-output",
@@ -167,13 +169,13 @@ def _full_name(_context: click.Context, _option: click.Parameter, name: str | No
     metavar="SIZE",
     default="16M",
     show_default=True,
-    help="A command that prints more is stopped and fails.",
+    help="Stop and fail a command that prints more than this.",
 )
 @click.option(
     "--timeout",
     type=_seconds,
     metavar="SECONDS",
-    help="A command that runs longer is stopped and fails.",
+    help="Stop and fail a command that runs longer than this.",
 )
 @click.option(
     "--progress/--no-progress",
@@ -182,22 +184,38 @@ def _full_name(_context: click.Context, _option: click.Parameter, name: str | No
 )
 @click.option("-n", "--name", default="map", help="Prefix of the job's name.")
 @click.option("--detach", is_flag=True, help="Print the job's name instead of the output.")
-@click.option("--attach", metavar="JOB", help="Print the output of an earlier map instead.")
+@click.option(
+    "--attach",
+    metavar="JOB",
+    help="Print the output of an earlier map instead of starting a new one.",
+)
 @click.option(
     "--resume",
     metavar="JOB",
     callback=_full_name,
     help="The full name of an earlier map. Commands that have succeeded there do not run again.",
 )
-@click.option("-j", "--jobs", type=int, help="Another name for --max-cores; 0 is no limit.")
-@click.option("--concurrency", type=int, help="Commands at a time, whatever the number of slots.")
-@click.option("--rate", metavar="N/TIME", help="The most commands in a time, such as 500/min.")
-@click.option("--max-calls", type=int, help="Fail rather than start more commands.")
+@click.option("-j", "--jobs", type=int, help="An alias for --max-cores. 0 means no limit.")
 @click.option(
-    "--remember", metavar="TAG", help="Keep the output of commands that succeed, and reuse it."
+    "--concurrency",
+    type=int,
+    help="The number of commands to run at the same time, regardless of the number of slots.",
 )
 @click.option(
-    "--accept-remembered", is_flag=True, help="Reuse it even if it is from another directory."
+    "--rate", metavar="N/TIME", help="A rate limit for starting commands, such as 500/min."
+)
+@click.option(
+    "--max-calls", type=int, help="Fail the job instead of starting more than this many commands."
+)
+@click.option(
+    "--remember",
+    metavar="TAG",
+    help="Memoize the output of successful commands under this name, and reuse it in later runs.",
+)
+@click.option(
+    "--accept-remembered",
+    is_flag=True,
+    help="Reuse memoized output even if the commands ran in a different directory.",
 )
 @click.option(
     "--wait-for-remembered/--no-wait-for-remembered",
@@ -224,11 +242,12 @@ def map_command(
 
     peerdisco map gzip -t {} ::: a.gz b.gz
 
-    Options come before COMMAND. In it, {} is the argument, {.} that without its extension, {/} its
-    last part, {//} its directory, {/.} the last part without extension, and {#} the command's
-    number. Several sources give all combinations, whose arguments are {1}, {2} and so on.
+    Options must come before COMMAND. Within COMMAND, {} is replaced by the argument, {.} by the
+    argument without its extension, {/} by its base name, {//} by its directory, {/.} by its base
+    name without the extension, and {#} by the command's number. With several argument sources, the
+    command runs for every combination, and {1}, {2} and so on refer to the sources.
 
-    The exit code is the number of failed commands, at most 101, or 255 after any other error.
+    The exit code is the number of failed commands, up to 101. Any other error exits with 255.
     """
     show = sys.stderr.isatty() if progress is None else progress
     if attach is not None:

@@ -187,7 +187,8 @@ def peer_command(function: Callable[..., None]) -> Callable[..., None]:
     @click.option(
         "--peer",
         metavar="PEER",
-        help="A node as HOST:PORT, or a client string [$PEERDISCO, else this machine's node].",
+        help="The HOST:PORT of any node, or a client string.  [default: $PEERDISCO, or the node on "
+        "this machine]",
     )
     @click.option("-M", "--master", hidden=True)  # as in Disco
     @click.option("--json", "as_json", is_flag=True, help="Print JSON.")

@@ -60,7 +60,12 @@ def show(group: str, cluster: Cluster, output: Printer) -> None:
 
 @raft.command()
 @click.argument("group")
-@click.option("--keep", metavar="NODE", required=True, help="Node whose copy to keep.")
+@click.option(
+    "--keep",
+    metavar="NODE",
+    required=True,
+    help="The node whose copy of the group's state is kept.",
+)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @client_command
 def recover(group: str, keep: str, yes: bool, cluster: Cluster, output: Printer) -> None:

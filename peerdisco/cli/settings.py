@@ -24,7 +24,7 @@ PEER_MEANING = "The cluster that commands and programs use."
     "--all",
     "every",
     is_flag=True,
-    help="Also list every setting that --set accepts, and say what each one means.",
+    help="Also list and describe every setting that --set accepts.",
 )
 @click.option("--json", is_flag=True, help="Print JSON.")
 @click.pass_context

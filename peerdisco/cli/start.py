@@ -24,9 +24,9 @@ COMMANDS = {
     "map": ("peerdisco.cli.map:map_command", "Run a shell command for each argument."),
     "worker": ("peerdisco.cli.worker:worker", "Run and test workers in other languages."),
     "ddfs": ("peerdisco.cli.ddfs:ddfs", "Store files in the cluster and read them back."),
-    "cache": ("peerdisco.cli.cache:cache", "List and drop the outputs that are kept for reuse."),
+    "cache": ("peerdisco.cli.cache:cache", "List and delete cached task outputs."),
     "backup": ("peerdisco.cli.backup:backup", "Copy tags to a folder or an object store."),
-    "restore": ("peerdisco.cli.backup:restore", "Bring tags back from a backup."),
+    "restore": ("peerdisco.cli.backup:restore", "Restore tags from a backup."),
     "layout": ("peerdisco.cli.layout:layout", "Show and change which nodes store data."),
     "dht": ("peerdisco.cli.layout:dht", "Look up keys in the distributed hash table."),
     "raft": ("peerdisco.cli.raft:raft", "Inspect Raft groups, and recover one."),
@@ -34,9 +34,9 @@ COMMANDS = {
     "token": ("peerdisco.cli.token:token", "Give machines and programs access, and revoke it."),
     "certificate": (
         "peerdisco.cli.cluster:certificate",
-        "Print the certificate by which other programs verify nodes.",
+        "Print the cluster's CA certificate.",
     ),
-    "deploy": ("peerdisco.cli.deploy:deploy", "Make a cluster of machines that ssh reaches."),
+    "deploy": ("peerdisco.cli.deploy:deploy", "Install and start nodes over SSH."),
     "demo": ("peerdisco.cli.demo:demo", "Run a job on three nodes and kill one of them."),
     "config": (
         "peerdisco.cli.settings:config",
@@ -107,48 +107,63 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
 )
 @click.version_option(__version__, message="peerdisco %(version)s")
 @click.option(
-    "--join", metavar="TOKEN", help="Join the cluster of this token; - reads it from stdin."
+    "--join",
+    metavar="TOKEN",
+    help="Join a cluster with this join token. Pass - to read the token from standard input.",
 )
 @click.option(
     "--join-file",
     type=click.Path(readable=False, allow_dash=True),
     metavar="FILE",
-    help="Join the cluster of the token in this file.",
+    help="Join a cluster with the join token in this file.",
 )
 @click.option(
     "--secret-file",
     metavar="FILE",
-    help="Instead of a token: the cluster secret, as from `openssl rand -hex 32`; needs --seeds.",
+    help="A file with the cluster secret, to use instead of a join token. Create one with "
+    "`openssl rand -hex 32`. Requires --seeds.",
 )
 @click.option(
     "--seeds",
     metavar="HOST[:PORT],...",
-    help="Where to look for the cluster; a name may have many addresses. With --secret-file, the "
-    "first one founds it if all respond and none has one.",
+    help="Addresses at which to look for the cluster. A host name may resolve to several "
+    "addresses. With --secret-file, the first seed creates the cluster if all seeds respond "
+    "and none belongs to a cluster yet.",
 )
 @click.option(
-    "--listen", metavar="HOST[:PORT]", help="Address for other nodes, UDP and TCP [all, 8990]."
+    "--listen",
+    metavar="HOST[:PORT]",
+    help="The UDP and TCP address to listen on for other nodes.  [default: all interfaces, port "
+    "8990]",
 )
 @click.option(
     "--advertise", metavar="HOST[:PORT]", help="Address at which other nodes reach this one."
 )
-@click.option("--http", metavar="HOST[:PORT]", help="Address of REST and web UI [127.0.0.1:8989].")
+@click.option(
+    "--http",
+    metavar="HOST[:PORT]",
+    help="The address of the REST API and the web UI.  [default: 127.0.0.1:8989]",
+)
 @click.option("--data", metavar="DIRECTORY", help="Data directory of the node.")
-@click.option("--name", help="Display name of the node [as before, else this machine's name].")
+@click.option(
+    "--name", help="The node's display name.  [default: the previous name, or the host name]"
+)
 @click.option(
     "--slots",
     type=click.IntRange(1, 1024),
-    help="Number of tasks that run at once [by cores and memory].",
+    help="The number of tasks to run at the same time.  [default: based on cores and memory]",
 )
 @click.option(
     "--memory",
     metavar="SIZE",
-    help="Memory that tasks may reserve, such as 16G [the machine's or the container's].",
+    help="The total memory that tasks may reserve, such as 16G.  [default: the memory of the "
+    "machine or container]",
 )
 @click.option(
     "--gpus",
     metavar="COUNT",
-    help="Number of GPUs for tasks [those of CUDA_VISIBLE_DEVICES, else all that are found].",
+    help="The number of GPUs for tasks.  [default: the GPUs in CUDA_VISIBLE_DEVICES, or all "
+    "detected GPUs]",
 )
 @click.option(
     "--labels",
@@ -160,83 +175,87 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
     type=click.Choice(["priority", "fair", "first-come"]),
     default="priority",
     show_default=True,
-    help="Which job gets free slots; the same on all nodes.",
+    help="The scheduling policy, which decides which job receives a free slot. Use the same "
+    "policy on all nodes.",
 )
 @click.option("--no-storage", is_flag=True, help="Run tasks, but store no data for the cluster.")
 @click.option(
     "--ephemeral",
     is_flag=True,
-    help="For spot machines and batch allocations: only run tasks, hold neither data nor the state "
-    "of jobs, and be forgotten soon after the end.",
+    help="Only run tasks, and store neither data nor job state. The cluster forgets the node soon "
+    "after it stops. Use this for spot instances and batch allocations.",
 )
 @click.option(
     "--exit-when-idle",
     type=duration,
     callback=_above_zero,
-    help="End when no job has needed this node for DURATION, such as 5m; implies --ephemeral.",
+    help="Exit when no job has needed this node for DURATION, such as 5m. Implies --ephemeral.",
 )
 @click.option(
     "--exit-after",
     type=duration,
     callback=_above_zero,
-    help="End DURATION after the start, such as 4h, and take no new tasks shortly before; implies "
-    "--ephemeral.",
+    help="Exit after running for DURATION, such as 4h, and stop accepting tasks shortly before. "
+    "Implies --ephemeral.",
 )
 @click.option(
     "--no-environments",
     is_flag=True,
-    help="Install no packages, and run no job that brings its own or needs another Python.",
+    help="Never install packages. The node then skips jobs that need their own packages or "
+    "another Python version.",
 )
 @click.option(
-    "--zone", default="", help="Failure domain of this node, such as its rack [as before]."
+    "--zone",
+    default="",
+    help="The node's failure domain, such as its rack.  [default: the previous zone]",
 )
 @click.option(
     "--set",
     "settings",
     multiple=True,
     metavar="NAME=VALUE",
-    help="Change a setting, as in storage.repair_bytes_per_s=100M; repeatable. "
-    "`peerdisco config --all` lists them.",
+    help="Change a setting, as in storage.repair_bytes_per_s=100M. Can be repeated. `peerdisco "
+    "config --all` lists the settings.",
 )
 @click.option(
     "--udp",
     type=click.Choice(["aioudp", "asyncio"]),
     default="aioudp",
     show_default=True,
-    help="Implementation of the UDP port; see the README on aioudp's licence.",
+    help="The library to use for UDP. See the README for aioudp's licence.",
 )
 @click.option(
     "--trust-local-users/--no-trust-local-users",
     default=None,
-    help="Give every user of this machine access without a token, with the rights of the "
-    "node's own user [no; with data that 0.1.0 made, yes].",
+    help="Let every user of this machine use the node without a token, with the same rights as "
+    "the node's own user.  [default: no, except for data directories created by 0.1.0]",
 )
 @click.option(
     "--disco-clients",
     type=click.Choice(["local", "trusted-network"]),
     default="local",
     show_default=True,
-    help="Which programs written for Disco are served: those of this machine, or all on the "
-    "network, which can then run code on the nodes without a token.",
+    help="Whether to accept Disco clients from this machine only or from the whole network. These "
+    "clients can run code on the nodes without a token.",
 )
 @click.option(
     "--worker-user",
     default="",
     metavar="USER",
-    help="Run workers in other languages as this user, who cannot read the node's data; for nodes "
-    "that run as root.",
+    help="Run workers in other languages as this user, so that they cannot read the node's data. "
+    "The node must run as root.",
 )
 @click.option(
     "--deploy-key",
     default="",
     metavar="FILE",
-    help="Private ssh key with which this node adds machines from its pages; jobs can read it.",
+    help="The private SSH key for adding machines from the web UI. Jobs can read this key.",
 )
 @click.option(
     "--deploy-hosts",
     default="",
     metavar="PATTERNS",
-    help="The machines that it may add, such as ada@node*,ada@10.0.0.0/24.",
+    help="The machines that may be added from the web UI, such as ada@node*,ada@10.0.0.0/24.",
 )
 @click.option(
     "--log-level",
@@ -250,13 +269,13 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
     type=click.Choice(["text", "json"]),
     default="text",
     show_default=True,
-    help="Format of that log; json is one object per line.",
+    help="The format of the node's log. The json format prints one object per line.",
 )
 @click.pass_context
 def peerdisco(ctx: click.Context, /, **options: Any) -> None:
     """MapReduce and a replicated file system on a cluster of equal peers.
 
-    Without a command: start a node, or restart it in its cluster.
+    Without a command, peerdisco starts a node. A node that has run before rejoins its cluster.
     """
     if ctx.invoked_subcommand is not None:
         _refuse_node_options(ctx)

@@ -56,7 +56,10 @@ if TYPE_CHECKING:
     help="Number of reduce tasks, or auto.",
 )
 @click.option(
-    "--output", "target", metavar="URL", help="Tag (tag://name) or folder that the tasks write."
+    "--output",
+    "target",
+    metavar="URL",
+    help="The tag (tag://name) or directory to write the results to.",
 )
 @click.option(
     "--output-format",
@@ -68,7 +71,8 @@ if TYPE_CHECKING:
     "--packages",
     type=packages_flag,
     metavar="REQUIREMENT,...|FILE",
-    help="Python packages whose programs the commands use: requirements, or a file of them.",
+    help="Python packages that provide programs for the commands, as requirements or a "
+    "requirements file.",
 )
 @click.option(
     "--wheels",

@@ -39,8 +39,8 @@ def tag_command(function: Callable[..., None]) -> Callable[..., None]:
         "-t",
         "--token",
         callback=hidden,
-        help="Token of the tag. Other users of this machine may see it in the process list; "
-        "$DDFS_READ_TOKEN and $DDFS_WRITE_TOKEN, the default, are not visible to them.",
+        help="The tag's token. Other users of this machine can see this option in the process "
+        "list, so prefer $DDFS_READ_TOKEN and $DDFS_WRITE_TOKEN.",
     )(client_command(command))
 
 
@@ -48,7 +48,7 @@ prefix_option = click.option(
     "-p",
     "--prefix",
     is_flag=True,
-    help="Arguments are prefixes: select all tags that begin with them.",
+    help="Treat the arguments as prefixes, and select all tags that start with them.",
 )
 ignore_option = click.option(
     "-i", "--ignore-missing", is_flag=True, help="Skip tags that do not exist."
@@ -57,16 +57,15 @@ replicas_option = click.option(
     "-n",
     "--replicas",
     type=click.IntRange(1),
-    help="Copies of each blob, 1 to 7. A new tag, or one with fewer copies, stores the number "
-    "as its ddfs:replicas.",
+    help="The number of copies of each blob, from 1 to 7. If the tag is new or has fewer "
+    "copies, the number is stored in its ddfs:replicas attribute.",
 )
 durability_option = click.option(
     "--durability",
     type=click.Choice(["local", "quorum", "all"]),
-    help="When the command returns; the other copies follow. local: one node has stored the "
-    "data, enough for what can be recreated. quorum: two nodes have, so any one may be "
-    "lost. all: every replica has; fails while one is down.  [default: the tag's "
-    "ddfs:durability, else quorum]",
+    help="How many copies must exist before the command returns. `local` waits for one node, "
+    "and `quorum` waits for two. `all` waits for every replica, and fails while a "
+    "replica's node is down.  [default: the tag's ddfs:durability, or quorum]",
 )
 forceon_option = click.option(
     "-F",
@@ -75,11 +74,14 @@ forceon_option = click.option(
     expose_value=False,
     help="Ignored; accepted for scripts written for Disco.",
 )
-update_option = click.option("-u", "--update", is_flag=True, help="Skip what the tag already has.")
+update_option = click.option(
+    "-u", "--update", is_flag=True, help="Skip entries that the tag already contains."
+)
 version_option = click.option(
     "--if-version",
     type=click.IntRange(0),
-    help="Only if the tag has this version; 0: only if it does not exist.",
+    help="Apply the change only if the tag has this version. Pass 0 to require that the tag "
+    "does not exist.",
 )
 
 

@@ -25,8 +25,14 @@ def token() -> None:
 
 
 @token.command()
-@click.option("--read-only", is_flag=True, help="A token that can neither change nor run anything.")
-@click.option("--ttl", type=duration, help="Lifetime, such as 90m or 7d [30d; --web: 12h].")
+@click.option(
+    "--read-only", is_flag=True, help="Create a token that cannot change data or run jobs."
+)
+@click.option(
+    "--ttl",
+    type=duration,
+    help="The token's lifetime, such as 90m or 7d.  [default: 30d, or 12h with --web]",
+)
 @_name
 @click.option(
     "--web",
@@ -37,10 +43,10 @@ def token() -> None:
 def create(
     cluster: Cluster, output: Printer, *, read_only: bool, ttl: float | None, name: str, web: bool
 ) -> None:
-    """Create a PEERDISCO value for a program on another machine. Keep it secret.
+    """Create a PEERDISCO value for a program on another machine. Keep the value secret.
 
-    With --read-only, --ttl or --name the token is strict: a node that cannot learn about
-    revocations, for lack of a majority, refuses it.
+    A token that is created with --read-only, --ttl or --name is strict. A node rejects strict
+    tokens while it is cut off from the majority, because it cannot check for revocations.
     """
     is_strict = bool(name or ttl or read_only)
     if web:
@@ -53,7 +59,9 @@ def create(
 
 
 @token.command()
-@click.option("--ttl", type=duration, help="Lifetime, such as 90m or 365d [1d].")
+@click.option(
+    "--ttl", type=duration, help="The token's lifetime, such as 90m or 365d.  [default: 1d]"
+)
 @_name
 @client_command
 def join(cluster: Cluster, output: Printer, ttl: float | None, name: str) -> None:
@@ -68,8 +76,8 @@ def join(cluster: Cluster, output: Printer, ttl: float | None, name: str) -> Non
 def list_tokens(cluster: Cluster, output: Printer) -> None:
     """List the valid tokens, without their secrets.
 
-    Of tokens without --read-only, --ttl and --name, only the newest 100 are listed, and none that a
-    node printed at its start.
+    Tokens that were created without --read-only, --ttl or --name are limited to the newest 100. The
+    tokens that nodes print at startup are not listed.
     """
     page = cluster.tokens.list()
     rows = [
@@ -93,8 +101,9 @@ def list_tokens(cluster: Cluster, output: Printer) -> None:
 def revoke(which: str, cluster: Cluster, output: Printer) -> None:
     """Revoke a token on all nodes, within five seconds.
 
-    TOKEN is an id or a name from `token list`, the token itself, or - to read it from standard
-    input. This expels nobody who has joined or run a job with it.
+    TOKEN is an ID or a name from `token list`, the token itself, or - to read the token from
+    standard input. Revoking a token does not lock out anyone who has already used it to join a node
+    or to run a job.
     """
     done = cluster.tokens.revoke(sys.stdin.read() if which == "-" else which)
     name = f" ({done.token.name})" if done.token.name else ""

@@ -43,7 +43,10 @@ def _in_bytes(_context: click.Context, _option: click.Parameter, mebibytes: floa
 
 
 jobs_option = click.option(
-    "-j", "--jobs", is_flag=True, help="Arguments are job names: use their results."
+    "-j",
+    "--jobs",
+    is_flag=True,
+    help="Treat the arguments as job names, and use the jobs' results.",
 )
 
 
@@ -55,7 +58,10 @@ jobs_option = click.option(
     "--keep-paths", is_flag=True, help="Name each file by its path as given, with directories."
 )
 @click.option(
-    "-x", "--tarballs", is_flag=True, help="Files are tar archives: push the files in them."
+    "-x",
+    "--tarballs",
+    is_flag=True,
+    help="Treat the files as tar archives, and push their contents.",
 )
 @click.option("-z", "--compress", is_flag=True, help="With -x: compress each file with gzip.")
 @click.option(
@@ -162,10 +168,10 @@ def _warn_of_equal_names(files: Iterable[Any]) -> None:
     "-R",
     "--reader",
     metavar="KIND",
-    help="Where to split: `lines`; `csv` for table rows, which may contain line ends in "
-    "quotes; `tsv` for tab-separated rows without quoting; "
-    "or MODULE:FUNCTION, a map_reader that yields records.  [default: csv for "
-    "files named .csv or .tsv, compressed or not, else lines]",
+    help="Where to split the input. `lines` splits after any line, `csv` respects quoted line "
+    "breaks, and `tsv` splits between unquoted rows. MODULE:FUNCTION names a map_reader that "
+    "yields records.  [default: csv for .csv and .tsv files, even if compressed, and "
+    "otherwise lines]",
 )
 @click.option(
     "--encoding", help="Encoding of the text.  [default: UTF-8, or from the byte order mark]"
@@ -176,7 +182,7 @@ def _warn_of_equal_names(files: Iterable[Any]) -> None:
     type=click.Choice(["zstd", "plain", "disco"]),
     default="zstd",
     show_default=True,
-    help="Format of the chunks; jobs and `cat` read them all.",
+    help="The format of the chunks. Jobs and `cat` can read every format.",
 )
 @replicas_option
 @durability_option
@@ -226,10 +232,11 @@ def chunk(
 @click.option("--overwrite", is_flag=True, help="Replace files that exist.")
 @tag_command
 def pull(tag: str, folder: Path, overwrite: bool, files: DDFS, output: Printer) -> None:
-    """Write the files of a tag into a folder, by their names.
+    """Download the files in a tag to a directory.
 
-    Pushed files come back byte for byte, chunked ones as one text. Equal names are numbered, newest
-    first. If a file exists, nothing is written. It prints the paths.
+    Pushed files are restored byte for byte, and the chunks of a file are joined again. Duplicate
+    names are numbered, newest first. If any file already exists, nothing is written. The command
+    prints the paths of the files.
     """
     from peerdisco_common.rest.file_names import printable_name
 
@@ -260,8 +267,8 @@ def cat(
 ) -> None:
     """Write the contents of tags or URLs to standard output.
 
-    Chunks are written as text; pushed files are written byte for byte. The parts of CSV that a
-    job has written get one header.
+    Chunks are written as text, and pushed files are written byte for byte. For a CSV table that a
+    job wrote in several parts, the header is printed only once.
     """
     from peerdisco.client.errors import BadInput
     from peerdisco.client.opening import open_any
@@ -307,7 +314,7 @@ def _text(file: BinaryIO, *, is_file: bool) -> tuple[BinaryIO, bool]:
     "-R",
     "--reader",
     metavar="MODULE:FUNCTION",
-    help="Function that reads each blob [records, or lines].",
+    help="A function that reads each blob.  [default: read records or lines]",
 )
 @jobs_option
 @ignore_option

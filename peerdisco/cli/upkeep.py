@@ -75,7 +75,7 @@ def _repair(repair: RepairView) -> str:
 @click.option("--now", is_flag=True, help="Start on every node now instead of on schedule.")
 @client_command
 def scrub(now: bool, cluster: Cluster, output: Printer) -> None:
-    """Show how far each node has verified its copies. Counts corrupt ones."""
+    """Show each node's progress in verifying checksums. The output counts corrupt copies."""
     from peerdisco_common.display import moment
 
     view = cluster.scrub() if now else cluster.scrubs()
@@ -110,12 +110,18 @@ def _pass(scrubbed: PassView | None) -> str:
     "-p",
     "--by-prefix",
     is_flag=True,
-    help="A row for each tag and each longer prefix, up to its next colon; largest first.",
+    help="Show one row for each tag and for each name prefix up to the next colon, largest first.",
 )
 @click.option(
-    "--sort", type=click.Choice(["size", "name"]), help="The order of --by-prefix [size]."
+    "--sort",
+    type=click.Choice(["size", "name"]),
+    help="The sort order for --by-prefix.  [default: size]",
 )
-@click.option("--limit", type=click.IntRange(1), help="Maximum rows of --by-prefix [100].")
+@click.option(
+    "--limit",
+    type=click.IntRange(1),
+    help="The maximum number of rows for --by-prefix.  [default: 100]",
+)
 @client_command
 def du(
     prefix: str,
@@ -254,7 +260,7 @@ def remove_quota(kind: str, name: str, cluster: Cluster, output: Printer) -> Non
 @click.option("--status", "action", flag_value="status", help="Show the latest collection.")
 @client_command
 def gc(dry_run: bool, action: str | None, cluster: Cluster, output: Printer) -> None:
-    """Delete unreferenced blobs, a day after they were found."""
+    """Delete blobs that have been unreferenced for a day."""
     from peerdisco_common.rest.upkeep import CollectionAction
 
     if action == "status":

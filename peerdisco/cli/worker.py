@@ -33,16 +33,25 @@ def worker() -> None:
 @worker.command(context_settings={"ignore_unknown_options": True})
 @click.argument("program", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
-@click.option("--stage", default="map", show_default=True, help="The stage in the task message.")
-@click.option("--grouping", default="split", show_default=True, help="The grouping of that stage.")
+@click.option(
+    "--stage", default="map", show_default=True, help="The stage name to send in the task message."
+)
+@click.option(
+    "--grouping",
+    default="split",
+    show_default=True,
+    help="The grouping to send in the task message.",
+)
 @click.option(
     "--input",
     "text",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Input file for the program [a line of text].",
+    help="An input file for the program.  [default: one line of text]",
 )
 @_FILES
-@click.option("--concurrent", is_flag=True, help="Also test inputs that arrive while it runs.")
+@click.option(
+    "--concurrent", is_flag=True, help="Also test inputs that arrive while the program is running."
+)
 @click.option(
     "--timeout",
     type=click.FloatRange(1),
@@ -50,7 +59,9 @@ def worker() -> None:
     show_default=True,
     help="Time limit of each test, in seconds.",
 )
-@click.option("--verbose", is_flag=True, help="Show every conversation, not only failed ones.")
+@click.option(
+    "--verbose", is_flag=True, help="Show the messages of every test, including tests that pass."
+)
 def check(
     program: Path,
     arguments: tuple[str, ...],
@@ -62,9 +73,9 @@ def check(
     timeout: float,
     verbose: bool,
 ) -> None:
-    """Run a program as a node would, and check its frames.
+    """Check that a program follows the worker protocol.
 
-    It gets tasks with readable, unreadable and missing inputs. No node is needed.
+    The program receives test tasks with readable, unreadable and missing inputs. No node is needed.
     """
     from peerdisco.worker.foreign.conformance import CASES, CONCURRENT, TEXT, check
 

@@ -95,10 +95,16 @@ def _abandon(items: Iterator[object], fetched: Future[Any]) -> None:
 
 
 class AsyncDDFS:
-    """The file system of one cluster, for asyncio; the arguments are those of `DDFS`.
+    """An asyncio version of `DDFS`, with the same constructor arguments and method names.
 
     Attributes:
-        sync: The `DDFS` that does the work.
+        sync: The underlying synchronous `DDFS` client.
+
+    Example:
+        >>> import asyncio
+        >>> from peerdisco import AsyncDDFS
+        >>> asyncio.run(AsyncDDFS().exists("notes"))
+        False
     """
 
     def __init__(self, peer: Peer = None, *, token: str | None = None, master: Peer = None) -> None:

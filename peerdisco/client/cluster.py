@@ -101,13 +101,14 @@ LIST_PAUSES_S = (0.1, 1.0, 3.0, 6.0)
 
 
 class Cluster:
-    """A cluster, reached through any of its nodes. Threads may share it.
+    """A thread-safe client for a cluster's REST API. Use `connect` to create one.
 
-    Every method may raise NoCluster, Unavailable or Refused, and NotFound for an unknown name.
+    Any method may raise NoCluster, Unavailable or Refused. An unknown name raises NotFound, and a
+    protected tag raises TokenNeeded unless you pass a valid `token`.
 
     Attributes:
-        ends_with_us: Whether the cluster stops when this program does.
-        tokens: Creates, lists and revokes tokens.
+        ends_with_us: Whether the cluster is an embedded node that stops when this program exits.
+        tokens: An object with methods to create, list and revoke access tokens.
     """
 
     def __init__(self, session: Session) -> None:
@@ -118,84 +119,91 @@ class Cluster:
         renew_in_children(self)
 
     def renew(self) -> None:
-        """Take a new client identity for changes, as a forked process must."""
+        """Generate a new client ID, which the cluster uses to recognize retried requests.
+
+        A forked process needs its own ID, or its requests would look like retries by its parent.
+        """
         self._client_id = secrets.token_hex(8)
         self._sequence = 0
         self._lock = threading.Lock()
 
     def status(self) -> ClusterView:
-        """A summary of the cluster's state and health."""
+        """Return a summary of the cluster's state and health."""
         return self.session.call("GET", "/api/v1/status", ClusterView)
 
     def python(self) -> str:
-        """The Python version (`major.minor`) of the jobs that the cluster accepts, or empty."""
+        """Return the cluster's Python version as `major.minor`, or "" if it is unknown."""
         return self.status().facts.python
 
     def slots(self) -> int:
-        """The maximum number of tasks that run at the same time."""
+        """Return the maximum number of tasks that the cluster can run at the same time."""
         return self.status().slots
 
     def chunk_bytes(self, total: int) -> int:
-        """The recommended chunk size for a job whose files have `total` bytes."""
+        """Return the recommended chunk size in bytes for a job that reads `total` bytes."""
         return size_for(total, self.slots())
 
     @property
     def real(self) -> Cluster:
-        """The cluster itself; kept for programs of earlier releases."""
+        """This same object. The property exists for compatibility with earlier releases."""
         return self
 
     def certificate(self) -> str:
-        """The certificate of the cluster's authority in PEM, from a node that serves TLS."""
+        """Return the cluster's CA certificate in PEM format. The node must serve TLS."""
         with self.session.stream("GET", "/ca.pem") as response:
             return response.read().decode("ascii")
 
     def members(self) -> tuple[MemberView, ...]:
-        """All members that the responding node remembers."""
+        """Return all cluster members that the responding node knows, including dead members."""
         return self.session.call("GET", "/api/v1/members", MemberList).members
 
     def pause_node(self, node: str, reason: str = "") -> MemberView:
-        """Give a node, named by name or id, no new tasks."""
+        """Stop assigning new tasks to the node with the given name or ID."""
         body = PauseRequest(reason=reason)
         return self.session.call("POST", f"{_node_path(node)}/pause", MemberView, value=body)
 
     def resume_node(self, node: str) -> MemberView:
-        """Give a paused node tasks again."""
+        """Allow a paused node to receive tasks again."""
         return self.session.call("POST", f"{_node_path(node)}/resume", MemberView)
 
     @property
     def secrets(self) -> Secrets:
-        """Set, list and remove the secrets that jobs receive by `secrets=`."""
+        """An object that sets, lists and removes the secrets that jobs request with `secrets=`."""
         return Secrets(self.session)
 
     def join_command(self) -> str:
-        """The command that joins another machine to the cluster."""
+        """Return a shell command that joins another machine to the cluster."""
         return self.tokens.join().command
 
     def client_string(self) -> str:
-        """A fresh value for PEERDISCO."""
+        """Create an access token, and return a client string to use as the value of PEERDISCO."""
         return self.tokens.create().client
 
     def login_link(self) -> str:
-        """A single-use link that logs a browser in."""
+        """Return a single-use link that logs a browser in to the web UI."""
         return self.tokens.login().link
 
     def raft_groups(self) -> tuple[GroupView, ...]:
-        """All Raft groups that a responding node is a member of."""
+        """Return all Raft groups that have a member on a responding node."""
         return self.session.call("GET", "/api/v1/raft", GroupList).groups
 
     def raft_group(self, name: str) -> GroupDetail:
-        """One Raft group and its members."""
+        """Return the state and the members of one Raft group."""
         return self.session.call("GET", _raft_path(name), GroupDetail)
 
     def recover(self, name: str, keep: str, *, confirmed: bool) -> Recovery:
-        """Plan to make one node the only member of a Raft group; with `confirmed`, do it."""
+        """Recover a Raft group that has lost its majority, with `keep` as its only member.
+
+        Unless `confirmed` is True, the call only returns the plan and changes nothing.
+        """
         body = Recover(keep=keep, confirmed=confirmed)
         return self.session.call("POST", f"{_raft_path(name)}/recover", Recovery, value=body)
 
     def submit(self, pack: bytes) -> str:
-        """Submit a job pack and return the job's name. A retry never creates a second job.
+        """Submit a serialized job and return its name. A retry never creates a second job.
 
-        Raises BadJob if no node has the resources that it asks for.
+        Raises:
+            BadJob: No node has the resources that the job requests.
         """
         try:
             response = self.session.call(
@@ -218,17 +226,19 @@ class Cluster:
         name: str = "",
         wait_s: float = 0.0,
     ) -> JobPage:
-        """One page of jobs, newest first. With a filter it may be short although `next` is set.
+        """Return one page of jobs, newest first.
+
+        A filtered page may be short even if more pages follow, so continue until `next` is empty.
 
         Args:
-            prefix: The beginning of the name.
-            after: The `next` of the page before.
-            limit: Maximum number of jobs.
-            state: `active`, `ready`, `failed`, `killed` or `dead`, or several with commas between.
-            owner: A user, or `user@host`.
-            name: A part of the name, in any case.
-            wait_s: How long the node may take to search, and again to count sizes; with 0 it
-                searches the jobs that it has read before, and leaves sizes out.
+            prefix: Include only jobs whose names start with this string.
+            after: The `next` value of the previous page.
+            limit: The maximum number of jobs in the page.
+            state: A comma-separated list of `active`, `ready`, `failed`, `killed` and `dead`.
+            owner: Include only the jobs of this user or `user@host`.
+            name: Include only jobs whose names contain this string, ignoring case.
+            wait_s: How many seconds the node may spend searching, and then again on counting sizes.
+                With 0, the node searches only jobs that it has cached, and omits sizes.
         """
         query = {"prefix": prefix, "after": after, "limit": limit, "wait_s": wait_s}
         query |= {"state": state, "owner": owner, "name": name}
@@ -237,7 +247,11 @@ class Cluster:
         return filtered(page, state, owner, name)
 
     def all_jobs(self, prefix: str = "") -> Iterator[JobSummary]:
-        """All jobs, newest first. Raises Unavailable if some may be missing; see `job_pages`."""
+        """Yield all jobs whose names start with `prefix`, newest first.
+
+        Raises:
+            Unavailable: Some nodes do not respond. Use `job_pages` to accept an incomplete list.
+        """
         after, pauses = "", iter(LIST_PAUSES_S)
         while True:
             page = self.jobs(prefix=prefix, after=after, limit=PAGE_SIZE)
@@ -255,7 +269,7 @@ class Cluster:
                 return
 
     def job_pages(self, prefix: str = "") -> Iterator[JobPage]:
-        """Jobs in pages, each of which says whether jobs may be missing."""
+        """Yield pages of jobs. A page's `incomplete` attribute is set if jobs may be missing."""
         after = ""
         while True:
             page = self.jobs(prefix=prefix, after=after, limit=PAGE_SIZE)
@@ -266,9 +280,14 @@ class Cluster:
     def job(
         self, name: str, *, since: int = 0, wait_s: float = 0.0, patience_s: float = math.inf
     ) -> JobView:
-        """The status of a job; it waits up to `wait_s` for a version above `since`.
+        """Return the status of a job, optionally waiting for the status to change.
 
-        Raises Unavailable after `patience_s` at the latest, also while the job has no majority.
+        Args:
+            name: The job's full name.
+            since: The status version that the caller already knows.
+            wait_s: How many seconds to wait for a version newer than `since`.
+            patience_s: The maximum number of seconds to retry before raising Unavailable, for
+                example while the job's Raft group has no majority.
         """
         query = {"since": since, "wait_s": wait_s} if wait_s > 0 else None
         with WAITS.waiting_for(name, wait_s):
@@ -282,16 +301,17 @@ class Cluster:
             )
 
     def events(self, name: str, *, after: int = 0, limit: int = 1000) -> tuple[EventView, ...]:
-        """The events of a job with a number above `after`, oldest first."""
+        """Return up to `limit` job events whose numbers are greater than `after`, oldest first."""
         query = {"after": after, "limit": limit}
         return self.session.call("GET", f"{_job_path(name)}/events", EventList, query=query).events
 
     def add_items(
         self, name: str, first: int, blocks: Sequence[Block], *, close: bool = False
     ) -> None:
-        """Add items to an open job, numbered from `first` on. A retry never adds them twice.
+        """Add items to an Executor's open job, numbering them from `first`. This is idempotent.
 
-        Raises Refused with the status 409 if the job is closed and has not taken them.
+        Raises:
+            Refused: The job is closed and did not accept the items (status 409).
         """
         new = (NewBlock(count=b.count, url=b.url, data=b.data, values=b.values) for b in blocks)
         body = NewItems(first=first, blocks=tuple(new), close=close)
@@ -306,10 +326,14 @@ class Cluster:
         said_after: int | None = None,
         lines: bool = False,
     ) -> DoneBatches:
-        """The done batches of a map, skipping `after` of them; it waits up to `wait_s` for one.
+        """Return the finished batches of a `peerdisco.map` job.
 
-        With `said_after` it has the warnings of calls after the event of that number, and with
-        `lines` also what they have printed.
+        Args:
+            name: The job's full name.
+            after: The number of finished batches to skip.
+            wait_s: How many seconds to wait for a new batch.
+            said_after: If set, include the warnings that calls issued after this event number.
+            lines: Whether to include the lines that calls printed along with the warnings.
         """
         path, query = f"{_job_path(name)}/batches", {"after": after, "wait_s": wait_s}
         if said_after is not None:
@@ -318,21 +342,21 @@ class Cluster:
             return self.session.call("GET", path, DoneBatches, query=query, timeout_s=wait_s + 10)
 
     def job_pack(self, name: str) -> bytes:
-        """The job pack of a job, as it was submitted."""
+        """Return the serialized job (the job pack) exactly as it was submitted."""
         with RemoteFile(self.session, f"{_job_path(name)}/pack", name) as file:
             return file.read()
 
     def resumable_stages(self, name: str) -> tuple[str, ...]:
-        """The stages of a failed or killed job of which another one can take over tasks."""
+        """Return the stages of a failed or killed job that have tasks that `resume` can reuse."""
         path = f"{_job_path(name)}/resumable"
         return self.session.call("GET", path, ResumableStages, timeout_s=SUBMIT_TIMEOUT_S).stages
 
     def stage_outputs(self, name: str, stage: int) -> tuple[str, ...]:
-        """The URLs of the outputs that a finished stage keeps on the nodes. Raises NotFound."""
+        """Return the output URLs of a finished stage, or raise NotFound if they are unavailable."""
         return self.session.call("GET", f"{_job_path(name)}/stages/{stage}", OutputList).outputs
 
     def ready_outputs(self, name: str, stage: int) -> tuple[str, ...]:
-        """The URLs of the outputs of a stage that exist so far."""
+        """Return the URLs of the outputs that a stage has produced so far."""
         query = {"partial": 1}
         try:
             path = f"{_job_path(name)}/stages/{stage}"
@@ -341,26 +365,34 @@ class Cluster:
             return ()
 
     def open_output(self, url: str) -> RemoteFile:
-        """An output that a job keeps, as a binary file."""
+        """Open a URL from `stage_outputs` or `ready_outputs` as a binary file."""
         return open_kept(self.session, url)
 
     def bad_records(self, name: str) -> BadRecordList:
-        """The first 1,000 records that a job has skipped, and the number of all."""
+        """Return the first 1,000 records that a job has skipped, and the total number skipped."""
         return self.session.call("GET", f"{_job_path(name)}/bad-records", BadRecordList)
 
     def tasks(
         self, name: str, stage: int = 0, *, only: str = "all", first: int = 0, limit: int = 100
     ) -> TaskList:
-        """Tasks of a stage: `all`, those `running`, those with `failed` attempts, or the `slowest`.
+        """Return one page of the tasks in a stage.
 
-        `first` and `limit` choose a page of them.
+        Args:
+            name: The job's full name.
+            stage: The index of the stage, starting at 0.
+            only: `all`, `running`, `slowest`, or `failed` for tasks that have a failed attempt.
+            first: The position at which the page starts.
+            limit: The maximum number of tasks in the page.
         """
         query = {"only": only, "first": first, "limit": limit}
         path = f"{_job_path(name)}/stages/{stage}/tasks"
         return self.session.call("GET", path, TaskList, query=query)
 
     def cache(self, job: str | None = None, *, owner: str | None = None) -> CacheList:
-        """The stages whose outputs are cached or kept for resuming, of all jobs or of one name."""
+        """List the stages whose outputs are cached or kept for `resume`.
+
+        Pass `job` or `owner` to list only the stages of matching jobs.
+        """
         query = _given(job=job, owner=owner)
         return self.session.call("GET", CACHE, CacheList, query=query, timeout_s=COUNT_TIMEOUT_S)
 
@@ -374,28 +406,34 @@ class Cluster:
         owner: str | None = None,
         everything: bool = False,
     ) -> Dropped:
-        """Drop the stored outputs of the jobs with a name, or with `everything` of all jobs.
+        """Delete cached task outputs, so that the next run computes them again.
 
-        `task` selects one by its number, and `input` those with this text in their input, as
-        `tasks` shows them. Both need the full name of a job, and mean its first stage by default.
+        Args:
+            job: The name of the jobs whose outputs to delete. `task` and `input` require a job's
+                full name.
+            stage: Delete only this stage. With `task` or `input`, the default is the first stage.
+            task: Delete only the output of the task with this number.
+            input: Delete only tasks whose input, as `tasks` shows it, contains this string.
+            owner: Delete only the outputs of this owner's jobs.
+            everything: Whether to delete the cached outputs of all jobs.
         """
         query = _given(job=job, stage=stage, task=task, input=input, owner=owner)
         query |= {"all": 1} if everything else {}
         return self.session.call("DELETE", CACHE, Dropped, query=query, timeout_s=COUNT_TIMEOUT_S)
 
     def timeline(self, name: str) -> JobTimeline:
-        """The tasks of a job that each node ran, and which of them are slow."""
+        """Return when each node ran the job's tasks, and which tasks were slow."""
         return self.session.call("GET", f"{_job_path(name)}/timeline", JobTimeline)
 
     def stacks(self, name: str, stage: int, task: int) -> tuple[StackView, ...]:
-        """Where each running attempt of a task is now. The task is not disturbed."""
+        """Return a stack trace of each running attempt of a task, without interrupting the task."""
         path = f"{_job_path(name)}/stages/{stage}/tasks/{task}/stack"
         return self.session.call("GET", path, StackList, timeout_s=COUNT_TIMEOUT_S).stacks
 
     def rerun(self, name: str, *, token: str | None = None) -> str:
-        """Submit a job again as a new one, whose name is returned.
+        """Submit a copy of a job, and return the new job's name.
 
-        `token` is that of the protected tags that the job has read, by default DDFS_READ_TOKEN.
+        If the job reads protected tags, pass their `token`. The default is `DDFS_READ_TOKEN`.
         """
         headers = _token_header(default_token(write=False) if token is None else token)
         query = {"name": unique_job_name(name.partition("@")[0].replace(":", "-")[:100])}
@@ -413,7 +451,10 @@ class Cluster:
         self.session.command("DELETE", _job_path(name))
 
     def purge_all(self, names: Sequence[str]) -> None:
-        """Purge jobs, much faster than one by one. After an error, any of them may be left."""
+        """Delete several jobs and their results, much faster than calling `purge` for each job.
+
+        If the call raises an error, some of the jobs may still exist.
+        """
         if isinstance(names, str):
             raise TypeError("purge_all takes a list of names; for one job, call purge")
         for start in range(0, len(names), PURGES_MAX):
@@ -426,61 +467,68 @@ class Cluster:
                     self.purge(name)
 
     def needed_jobs(self, names: Sequence[str]) -> dict[str, str]:
-        """Which of these jobs are needed by tags or other jobs, each with the reason."""
+        """Return the given jobs that tags or other jobs depend on, each mapped to the reason."""
         path, jobs = "/api/v1/retention/needed", JobNames(jobs=tuple(names))
         needed = self.session.call("POST", path, NeededJobs, value=jobs, timeout_s=COUNT_TIMEOUT_S)
         return needed.reasons
 
     def retention(self) -> RetentionView:
-        """When ended jobs are purged automatically, and what the latest check did."""
+        """Return the policy for deleting finished jobs, and the outcome of its latest run."""
         with newer_release("retention"):
             return self.session.call("GET", "/api/v1/retention", RetentionView)
 
     def set_retention(
         self, *, max_age_s: float | None = None, max_jobs: int | None = None
     ) -> RetentionView:
-        """Have ended jobs purged when they exceed either limit; without limits, never."""
+        """Set the policy that deletes finished jobs automatically.
+
+        A job is deleted when it exceeds either limit. Omit both limits to keep jobs indefinitely.
+
+        Args:
+            max_age_s: How many seconds to keep a finished job.
+            max_jobs: How many finished jobs to keep.
+        """
         policy = RetentionPolicy(max_age_s=max_age_s, max_jobs=max_jobs)
         with newer_release("retention"):
             return self.session.call("PUT", "/api/v1/retention", RetentionView, value=policy)
 
     def collection(self) -> CollectionView:
-        """The newest garbage collection."""
+        """Return the status of the most recent garbage collection."""
         return self.session.call("GET", "/api/v1/gc", CollectionView)
 
     def collect(self, action: CollectionAction) -> CollectionView:
-        """Start a garbage collection or a dry run, hold them, or release them."""
+        """Start a garbage collection or a dry run, or pause or resume garbage collection."""
         request = CollectionRequest(action=action)
         return self.session.call("POST", "/api/v1/gc", CollectionView, value=request)
 
     def layout(self) -> LayoutView:
-        """The layout of the storage, and what each node holds."""
+        """Return the storage layout: which nodes store data, and how much each node holds."""
         return self.session.call("GET", "/api/v1/layout", LayoutView, timeout_s=COUNT_TIMEOUT_S)
 
     def plan_layout(self, change: LayoutRequest) -> LayoutPlan:
-        """What a change of the layout would move."""
+        """Return how much data a change to the storage layout would move, without applying it."""
         path = "/api/v1/layout/plan"
         return self.session.call("POST", path, LayoutPlan, value=change, timeout_s=COUNT_TIMEOUT_S)
 
     def change_layout(self, change: LayoutRequest) -> LayoutView:
-        """Change the layout."""
+        """Apply a change to the storage layout, such as draining a node, and return the layout."""
         path = "/api/v1/layout"
         return self.session.call("POST", path, LayoutView, value=change, timeout_s=COUNT_TIMEOUT_S)
 
     def storage(self) -> StorageView:
-        """What each node holds, and what its storage is busy with."""
+        """Return each node's disk usage and current storage activity."""
         return self.session.call("GET", "/api/v1/storage", StorageView, timeout_s=COUNT_TIMEOUT_S)
 
     def scrubs(self) -> ScrubView:
-        """The progress of the scrub on each node."""
+        """Return each node's progress in verifying the checksums of its stored data."""
         return self.session.call("GET", "/api/v1/scrub", ScrubView)
 
     def scrub(self) -> ScrubView:
-        """Start a scrub: every node verifies all its copies."""
+        """Start a scrub, in which every node verifies the checksums of all its stored data."""
         return self.session.call("POST", "/api/v1/scrub", ScrubView)
 
     def usage(self, prefix: str = "", owner: str = "") -> UsageView:
-        """The storage used by the tags of a prefix or an owner."""
+        """Return the storage space used by the tags with the given name prefix or owner."""
         query = {"prefix": prefix, "owner": owner}
         path = "/api/v1/usage"
         return self.session.call("GET", path, UsageView, query=query, timeout_s=COUNT_TIMEOUT_S)
@@ -495,9 +543,18 @@ class Cluster:
         wait_s: float = 5.0,
         refresh: bool = False,
     ) -> TreePage:
-        """The tags and longer prefixes below a prefix, by `size` or `name`, from a cached count.
+        """Return the sizes of the tags and name prefixes below a prefix, like `du` for tags.
 
-        It waits for a new count up to `wait_s`; `tags_read` is None unless that is still running.
+        The sizes come from a cached count. The result's `tags_read` is None unless a count is still
+        running.
+
+        Args:
+            prefix: The name prefix to list.
+            sort: The sort order, either `size` or `name`.
+            first: The position at which the page starts.
+            limit: The maximum number of entries in the page.
+            wait_s: How many seconds to wait for a running count.
+            refresh: Whether to start a new count.
         """
         query = {"prefix": prefix, "sort": sort, "first": first, "limit": limit}
         query |= {"wait_s": wait_s, "refresh": int(refresh)}
@@ -506,21 +563,21 @@ class Cluster:
             return self.session.call("GET", path, TreePage, query=query, timeout_s=timeout_s)
 
     def quotas(self) -> tuple[QuotaView, ...]:
-        """All quotas and their current use."""
+        """Return all storage quotas and their current usage."""
         path = "/api/v1/quotas"
         return self.session.call("GET", path, QuotaList, timeout_s=COUNT_TIMEOUT_S).quotas
 
     def set_quota(self, quota: QuotaView) -> None:
-        """Set a quota, replacing any of the same kind and name."""
+        """Set a storage quota, replacing any existing quota with the same kind and name."""
         self.session.command("PUT", "/api/v1/quotas", value=quota)
 
     def remove_quota(self, kind: str, name: str) -> None:
-        """Remove a quota; a missing one is not an error."""
+        """Remove a storage quota, if it exists."""
         query = {"kind": kind, "name": name}
         self.session.command("DELETE", "/api/v1/quotas", query=query)
 
     def find_key(self, key: str) -> FoundView:
-        """The nodes that store a key: a blob, `tag://NAME`, or 40 hexadecimal digits."""
+        """Return the nodes that store a key, given as a blob URL, `tag://NAME` or 40 hex digits."""
         return self.session.call("GET", "/api/v1/dht", FoundView, query={"key": key})
 
     def put_blob(
@@ -533,11 +590,15 @@ class Cluster:
         tag: str = "",
         user: str = "",
     ) -> BlobView:
-        """Store a blob. With a job as its owner, purging the job deletes it.
+        """Upload a blob and return its description. Interrupted uploads resume automatically.
 
-        With `tag`, the tag that will refer to the blob, quotas can refuse it before it is sent. A
-        body that is not bytes is reopened for every attempt; after a broken connection, the upload
-        resumes. `durability` is explained at `DDFS.push`; `user` at `replace`.
+        Args:
+            body: The content, as bytes or as a source that is reopened for each attempt.
+            replicas: The number of copies, as for `DDFS.push`.
+            durability: `local`, `quorum` or `all`, as for `DDFS.push`.
+            owner: The name of a job. Purging that job deletes the blob.
+            tag: The tag that will refer to the blob, so that quotas are checked before the upload.
+            user: The user on whose behalf the blob is stored. The default is the current user.
         """
         check_durability(durability)
         given = {"replicas": replicas, "durability": durability, "owner": owner, "tag": tag}
@@ -552,20 +613,20 @@ class Cluster:
         )
 
     def open_blob(self, blob: str, *, start: int = 0, stop: int | None = None) -> RemoteFile:
-        """A blob as a binary file that survives the death of the node it is read from.
+        """Open a blob as a binary file. If a node fails, reading continues on another node.
 
-        `start` and `stop` select a range of bytes, which must lie within the blob.
+        `start` and `stop` select a byte range, which must lie within the blob.
         """
         return RemoteFile(self.session, _blob_path(blob), start=start, stop=stop)
 
     def blob_size(self, blob: str) -> int:
-        """The size of a blob in bytes."""
+        """Return the size of a blob in bytes."""
         with self.session.stream("HEAD", _blob_path(blob)) as response:
             response.read()  # empty; reading it lets the connection be reused
             return int(response.headers.get("Content-Length", "0"))
 
     def has_blob(self, blob: str) -> bool:
-        """Whether a node that responds has a blob."""
+        """Return True if any reachable node stores the blob."""
         try:
             self.session.call("HEAD", _blob_path(blob), type(None), total_timeout_s=FIND_TIMEOUT_S)
         except (NotFound, Unavailable):
@@ -573,9 +634,10 @@ class Cluster:
         return True
 
     def tag(self, name: str, *, token: str | None = None, version: int | None = None) -> TagView:
-        """Read a tag, or a `version` of it; raises NotFound if that is not kept.
+        """Return a tag, or an earlier `version` of the tag.
 
-        All methods for tags raise TokenNeeded if a protected one gets no token.
+        Raises:
+            NotFound: The tag does not exist, or the version is no longer retained.
         """
         path, headers = _tag_path(name), _token_header(token)
         if version is None:
@@ -585,24 +647,28 @@ class Cluster:
             return self.session.call("GET", path, TagView, headers=headers)
 
     def attributes(self, name: str, *, token: str | None = None) -> dict[str, str]:
-        """All attributes of a tag, without fetching its entries."""
+        """Return all attributes of a tag, without fetching its entries."""
         path = f"{_tag_path(name)}/attributes"
         return self.session.call("GET", path, Attributes, headers=_token_header(token)).attributes
 
     def tags(
         self, *, prefix: str = "", after: str = "", limit: int = PAGE_SIZE, deleted: bool = False
     ) -> TagPage:
-        """One page of the names of tags, sorted; with `deleted`, of those that can be restored."""
+        """Return one page of tag names in sorted order.
+
+        Pass the previous page's `next` as `after` to continue. With `deleted=True`, the page lists
+        deleted tags that can still be restored.
+        """
         query = {"prefix": prefix, "after": after, "limit": limit, "deleted": int(deleted)}
         return self.session.call("GET", "/api/v1/tags", TagPage, query=query)
 
     def tag_history(
         self, name: str, *, token: str | None = None, complete: bool = False
     ) -> TagHistory:
-        """The latest changes of a tag since it was created, newest first.
+        """Return the most recent changes to a tag, newest first.
 
-        With `complete`, all older versions that are kept follow, including those of deleted tags of
-        the same name.
+        With `complete=True`, the result also contains all older retained versions, including those
+        of deleted tags with the same name.
         """
         path, headers = f"{_tag_path(name)}/history", _token_header(token)
         page = self.session.call("GET", path, TagHistory, headers=headers)
@@ -622,7 +688,7 @@ class Cluster:
         if_version: int | None = None,
         token: str | None = None,
     ) -> TagView:
-        """Restore a version of a tag as a new change; by default undo its last change."""
+        """Restore a version of a tag as a new change. By default, undo the last change."""
         if version is not None:
             version = _check_version(version)
         elif if_version is None:
@@ -635,7 +701,7 @@ class Cluster:
             return self.session.call("POST", path, TagView, value=change, headers=headers)
 
     def drop_tag_versions(self, name: str, *, token: str | None = None) -> None:
-        """Release the earlier versions of a tag permanently."""
+        """Permanently delete the earlier versions of a tag."""
         path, headers = f"{_tag_path(name)}/versions", self._change_headers(token)
         with newer_route("versions of tags"):
             self.session.command("DELETE", path, headers=headers)
@@ -653,10 +719,18 @@ class Cluster:
         replicas: int | None = None,
         token: str | None = None,
     ) -> TagView:
-        """Prepend URLs to a tag, exactly once, even if the request is retried.
+        """Add URLs to the front of a tag exactly once, even if the request is retried.
 
-        With `brief` the result has the tag's name and version only, which is quicker. `delayed` has
-        no effect: appends are always batched. `replicas` is explained at `DDFS.push`.
+        Args:
+            name: The tag to create or extend.
+            urls: The new entries. Each entry is a list of replica URLs.
+            unique: Whether to skip entries that the tag already contains.
+            delayed: Ignored, because appends are always batched.
+            if_version: Apply the change only if the tag has this version.
+            owner: The name of a job that owns the blobs. Purging that job deletes them.
+            brief: Whether to return only the tag's name and version, which is faster.
+            replicas: The number of copies of each blob, as for `DDFS.push`.
+            token: The tag's write token.
         """
         del delayed
         sequence = self._next_sequence()
@@ -683,17 +757,23 @@ class Cluster:
         user: str = "",
         as_append: bool | None = None,
     ) -> TagView:
-        """Replace all URLs of a tag. A new one belongs to `user`, by default to this one.
+        """Replace all URLs in a tag atomically, and return the updated tag.
 
-        With `as_append` the history calls the change an append if it removes nothing. That is the
-        default if `if_version` names an existing version.
+        Args:
+            name: The tag to create or replace.
+            urls: The new entries. Each entry is a list of replica URLs.
+            if_version: Apply the change only if the tag has this version.
+            token: The tag's write token.
+            user: The owner to record if the tag is new. The default is the current user.
+            as_append: Whether the history records the change as an append if no entry is removed.
+                The default is True if `if_version` names an existing version.
         """
         change = Replace(urls=tuple(map(tuple, urls)), if_version=if_version, as_append=as_append)
         headers = self._change_headers(token) | _as_user(user)
         return self.session.call("PUT", _tag_path(name), TagView, value=change, headers=headers)
 
     def delete_tag(self, name: str, *, now: bool = False, token: str | None = None) -> None:
-        """Delete a tag, with `now` permanently; a missing one is not an error."""
+        """Delete a tag, if it exists. With `now=True`, the tag cannot be restored."""
         query = {"now": int(now)}
         self.session.command(
             "DELETE", _tag_path(name), query=query, headers=self._change_headers(token)
@@ -718,14 +798,14 @@ class Cluster:
         )
 
     def token(self, name: str, kind: TagTokenKind, *, token: str | None = None) -> str | None:
-        """The read or the write token of a tag, None if it is not set."""
+        """Return a tag's read token or write token, or None if that token is not set."""
         path = f"{_tag_path(name)}/tokens/{kind.value}"
         return self.session.call("GET", path, TagToken, headers=_token_header(token)).token
 
     def set_token(
         self, name: str, kind: TagTokenKind, value: str | None, *, token: str | None = None
     ) -> None:
-        """Set the read or the write token of a tag, or remove it with None."""
+        """Set a tag's read token or write token. Pass None as `value` to remove the token."""
         path, headers = f"{_tag_path(name)}/tokens/{kind.value}", self._change_headers(token)
         if value is None:
             self.session.command("DELETE", path, headers=headers)

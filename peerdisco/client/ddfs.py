@@ -106,16 +106,30 @@ class Stored(tuple[TagView, list[list[str]]]):
 
 
 class DDFS:
-    """The file system of one cluster.
+    """A client for DDFS, the cluster's replicated file system.
+
+    Files are stored as immutable blobs. A tag is a named list of blobs and other tags.
+
+    Methods raise NotFound for a missing tag, InvalidTag for an invalid name, and TokenNeeded for a
+    protected tag without a valid token. Any method may raise NoCluster, Unavailable or Refused.
 
     Args:
-        peer: `host:port` of any node, or a client string; see `connect`.
-        token: Token for protected tags. Default: `DDFS_READ_TOKEN` and `DDFS_WRITE_TOKEN`.
+        peer: The `host:port` of any node, or a client string. See `connect` for the default.
+        token: The token for protected tags. The defaults are `DDFS_READ_TOKEN` and
+            `DDFS_WRITE_TOKEN`. A token that is passed to a method or appears in a tag's URL takes
+            precedence.
         master: Disco's name for `peer`.
 
-    The `token` of a call, or one in a tag's URL, takes precedence. Methods raise TokenNeeded if no
-    token fits, NotFound for a missing tag and InvalidTag for an invalid name; all may raise
-    NoCluster, Unavailable and Refused.
+    Example:
+        >>> from io import BytesIO
+        >>> from peerdisco import DDFS
+        >>> ddfs = DDFS()
+        >>> stored = ddfs.push("notes", [(BytesIO(b"hello"), "greeting.txt")])
+        >>> [(file.name, file.read()) for file in ddfs.pull("notes")]
+        [('greeting.txt', b'hello')]
+        >>> ddfs.delete("notes")
+        >>> ddfs.exists("notes")
+        False
     """
 
     def __init__(self, peer: Peer = None, *, token: str | None = None, master: Peer = None) -> None:
@@ -137,25 +151,28 @@ class DDFS:
         """Store each file unchanged as one blob, and add the blobs to the front of the tag.
 
         Args:
-            tag: The tag to extend.
-            files: Paths, URLs and open binary files, or pairs of one of these and a name for its
-                blob. The default name is that of the file, without directories. Disco's programs
-                see the `safe_name` of it. A folder that Spark or pandas wrote stands for its files,
-                whose names then include the folders of partition columns.
-            replicas: Copies of each blob, 1 to 7. A new tag, or one with fewer copies, stores the
-                number as its attribute `ddfs:replicas`, which applies to all its blobs. Default:
-                the number of the tag, else that of the cluster.
-            forceon: Ignored; accepted for Disco's programs.
-            retries: Ignored; accepted for Disco's programs. Every call tries other nodes.
-            delayed: Ignored; accepted for Disco's programs.
-            update: Skip files if the tag has a blob of the same name, whatever its content; the
-                result lists them as `left_out`. Raises BadInput if two of the files have the same
-                name.
-            token: The write token of the tag.
-            durability: What is guaranteed when this returns; the other copies follow. `local`: one
-                node has stored the data, enough for what can be recreated. `quorum`: two nodes
-                have, so any one may be lost. `all`: every replica has; fails while one is down.
-                Default: the tag's attribute `ddfs:durability`, else `quorum`.
+            tag: The tag to create or extend.
+            files: Paths, URLs or open binary files, or `(file, name)` pairs. The default name is
+                the file's base name; Disco programs see the name after `safe_name`. A directory
+                that Spark or pandas wrote is expanded to its files, whose names then include their
+                partition directories.
+            replicas: The number of copies of each blob, from 1 to 7. If the tag is new or has fewer
+                copies, the number is stored in the attribute `ddfs:replicas` and applies to all
+                blobs of the tag. The default is the tag's setting, or else the cluster's.
+            forceon: Ignored. It is accepted for compatibility with Disco.
+            retries: Ignored, because every call retries on other nodes.
+            delayed: Ignored. It is accepted for compatibility with Disco.
+            update: Whether to skip files whose name is already in the tag, regardless of their
+                content. With this option, two files with the same name raise BadInput.
+            token: The tag's write token.
+            durability: How many copies must exist before the call returns. `local` waits for one
+                node, which is enough for data that you can recreate. `quorum` waits for two nodes.
+                `all` waits for every replica, and fails while a replica's node is down. The default
+                is the tag's `ddfs:durability` attribute, or else `quorum`.
+
+        Returns:
+            A pair of the updated tag and the new entries. Its `left_out` attribute lists the files
+            that `update` skipped.
         """
         del forceon, retries
         check_durability(durability)
@@ -203,34 +220,38 @@ class DDFS:
         durability: str | None = None,
         encoding: str | None = None,
     ) -> Stored:
-        """Split inputs into chunks of about `chunk_size` bytes, and prepend these to a tag.
+        """Split files into chunks for parallel processing, and add them to the front of a tag.
 
-        Each chunk becomes one map task; no record is split. Compressed inputs are decompressed.
-        Texts are stored as UTF-8; bytes that are invalid in their encoding are kept, with a
-        warning.
+        Each chunk becomes one map task, and no record is split between chunks. Compressed files are
+        decompressed. Text is stored as UTF-8, and invalid bytes are kept with a warning.
 
         Args:
-            tag: The tag to extend.
-            files: Paths, URLs (blob:, tag://, http://, https://, file://) and open binary files.
-                A tag means all its blobs.
-            replicas: Copies of each blob, 1 to 7, as for `push`.
-            forceon: Ignored; accepted for Disco's programs.
-            retries: Ignored; accepted for Disco's programs.
-            delayed: Ignored; accepted for Disco's programs.
-            update: Skip chunks that the tag already has, under any name; the result lists files
-                without new chunks as `left_out`. A warning says if they came from another file.
-            token: The write token of the tag.
-            chunk_size: Bytes of a chunk before compression; with the format `disco`, after it.
-            max_record_size: Maximum bytes of a record; the error for a longer one says where it is.
-            reader: A function that yields records, like a map_reader; or where to split a text:
-                `csv` after table rows, which may contain line ends in quotes, `tsv` after
-                tab-separated rows without quoting, `lines` after any line. Only the parts of
-                tables know their header. Default: `csv` for files named .csv or .tsv, compressed or
-                not. The text is not changed; a job with `map_reader=csv_reader` gets the rows by
-                column name.
-            format: `zstd` (compressed), `plain` (texts only) or `disco` (Disco's stream).
-            durability: What is stored when this returns: `local`, `quorum` or `all`; see `push`.
-            encoding: The encoding of the text. Default: UTF-8, or as a byte order mark says.
+            tag: The tag to create or extend.
+            files: Paths, open binary files, or URLs that start with `blob:`, `tag://`, `http://`,
+                `https://` or `file://`. A tag is expanded to all its blobs.
+            replicas: The number of copies of each blob, from 1 to 7, as for `push`.
+            forceon: Ignored. It is accepted for compatibility with Disco.
+            retries: Ignored. It is accepted for compatibility with Disco.
+            delayed: Ignored. It is accepted for compatibility with Disco.
+            update: Whether to skip chunks that the tag already contains under any name. A warning
+                appears if the existing chunks came from a different file.
+            token: The tag's write token.
+            chunk_size: The approximate size of a chunk in bytes before compression. For the `disco`
+                format, this is the size after compression.
+            max_record_size: The maximum size of a record in bytes. A larger record raises an error
+                that reports its position.
+            reader: Where to split the text: `csv` splits between rows and respects quoted line
+                breaks, `tsv` splits between unquoted rows, and `lines` splits after any line. Only
+                `csv` and `tsv` chunks remember the header row. The default is `csv` for `.csv` and
+                `.tsv` files, even if compressed. You can also pass a function that yields records,
+                like a `map_reader`.
+            format: `zstd` (compressed), `plain` (text only) or `disco` (Disco's stream format).
+            durability: `local`, `quorum` or `all`, as for `push`.
+            encoding: The text encoding. The default is UTF-8, unless there is a byte order mark.
+
+        Returns:
+            A pair of the updated tag and the new entries. Its `left_out` attribute lists the files
+            for which `update` found no new chunks.
         """
         from peerdisco.client.storage.chunk_contents import (
             chunking_of,  # slow to import: the decompressors
@@ -270,14 +291,17 @@ class DDFS:
         blobfilter: Callable[[str], bool] = lambda _: True,
         token: str | None = None,
     ) -> Iterator[RemoteFile]:
-        """Yield each blob of a tag as a seekable binary file, which closes when the next is taken.
+        """Yield each blob of a tag as a seekable binary file.
 
-        The `name` of a file is the one that it was pushed with. Its contents are fetched when they
-        are read. `blobfilter` gets the `safe_name` of it, as Disco's programs expect, and selects
-        blobs.
+        Each file has the `name` that it was pushed with, downloads its content when you read it,
+        and is closed when you advance to the next file. The bytes are returned as stored, so use
+        `peerdisco.dataflow.read_records` to decode a chunk.
 
-        The bytes are those that were stored; `peerdisco.dataflow.read_records` reads the records of
-        a chunk.
+        Args:
+            tag: The tag to read.
+            blobfilter: A function that receives each blob's name after `safe_name`, and returns
+                True for the blobs to yield.
+            token: The tag's read token.
         """
         sent_token = self.read_token(parse_tag(tag), token)
         for replicas in self.blobs_of(self.get(tag, sent_token), token=sent_token):
@@ -289,10 +313,14 @@ class DDFS:
                     yield file
 
     def http_urls(self, tag: TagLike, token: str | None = None) -> list[str]:
-        """A URL for each file of a tag, as in `polars.scan_parquet(ddfs.http_urls(tag))`.
+        """Return a local HTTP URL for each file in a tag, for libraries that read from URLs.
 
-        The URLs work on this machine while this program runs, which passes the requests on to the
-        cluster. Raises BadInput if the tag has anything but whole files, such as chunks.
+        For example, you can call `polars.scan_parquet(ddfs.http_urls(tag))`. This program forwards
+        the requests to the cluster, so the URLs work only on this machine and only while the
+        program runs.
+
+        Raises:
+            BadInput: The tag contains entries that are not whole files, such as chunks.
         """
         from peerdisco.client.storage.relay import relayed_urls  # loads an HTTP server
 
@@ -309,13 +337,22 @@ class DDFS:
         token: str | None = None,
         progress: Callable[[int, int], None] | None = None,
     ) -> list[Path]:
-        """Write the files of a tag into a folder, under their names, and return their paths.
+        """Download the files in a tag to a directory, and return their paths.
 
-        Pushed files come back byte for byte, chunked ones as one text. No name leads out of the
-        folder, and equal ones are numbered, newest first; warnings say what was renamed.
+        Pushed files are restored byte for byte, and the chunks of a file are joined again. Names
+        that would escape the directory are changed, and duplicate names are numbered, newest first.
+        A warning reports each renamed file.
 
-        Raises BadInput before anything is written if a file exists, unless `overwrite`, or if the
-        tag lists what is not in the cluster. `progress` gets the numbers of written and all files.
+        Args:
+            tag: The tag to download.
+            folder: The directory to write to.
+            overwrite: Whether to replace existing files.
+            token: The tag's read token.
+            progress: A function that receives the number of files written and the total number.
+
+        Raises:
+            BadInput: A file already exists, or the tag refers to data outside the cluster. Nothing
+                was written.
         """
         from peerdisco.client.storage.downloading import download  # loads the decompressors
 
@@ -344,10 +381,10 @@ class DDFS:
         retries: int = RETRIES,
         token: str | None = None,
     ) -> str:
-        """Store files under the tag of a job's saved results, and return the tag's name.
+        """Add files to the tag that holds a job's saved results, and return the tag's name.
 
-        A file that was saved for the job under the same name is not saved again. `retries` has no
-        effect, as in `push`.
+        A file is skipped if the job already has a saved file with the same name. `retries` is
+        ignored.
         """
         del retries
         tag = self.job_tag(jobname)
@@ -369,12 +406,20 @@ class DDFS:
         if_version: int | None = None,
         replicas: int | None = None,
     ) -> TagView:
-        """Prepend URLs to a tag; with `update` only those that it does not have.
+        """Add URLs to the front of a tag, and return the updated tag.
 
-        With `if_version` the tag must have that version (0: it must not exist). `replicas` is
-        explained at `DDFS.push`. `delayed` has no effect: changes are always batched.
+        More than 30 MiB of URLs are sent in several requests. If one request fails, the earlier
+        requests are not undone.
 
-        More than 30 MiB of URLs take several requests; if one fails, earlier ones are not undone.
+        Args:
+            tag: The tag to create or extend.
+            urls: The URLs of blobs or other tags.
+            token: The tag's write token.
+            update: Whether to skip URLs that the tag already contains.
+            delayed: Ignored, because changes are always batched.
+            if_version: Apply the change only if the tag has this version. Pass 0 to require that
+                the tag does not exist.
+            replicas: The number of copies of each blob, as for `push`.
         """
         ref = parse_tag(tag)
         append = partial(
@@ -402,7 +447,11 @@ class DDFS:
         *,
         if_version: int | None = None,
     ) -> TagView:
-        """Replace all URLs of a tag; with `if_version` only if that is its version (0: none)."""
+        """Replace all URLs in a tag atomically, and return the updated tag.
+
+        If `if_version` is set, the change is applied only if the tag has that version. Pass 0 to
+        require that the tag does not exist.
+        """
         ref = parse_tag(tag)
         return self.cluster.replace(
             ref.name,
@@ -412,13 +461,16 @@ class DDFS:
         )
 
     def get(self, tag: TagLike, token: str | None = None, *, version: int | None = None) -> Tag:
-        """Read a tag: its entries, attributes and version. `version` selects earlier entries."""
+        """Return a tag with its entries, attributes and version number.
+
+        Pass `version` to read the entries of an earlier version.
+        """
         ref = parse_tag(tag)
         view = self.cluster.tag(ref.name, token=self.read_token(ref, token), version=version)
         return msgspec.convert(view, Tag, from_attributes=True)
 
     def history(self, tag: TagLike, *, token: str | None = None) -> TagHistory:
-        """The latest changes of a tag and all its kept versions, with their times and authors."""
+        """Return a tag's recent changes and retained versions, with their times and authors."""
         ref = parse_tag(tag)
         return self.cluster.tag_history(ref.name, token=self.read_token(ref, token), complete=True)
 
@@ -430,10 +482,20 @@ class DDFS:
         if_version: int | None = None,
         token: str | None = None,
     ) -> TagView:
-        """Restore the entries of a version as a new change; by default undo their last change.
+        """Restore an earlier version of a tag, and return the updated tag.
 
-        This also works for a deleted tag, and after a new tag has taken its name. Raises NotFound
-        if the version is not kept, and Refused if the newest version is not `if_version`.
+        The revert is recorded as a new change. It also works for a deleted tag, even if a new tag
+        has taken the name.
+
+        Args:
+            tag: The tag to revert.
+            version: The version to restore. By default, the last change to the entries is undone.
+            if_version: Apply the change only if this is the tag's newest version.
+            token: The tag's write token.
+
+        Raises:
+            NotFound: The version is no longer retained.
+            Refused: The newest version differs from `if_version`.
         """
         ref = parse_tag(tag)
         sent_token = self.write_token(ref, token)
@@ -442,21 +504,22 @@ class DDFS:
         return self.cluster.revert_tag(ref.name, version, if_version=if_version, token=sent_token)
 
     def drop_versions(self, tag: TagLike, *, token: str | None = None) -> None:
-        """Drop the earlier versions of a tag permanently. Its current entries stay."""
+        """Permanently delete the earlier versions of a tag, keeping its current entries."""
         ref = parse_tag(tag)
         self.cluster.drop_tag_versions(ref.name, token=self.write_token(ref, token))
 
     def urls(self, tag: TagLike, token: str | None = None) -> list[list[str]]:
-        """The entries of a tag, newest first, without expanding other tags."""
+        """Return the entries of a tag, newest first, without expanding nested tags."""
         return [list(replicas) for replicas in self.get(tag, token=token).urls]
 
     def blobs(
         self, tag: TagLike, ignore_missing: bool = True, token: str | None = None
     ) -> list[list[str]]:
-        """The entries of a tag and of all tags that it refers to, newest first.
+        """Return the entries of a tag and of all nested tags, newest first.
 
-        With `ignore_missing` a tag that does not exist counts as empty; else it raises NotFound.
-        The entry of a chunk is a list of one URL; `urls` also shows the one with its file name.
+        Each entry is a list of URLs. For a chunk, the list omits the URL that contains the file
+        name, which `urls` includes. A missing tag counts as empty, or raises NotFound if
+        `ignore_missing` is False.
         """
         try:
             view = self.get(tag, token)
@@ -471,7 +534,10 @@ class DDFS:
     def blobs_of(
         self, view: TagView, *, ignore_missing: bool = True, token: str | None = None
     ) -> list[list[str]]:
-        """The entries, with all their URLs, of a tag from `get` and of the tags it refers to."""
+        """Expand a tag that `get` returned into its entries and the entries of all nested tags.
+
+        Each entry is a complete list of URLs, including the URL that contains the file name.
+        """
         return list(
             expand(
                 self.cluster,
@@ -485,7 +551,7 @@ class DDFS:
     def walk(
         self, tag: TagLike, ignore_missing: bool = True, token: str | None = None
     ) -> Iterator[Visit]:
-        """Yield (path from the root, child tags, blobs) for each tag, depth first."""
+        """Yield `(path, child_tags, blobs)` for a tag and each nested tag, depth first."""
         ref = parse_tag(tag)
         sent_token = self.read_token(ref, token)
         return walk(self.cluster, ref.name, token=sent_token, ignore_missing=ignore_missing)
@@ -493,14 +559,14 @@ class DDFS:
     def findtags(
         self, tags: TagLike, ignore_missing: bool = True, token: str | None = None
     ) -> Iterator[tuple[str, list[str], list[list[str]]]]:
-        """Yield (tag, child tags, blobs) once for each reachable tag."""
+        """Yield `(tag, child_tags, blobs)` once for each tag that is reachable from `tags`."""
         refs = [parse_tag(tag) for tag in ([tags] if isinstance(tags, str) else tags)]
         sent_token = self.read_token(refs[0], token) if refs else None
         names = [ref.name for ref in refs]
         return find_tags(self.cluster, names, token=sent_token, ignore_missing=ignore_missing)
 
     def exists(self, tag: TagLike, *, token: str | None = None) -> bool:
-        """Whether a tag exists; this works without the tag's token too."""
+        """Return True if the tag exists. No token is needed, even for a protected tag."""
         try:
             self.attrs(tag, token=token)
         except NotFound:
@@ -512,9 +578,9 @@ class DDFS:
     def delete(self, tag: TagLike, token: str | None = None, *, now: bool = False) -> None:
         """Delete a tag, if it exists.
 
-        It can be restored for a week, unless the cluster is configured otherwise. After that, or at
-        once with `now`, garbage collection deletes the blobs of all its versions, except those that
-        another tag refers to.
+        By default, `undelete` can restore the tag for a week. Pass `now=True` to delete the tag
+        permanently. Once the deletion is permanent, garbage collection removes the blobs of all its
+        versions, unless another tag refers to them.
         """
         ref = parse_tag(tag)
         self.cluster.delete_tag(ref.name, now=now, token=self.write_token(ref, token))
@@ -522,24 +588,25 @@ class DDFS:
     def undelete(self, tag: TagLike, *, token: str | None = None) -> TagView:
         """Restore a deleted tag with its entries, attributes, tokens, owner and history.
 
-        Raises NotFound when it never existed or is permanently deleted, and Refused when a tag
-        of its name exists.
+        Raises:
+            NotFound: The tag never existed, or has been deleted permanently.
+            Refused: A tag with the same name exists.
         """
         ref = parse_tag(tag)
         return self.cluster.undelete_tag(ref.name, token=self.write_token(ref, token))
 
     def attrs(self, tag: TagLike, token: str | None = None) -> dict[str, str]:
-        """All attributes of a tag."""
+        """Return all attributes of a tag as a dictionary."""
         ref = parse_tag(tag)
         return self.cluster.attributes(ref.name, token=self.read_token(ref, token))
 
     def getattr(
         self, tag: TagLike, attribute: str, token: str | None = None
     ) -> str | list[list[str]] | None:
-        """One attribute of a tag; `ddfs:urls` is its entries.
+        """Return one attribute of a tag, or raise NotFound if the attribute is not set.
 
-        `ddfs:read-token` and `ddfs:write-token` are its tokens, None where there is none. Raises
-        NotFound for other attributes that are not set.
+        The special attribute `ddfs:urls` returns the tag's entries. `ddfs:read-token` and
+        `ddfs:write-token` return the tag's tokens, or None if the token is not set.
         """
         if attribute == URLS:
             return self.urls(tag, token=token)
@@ -553,7 +620,10 @@ class DDFS:
         return attributes[attribute]
 
     def setattr(self, tag: TagLike, attribute: str, value: str, token: str | None = None) -> None:
-        """Set an attribute of a tag; `ddfs:read-token` and `ddfs:write-token` are its tokens."""
+        """Set an attribute of a tag.
+
+        To protect the tag with a token, set `ddfs:read-token` or `ddfs:write-token`.
+        """
         _check_settable(attribute)
         ref = parse_tag(tag)
         sent_token = self.write_token(ref, token)
@@ -573,11 +643,11 @@ class DDFS:
             self.cluster.delete_attribute(ref.name, attribute, token=sent_token)
 
     def read_token(self, ref: TagRef, token: str | None) -> str | None:
-        """The token that a read of this tag sends."""
+        """Return the token to send when reading this tag, or None if there is no token."""
         return self._token_for(ref, token, write=False)
 
     def write_token(self, ref: TagRef, token: str | None) -> str | None:
-        """The token that a change of this tag sends."""
+        """Return the token to send when changing this tag, or None if there is no token."""
         return self._token_for(ref, token, write=True)
 
     def _token_for(self, ref: TagRef, token: str | None, *, write: bool) -> str | None:
@@ -596,17 +666,18 @@ class DDFS:
         *,
         safe_names: bool = True,
     ) -> Iterator[tuple[str, IO[bytes], int]]:
-        """Yield (name, open file, size) for each file in a tar archive.
+        """Yield `(name, open_file, size)` for each file in a tar archive.
 
         Args:
-            tarball: The archive, compressed or not.
+            tarball: The path of the archive, which may be compressed.
             compress: Whether to compress each file with gzip.
-            include: Take only files with this text in their names.
-            exclude: Skip files with this text in their names.
-            safe_names: Whether to apply `safe_name`, as Disco's programs expect. Different names
-                may then become equal.
+            include: Yield only files whose names contain this string.
+            exclude: Skip files whose names contain this string.
+            safe_names: Whether to apply `safe_name` to each name, as Disco does. This can make
+                different names equal.
 
-        Raises BadInput for a file that is not an archive, or is damaged or truncated.
+        Raises:
+            BadInput: The file is not a tar archive, or is damaged or truncated.
         """
         import tarfile
 
@@ -628,37 +699,43 @@ class DDFS:
 
     @classmethod
     def safe_name(cls, name: str) -> str:
-        """Replace the characters of a name that Disco does not allow."""
+        """Return `name` with every character replaced that Disco does not allow in blob names."""
         return safe_name(name)
 
     @classmethod
     def blob_name(cls, url: str) -> str:
-        """The name of the blob in a URL, without directories and timestamp."""
+        """Return the blob name in a URL, without its directories and timestamp."""
         return blob_name(url)
 
     @classmethod
     def job_blob(cls, jobname: str, filename: str) -> str:
-        """The blob name that `save` gives to a file of a job."""
+        """Return the blob name under which `save` stores a file for a job."""
         return f"disco:blob:{jobname}:{filename.rpartition('/')[2]}"
 
     @classmethod
     def job_oob(cls, jobname: str) -> str:
-        """The tag of a job's out-of-band results."""
+        """Return the name of the tag that holds a job's out-of-band (side) results."""
         return OOB_TAG + jobname
 
     @classmethod
     def job_tag(cls, jobname: str) -> str:
-        """The tag in which `save` stores the files of a job."""
+        """Return the name of the tag in which `save` stores a job's files."""
         return DISCO_RESULTS_TAG + jobname
 
     # Defined last, since it hides the built-in `list` from the annotations that follow it.
     def list(
         self, prefix: str = "", *, partial_ok: bool = False, deleted: bool = False
     ) -> Iterator[str]:
-        """Names of tags that begin with a prefix, sorted; with `deleted`, of restorable ones.
+        """Yield tag names in sorted order.
 
-        If the nodes of a part of the key space did not respond, it raises Unavailable at the end,
-        so that an incomplete list never looks complete. `partial_ok` suppresses that.
+        Args:
+            prefix: Yield only names that start with this string.
+            partial_ok: Whether to accept an incomplete listing when some nodes do not respond.
+            deleted: Whether to list deleted tags that can be restored, instead of existing tags.
+
+        Raises:
+            Unavailable: Some nodes did not respond, so names may be missing. This error is raised
+                after the known names have been yielded.
         """
         after, missing = "", 0
         while True:

@@ -22,9 +22,10 @@ class JobError(PeerdiscoError):
 
     Attributes:
         job: The name of the job.
-        error: Details of the cause; None if the cluster has none.
-        hint: The last line of the message, which says how to resume the job; empty if it cannot be.
-        shell_hint: The hint in its form for the command line.
+        error: Details of the cause, or None if the cluster has no details.
+        hint: The last line of the message, which explains how to resume the job. It is empty if the
+            job cannot be resumed.
+        shell_hint: The same hint, written for the command line.
     """
 
     exit_code = 3
@@ -96,7 +97,7 @@ class StillRunning(TimedOut, TimeoutError):
 
 
 class Refused(CommError):
-    """A node understood the request and refused it; repeating it elsewhere will not help.
+    """A node rejected the request. Sending the request to another node will not help.
 
     Attributes:
         status: The HTTP status code.
@@ -125,7 +126,7 @@ class TokenNeeded(Refused):
 
 
 class Unavailable(CommError):
-    """Too few nodes respond; whether a change happened is unknown."""
+    """Too few nodes responded. A requested change may or may not have been applied."""
 
 
 class BadInput(PeerdiscoError):
@@ -135,7 +136,7 @@ class BadInput(PeerdiscoError):
 
 
 class BadJob(PeerdiscoError):
-    """The job cannot be sent as it is. Nothing was submitted."""
+    """The job's functions or options are invalid. Nothing was submitted."""
 
     exit_code = 2
 
@@ -157,10 +158,10 @@ class WrongCluster(PeerdiscoError):
 
 
 class Incomplete(PeerdiscoError):
-    """A backup, a restore or a verification has failed for some tags.
+    """A backup, restore or verification failed for some tags.
 
     Attributes:
-        report: What was done; its `problems` say what is wrong with each of those tags.
+        report: The report of the operation. Its `problems` attribute describes each failure.
     """
 
     exit_code = 6

@@ -72,11 +72,22 @@ ByInput = Callable[..., Any] | Mapping[str, Callable[..., Any] | None]
 
 
 class Job(Future):
-    """A MapReduce job, which is a future of its results.
+    """A MapReduce job. After `run`, the job is also a future of its results.
 
     Args:
-        name: The name of an existing job, or the prefix of a new one. Default: the class's name.
-        peer: `host:port` of any node, or a client string; see `connect`.
+        name: The full name of an existing job, or the name prefix of a new job. The default is the
+            name of the class.
+        peer: The `host:port` of any node, or a client string. See `connect` for the default.
+
+    Example:
+        >>> from peerdisco import Job
+        >>> from peerdisco.functions import sum_reduce
+        >>> def split_words(line, params):
+        ...     for word in line.split():
+        ...         yield word, 1
+        >>> job = Job().run(input=["raw://to be or not to be"], map=split_words, reduce=sum_reduce)
+        >>> sorted(job.result())
+        [('be', 2), ('not', 1), ('or', 1), ('to', 2)]
     """
 
     _inline_job: InlineJob | None = None
@@ -167,16 +178,16 @@ class Job(Future):
         secrets: Collection[str] | Mapping[str, str] | None = None,
         env: Mapping[str, str] | None = None,
     ) -> Self:
-        """Submit the job under a new unique name; returns when the cluster has stored it durably.
+        """Submit the job under a new unique name, and return the job without waiting for results.
 
-        An option that Disco has is taken from the job's attribute of that name if it is not given.
-
-        The defaults of `retries`, `timeout`, `memory` and `max_failed_inputs` are the settings
-        `coordination.job.*` of the node that accepts the job.
+        The call returns once the cluster has stored the job durably. If you omit an option that
+        Disco also has, the job's attribute with the same name is used. The defaults of `retries`,
+        `timeout`, `memory` and `max_failed_inputs` come from the `coordination.job.*` settings of
+        the node that accepts the job.
 
         Raises:
-            BadInput, BadJob, TypeError: Nothing was submitted.
-            NoCluster, Unavailable, Refused: Submitting failed.
+            BadInput, BadJob, TypeError: An input or an option is invalid. Nothing was submitted.
+            NoCluster, Unavailable, Refused: The cluster is unreachable or rejected the job.
         """
         return self._submit_job({name: value for name, value in locals().items() if name != "self"})
 
@@ -192,19 +203,20 @@ class Job(Future):
         cache: bool | str = False,
         secrets: Collection[str] | Mapping[str, str] | None = None,
     ) -> Self:
-        """Submit a job whose tasks a program in any language runs; see `docs/worker-protocol.md`.
+        """Submit a job whose tasks are run by an executable that is written in any language.
+
+        The executable must implement the protocol in `docs/worker-protocol.md`. This method returns
+        the job, and raises the same exceptions as `run`.
 
         Args:
-            program: The executable, which speaks Disco's worker protocol.
-            input: What the job reads: files of this machine, tags or URLs.
-            stages: The grouping of each stage by its name.
+            program: The path of the executable.
+            input: The local files, tags or URLs that the job reads.
+            stages: A mapping from the name of each stage to the grouping of its inputs.
             files: Files to copy into the program's working directory.
-            environment: Variables for the program.
-            save_results: Keep the results under the tag `disco:results:<job>`.
-            cache: Reuse outputs that the same program and files have made of the same input.
-            secrets: Secrets that the program receives as variables, as for `run`.
-
-        Raises what `run` raises.
+            environment: Environment variables for the program.
+            save_results: Whether to keep the results under the tag `disco:results:<job>`.
+            cache: Whether to reuse earlier outputs if the program, files and input are unchanged.
+            secrets: Secrets to pass to the program as environment variables, as for `run`.
         """
         pack = worker_pack(program, stages, files, environment)
         options = {"input": input, "save_results": save_results, "cache": cache}
@@ -246,19 +258,22 @@ class Job(Future):
     def wait(
         self, show: Show = None, timeout: float | None = None, poll_interval: float = POLL_S
     ) -> ResultUrls:
-        """Wait until the job ends, and return the URLs of the results, for `result_iterator`.
+        """Wait until the job ends, and return the result URLs to pass to `result_iterator`.
+
+        If the cluster becomes unreachable, the call keeps waiting until the cluster is back.
 
         Args:
-            show: Whether to show progress; `nocolor` for plain lines, `json` for JSON. Default: as
-                `PEERDISCO_SHOW` says.
-            timeout: Maximum time to wait, in seconds; 0 does not wait, None sets no limit.
-            poll_interval: Seconds that a node may keep one status request open.
+            show: Whether to show progress. Pass `"nocolor"` for plain lines or `"json"` for JSON.
+                The default comes from `PEERDISCO_SHOW`.
+            timeout: The maximum time to wait, in seconds. None sets no limit, and 0 does not wait.
+            poll_interval: How long a node may keep one status request open, in seconds.
 
         Raises:
-            JobError: The job died, or lacks an item; the error holds the traceback from the node.
-            TimedOut: The job still runs.
-            NoCluster, Unavailable: After the timeout, or at the first request about a job that
-                was submitted elsewhere. Otherwise it waits until the cluster is back.
+            JobError: The job failed, was killed, or has no result for one of its items. The error
+                contains the traceback from the node.
+            TimedOut: The job is still running after `timeout` seconds.
+            NoCluster, Unavailable: The cluster is unreachable when the timeout expires. For a job
+                that another program submitted, a failed first request also raises these errors.
         """
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         outages = Outages(self.name, is_known=self._is_submitted_here)
@@ -281,23 +296,29 @@ class Job(Future):
             return self._finish(job, is_shown=is_shown)
 
     def status(self) -> JobView:
-        """The current status of the job. Raises NotFound."""
+        """Return the job's current status, or raise NotFound if the job does not exist."""
         return self._job_host.job(self.name)
 
     def results(self) -> tuple[str, ResultUrls]:
-        """The job's state, by Disco's name for it, and the result URLs so far."""
+        """Return the job's state and the result URLs that exist so far, without waiting.
+
+        The state is `"active"` (running), `"ready"` (succeeded) or `"dead"` (failed or killed).
+        """
         job = self.status()
         return job.state.value, ResultUrls(job.results, self.cluster, self._output)
 
     def events(self, offset: int = 0) -> Iterator[tuple[int, tuple[float, str, str]]]:
-        """The job's events from an offset on, as (next offset, (time, node, text))."""
+        """Yield the job's log events as `(offset, (time, node, text))` tuples.
+
+        To read only newer events later, pass the last `offset` that you received.
+        """
         while events := self._job_host.events(self.name, after=offset):
             for event in events:
                 offset = event.number
                 yield offset, (event.at, event.node, event.text)
 
     def jobinfo(self) -> dict[str, Any]:
-        """The status in Disco's format."""
+        """Return the job's status as a dictionary in the format that Disco uses."""
         job = self.status()
         return {
             "timestamp": job.submitted_at,
@@ -312,9 +333,10 @@ class Job(Future):
         }
 
     def stageresults(self, stage: str = "map") -> ResultUrls:
-        """The URLs of a finished stage's outputs, for another job or `result_iterator`.
+        """Return the output URLs of a finished stage, for another job or for `result_iterator`.
 
-        Raises NotFound: The stage is not finished, or its outputs are gone with the job's end.
+        Raises:
+            NotFound: The stage has not finished, or its outputs were deleted when the job ended.
         """
         job = self.status()
         names = [one.name for one in job.stages]
@@ -328,26 +350,29 @@ class Job(Future):
         return ResultUrls([[url] for url in urls], self.cluster)
 
     def counters(self) -> dict[str, int]:
-        """The sums of what the functions gave `increment_counter`, by name. It does not wait.
+        """Return the current totals of the job's `increment_counter` calls, by counter name.
 
-        Once the job has ended, each finished task counts exactly once. Until then, running tasks
-        count too. `status().stages` has the sums of each stage.
+        This method does not wait. Once the job has ended, each finished task counts exactly once.
+        Until then, the totals include running tasks. `status().stages` contains the totals of each
+        stage.
         """
         return dict(self.status().counters)
 
     def bad_records(self) -> BadRecords:
-        """The first 1,000 records skipped for `max_bad_records`, in input order. It does not wait.
+        """Return the first 1,000 records that the job has skipped under `max_bad_records`.
 
-        Each has `file`, `line` (or else `row`), `text` and `error`. The list's `total` counts all.
+        This method does not wait. The records are in input order, and have the attributes `file`,
+        `line` (or `row`), `text` and `error`. The list's `total` attribute counts all skipped
+        records.
         """
         return BadRecords(self._job_host.bad_records(self.name))
 
     def oob_list(self) -> list[str]:
-        """The keys under which tasks have `put` side results."""
+        """Return the keys of the side results that tasks stored with `peerdisco.functions.put`."""
         return list(self._current_side_results().urls)
 
     def oob_get(self, key: str) -> bytes:
-        """The side result under a key. Raises NotFound."""
+        """Return the side result that a task stored under `key`, or raise NotFound."""
         side_results = self._current_side_results()
         if key not in side_results.urls:
             raise NotFound(NOT_FOUND, f"job {self.name} has no side result {key!r}")
@@ -360,9 +385,13 @@ class Job(Future):
         return known
 
     def profile_stats(self, mode: str = "") -> pstats.Stats:
-        """What a job with `profile=True` spent its time on, in all tasks or those of one stage.
+        """Return the merged cProfile statistics of a job that ran with `profile=True`.
 
-        Raises NotFound: No task has left a profile.
+        Args:
+            mode: The name of the stage to include. By default, all stages are included.
+
+        Raises:
+            NotFound: No task has stored a profile.
         """
         from peerdisco.client.jobs.profiles import merged
 
@@ -373,18 +402,20 @@ class Job(Future):
         return merged(map(self.oob_get, keys))
 
     def debug(self, task: str = "", *, trusted: bool = False) -> Records:
-        """Run one task again in this process, on the input that it had, and return its records.
+        """Run one task again in this process with its original input, and return its records.
 
-        Exceptions of its functions propagate from this call, so a debugger stops at them. The
-        outputs that a reduce reads stay for an hour after a job has failed.
+        Exceptions from the job's functions propagate to the caller, so a debugger can stop at them.
+        The input of a reduce task remains available for an hour after the job has failed.
 
         Args:
-            task: A name like `map:113`. Default: wait for the job, and take the task that failed
-                it.
-            trusted: Load the functions from the cluster, if another program has submitted the job.
+            task: A task name such as `map:113`. By default, the call waits for the job and runs the
+                task that made the job fail.
+            trusted: Whether to load the job's functions from the cluster. This is required if
+                another program submitted the job.
 
-        Raises BadJob if there is no such stage, and NotFound if the stage has no such task or its
-        input is gone.
+        Raises:
+            BadJob: The job has no such stage.
+            NotFound: The stage has no such task, or the task's input has been deleted.
         """
         from peerdisco.client.jobs.inline import run_again  # imports the worker's code
 
@@ -395,11 +426,14 @@ class Job(Future):
         return Records.at(urls, self.cluster)
 
     def kill(self) -> None:
-        """Stop the job. Its finished tasks stay for `resume`; `purge` deletes them at once."""
+        """Stop the job, but keep its finished tasks so that a later job can `resume` from them."""
         self._job_host.kill(self.name)
 
     def purge(self) -> None:
-        """Stop and forget the job, its pushed inputs and its results; a saved tag stays."""
+        """Stop the job, and delete the job with its uploaded inputs and its results.
+
+        Results that were saved to a tag are kept.
+        """
         self._known_side_results = None
         self._job_host.purge(self.name)
 

@@ -20,12 +20,19 @@ from peerdisco_common.urls import blob_id
 
 
 class Remembered:
-    """The results that jobs have stored with `remember=name`.
+    """The memoized results that jobs have stored with `remember=name`.
 
     Args:
-        name: What the jobs have passed as `remember`.
-        peer: `host:port` of any node, or a client string; see `connect`.
-        trusted: Also load objects that could run code, as with `result_iterator`.
+        name: The name that the jobs passed as `remember`.
+        peer: The `host:port` of any node, or a client string. See `connect` for the default.
+        trusted: Whether to unpickle objects that could run code, as for `result_iterator`.
+
+    Example:
+        >>> import peerdisco
+        >>> list(peerdisco.map(len, ["a", "bb"], remember="lengths"))
+        [1, 2]
+        >>> peerdisco.Remembered("lengths").forget(lambda word, length: length > 1)
+        1
     """
 
     def __init__(self, name: str, peer: Peer = None, *, trusted: bool = False) -> None:
@@ -37,10 +44,16 @@ class Remembered:
         self._is_trusted = trusted or self._cluster.ends_with_us
 
     def forget(self, where: Callable[[Any, Any], object]) -> int:
-        """Forget the results for which `where(argument, result)` is true, and return how many.
+        """Delete the memoized results that match a condition, and return how many were deleted.
 
-        Several arguments are passed as a tuple. If `where` raises, nothing is forgotten. Raises
-        BadInput if the name has no results, and Refused if a job stores some meanwhile.
+        Args:
+            where: A function `where(argument, result)` that returns True for the results to delete.
+                If the call had several arguments, they are passed as a tuple. If `where` raises an
+                exception, nothing is deleted.
+
+        Raises:
+            BadInput: No results are stored under this name.
+            Refused: A job stored new results during the call.
         """
         listing = listing_of(self._cluster, self._name)
         if not listing.code:
@@ -65,10 +78,14 @@ class Remembered:
         return len(keys)
 
     def upload(self) -> int:
-        """Copy the results that programs without a cluster have stored here to the cluster.
+        """Copy memoized results from this machine to the cluster, and return how many were new.
 
-        Returns how many the cluster lacked. Raises BadInput if there are none on this machine, or
-        if the cluster has those of another function.
+        Programs that run without a cluster store their results in a local directory. Upload those
+        results when you move the program to a cluster.
+
+        Raises:
+            BadInput: This machine has no results under the name, or the results in the cluster
+                belong to a different function.
         """
         cluster, name = self._cluster, self._name
         if cluster.ends_with_us:

@@ -51,15 +51,26 @@ _started: list[Cluster] = []
 
 
 def connect(peer: Peer = None) -> Cluster:
-    """The cluster of `peer`: `host:port` of any node, or a client string.
+    """Return a client for a cluster.
 
-    Default: `PEERDISCO`, else `peer` in a configuration file, else `DISCO_MASTER`, else this
-    machine's node, else an embedded node that ends with this process. `":embedded:"` asks for an
-    embedded node even if another node runs.
+    Without `peer`, the first of these is used: the `PEERDISCO` variable, `peer` in a configuration
+    file, the `DISCO_MASTER` variable, a node on this machine, or an embedded node that stops with
+    this process. The call sends no request, except to check whether a node runs on this machine.
 
-    Nothing is sent yet, except to find out whether a node runs on this machine. Raises BadPeer,
-    NoCluster when this machine's node asks for a client string or does not respond, and
-    PeerdiscoError when an embedded node cannot be started.
+    Args:
+        peer: The `host:port` of any node, or a client string from `peerdisco token`. Pass
+            `":embedded:"` to start an embedded node even if another node is running.
+
+    Raises:
+        BadPeer: `peer` is neither an address nor a client string.
+        NoCluster: The node on this machine requires a client string or does not respond.
+        PeerdiscoError: The embedded node could not be started.
+
+    Example:
+        >>> import peerdisco
+        >>> cluster = peerdisco.connect()
+        >>> {member.state.value for member in cluster.members()}
+        {'alive'}
     """
     if isinstance(peer, Cluster):
         return peer

@@ -58,21 +58,29 @@ def result_iterator(
     peer: Peer = None,
     trusted: bool = False,
 ) -> Iterator[Any]:
-    """Stream the records of results, one output after the other.
+    """Stream the records of a job's results, one output after another.
 
-    If the node that it reads from dies, it continues at another one with the next record.
+    If the node that serves the results fails, reading continues on another node with the next
+    record.
 
     Args:
-        urls: What `Job.wait` returned, or a part of it, or a finished job, or any URLs; tags are
-            expanded.
-        reader: Gets each output as (binary file, size, URL) and yields its records; the default
-            reads what jobs write. For a stored file the URL is its name. A reader that takes a
-            fourth argument, as a map_reader does, gets None for it.
-        notifier: Called with the replicas of each output before it is opened.
-        peer: The cluster to read from, unless `urls` came from a job.
-        trusted: Rebuild objects of any class, which lets the nodes run code here. Otherwise only
-            plain data is rebuilt, and objects of the data classes, named tuples and enums that
-            this program has imported or defined.
+        urls: A job, some or all of the URLs that `Job.wait` returned, or any other URLs. A tag is
+            expanded to its contents.
+        reader: A function `reader(file, size, url)` that yields the records of each output. For a
+            stored file, `url` is the file's name. If the function takes a fourth argument, it
+            receives None. The default reads the format that jobs write.
+        notifier: A function that is called with the replica URLs of each output before the output
+            is opened.
+        peer: The cluster to read from. This is ignored if `urls` came from a job.
+        trusted: Whether to unpickle objects of any class, which allows the nodes to run code in
+            this process. By default, only plain data is unpickled, along with the data classes,
+            named tuples and enums that this program has imported or defined.
+
+    Example:
+        >>> from peerdisco import Job, result_iterator
+        >>> job = Job().run(input=["raw://hello"], map=lambda line, params: [(line, len(line))])
+        >>> list(result_iterator(job.wait()))
+        [('hello', 5)]
     """
     if isinstance(urls, Waitable):
         urls = urls.wait()

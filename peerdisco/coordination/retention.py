@@ -55,8 +55,8 @@ class RetentionConfig:
         sweep_interval_s: Interval of the checks for jobs to purge.
         grace_s: How long an ended job stays although it exceeds `--max-jobs`, so that its client
             can read the results.
-        upload_s: Interval of the checks for uploads whose job was never submitted. Those that two
-            checks find unchanged are deleted, with or without a policy.
+        upload_s: The interval between checks for uploads whose job was never submitted. An upload
+            that is unchanged in two consecutive checks is deleted, even without a retention policy.
     """
 
     sweep_interval_s: float = 300.0

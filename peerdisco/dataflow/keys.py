@@ -39,9 +39,9 @@ _wire = ContextVar("wire", default=WIRE)
 
 
 def default_partition(key: Any, partitions: int, params: Any = None) -> int:  # noqa: ARG001 - the signature is Disco's
-    """The label of a key: CRC-32 of its encoding, modulo the number of partitions.
+    """Return a key's partition number: the CRC-32 of the encoded key, modulo `partitions`.
 
-    A job's own partition function may call it: all nodes of the job get the same result.
+    The result is the same on every node, so a custom partition function can safely call this one.
     """
     encode = key_bytes if supports(_wire.get(), Feature.EQUAL_KEYS) else keys_v1.key_bytes
     return crc32(encode(key)) % partitions

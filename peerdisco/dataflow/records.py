@@ -46,7 +46,7 @@ def chain_reader(
     url: str = "",  # noqa: ARG001 - the signature of a reader
     params: Any = None,  # noqa: ARG001 - the signature of a reader
 ) -> Iterator[Any]:
-    """A `map_reader` for results of other jobs and for chunks: each entry is a record."""
+    """Yield the records of another job's results or of a chunk. Use it as a `map_reader`."""
     return read_records(fd, trusted=True)
 
 

@@ -10,8 +10,9 @@ class ExecutionConfig:
     """Limits and timeouts of one node.
 
     Attributes:
-        slots: Attempts that run at the same time. A node replaces the default by its `--slots`.
-        workers_warm: Worker processes started ahead for each job that is likely to need them.
+        slots: The number of tasks that run at the same time. The default is the node's `--slots`.
+        workers_warm: The number of worker processes to start in advance for a job that is likely to
+            need them.
         worker_idle_s: How long an idle worker process is kept.
         worker_tasks_max: How many short tasks of a job may share a process.
         lasting_idle_s: How long an idle persistent process (see `per_process`) is kept while its
@@ -20,26 +21,26 @@ class ExecutionConfig:
         slot_wait_s: How long an attempt waits for a slot before it fails.
         start_timeout_s: How long a worker process may take to start.
         end_timeout_s: How long an ended worker may take to be reaped.
-        memory_bytes_max: What one task may hold in memory before it spills to disk. A node computes
-            the default from its memory.
-        memory_bytes_shared: What all tasks may hold together, once there are more slots than
-            `slots`. A node computes the default from its memory.
-        memory_spare: The share of its memory that a node keeps free by ending a task, within 64M
-            and 1G. With 0 it does not watch its memory.
-        memory_wait_s: How long a node that is short of memory waits for its tasks to end, before it
-            takes one task of each job at a time.
+        memory_bytes_max: How much data a task may hold in memory before it spills to disk. The
+            default depends on the node's memory.
+        memory_bytes_shared: How much data all tasks may hold in memory together when the node runs
+            more tasks than `slots`. The default depends on the node's memory.
+        memory_spare: The fraction of memory that a node keeps free by stopping tasks, limited to
+            between 64M and 1G. 0 disables memory monitoring.
+        memory_wait_s: How long a node that is low on memory waits for running tasks to finish.
+            After that, the node accepts one task per job at a time.
         fetches_max: Inputs of one attempt that are fetched at the same time.
-        fetch_buffer_bytes: Disk space for the downloaded inputs of one attempt that it has not read
-            yet; larger ones are fetched while it reads.
-        fetch_timeout_s: How long a source may send nothing.
+        fetch_buffer_bytes: The disk space for inputs that a task has downloaded but not yet read.
+            Further inputs are downloaded while the task reads.
+        fetch_timeout_s: How long a download of a task's input may stall before it fails.
         fetch_tries: How often a segment is requested when its node drops the connection.
         fetch_pause_s: Pause before the second request for a segment; it doubles with each.
-        restore_timeout_s: How long a source of stored outputs, or of the version of an input, may
-            send nothing before the task runs instead.
+        restore_timeout_s: How long restoring a cached output, or checking an input's version, may
+            stall before the task is run instead.
         spool_bytes_max: Maximum disk space for the fetched inputs of one attempt. The node's
             reserve for metadata is kept free in any case.
-        shared_bytes_max: Disk space for fetched items and their large values, which stay for a
-            job's next tasks; those in use may exceed it.
+        shared_bytes_max: The disk space for caching downloaded items and shared objects between a
+            job's tasks. Data that is in use may exceed this limit.
         log_lines_max: How many of the last lines that an attempt printed are kept.
         log_lines_told: Maximum number of printed lines of an attempt that become events of the job
             each second. A long line counts as several, one for every 40 characters.
@@ -77,13 +78,14 @@ class EnvironmentsConfig:
     """Limits of the environments that jobs bring with `packages=`.
 
     Attributes:
-        size_bytes_max: Disk space for environments, uv's cache and downloaded interpreters. Beyond
-            it the least recently used are deleted, until three quarters are left; those in use may
-            exceed it.
-        builds_max: Environments that are built at the same time.
+        size_bytes_max: The disk space for environments, uv's cache and downloaded interpreters.
+            Above this limit, the least recently used environments are deleted until usage falls to
+            three quarters. Environments that are in use are kept.
+        builds_max: The maximum number of environments that a node builds at the same time.
         build_timeout_s: Timeout of building an environment, with its downloads.
-        warm_max: How many environments without a job keep the parent process of their workers.
-        warm_idle_s: How long an environment without a job keeps its parent process.
+        warm_max: The number of idle environments that keep a preloaded process from which to fork
+            workers.
+        warm_idle_s: How long an idle environment keeps its preloaded process.
     """
 
     size_bytes_max: int = 20 << 30

@@ -41,20 +41,24 @@ Record = tuple[str, str | None]
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """A shell command, to be the `map` or the `reduce` of a job.
+    """A shell command that serves as the `map` or `reduce` function of a job.
 
-    It runs once for each task, in an empty directory with the job's `required_files`.
+    The command runs once for each task, in a directory that contains only the job's
+    `required_files`. It reads records from standard input and writes records to standard output.
 
     Attributes:
-        line: The command line, which `sh -c` runs.
-        ok_exit: Exit codes that mean success; with any other the task fails.
+        line: The command line, which is run with `sh -c`.
+        ok_exit: The exit codes that mean success. Any other exit code fails the task.
     """
 
     line: str
     ok_exit: tuple[int, ...] = (0,)
 
     def output(self, blocks: Iterator[bytes], *, raw: bool = False) -> Iterator[Record]:
-        """Run the command on these bytes, and yield its records; with `raw`, of any encoding."""
+        """Pipe `blocks` through the command, and yield the records that the command prints.
+
+        With `raw=True`, the command runs in the C locale, so that it accepts bytes in any encoding.
+        """
         variables = {"LC_ALL": "C"} if raw else {}  # else grep drops the lines that do not decode
         return records(RUNNING.pipe(self.line, blocks, self.ok_exit, variables))
 

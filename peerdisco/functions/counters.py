@@ -11,9 +11,19 @@ COUNT_MAX = (1 << 63) - 1
 
 
 def increment_counter(name: str, n: int = 1) -> None:
-    """Add an integer to one of the job's counters, whose sums `Job.counters()` returns.
+    """Add the integer `n` to a named counter, whose total `Job.counters()` returns.
 
-    A task counts once, however often it runs. Outside a task the call has no effect.
+    A task that is retried counts only once. Outside a task, the call has no effect.
+
+    Example:
+        >>> import peerdisco
+        >>> def count_letters(line, params):
+        ...     peerdisco.increment_counter("letters", len(line))
+        ...     yield line, 1
+        >>> job = peerdisco.Job().run(input=["raw://hello"], map=count_letters)
+        >>> urls = job.wait()
+        >>> job.counters()
+        {'letters': 5}
     """
     if type(n) is not int:
         n = _integer(name, n)

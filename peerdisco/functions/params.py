@@ -6,9 +6,10 @@ from types import SimpleNamespace
 
 
 class Params(SimpleNamespace):
-    """Parameters of a job: `Params(limit=3)`. Its functions may set more: `params.seen = 0`.
+    """A namespace for a job's parameters, such as `Params(limit=3)`.
 
-    Every task starts with a copy of its own. Without any parameters it is false.
+    Every task receives its own copy, and may set further attributes on that copy. An empty `Params`
+    object is false.
     """
 
     def __bool__(self) -> bool:

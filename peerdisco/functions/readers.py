@@ -40,7 +40,11 @@ def json_reader(
     url: str = "",
     params: Any = None,  # noqa: ARG001 - the signature of a reader
 ) -> Iterator[Any]:
-    """A `map_reader` for JSON lines: each entry is the value in a line. Raises BadRow."""
+    """Yield the value on each line of a JSON Lines file. Use it as a `map_reader`.
+
+    Raises:
+        BadRow: A line is not valid JSON.
+    """
     name, lines_before = origin_of(url or "a file")
     number, watcher = 0, skipping_watcher()
     with at_lines(url, lambda: number):
@@ -83,7 +87,7 @@ def file_reader(
     url: str = "",
     params: Any = None,  # noqa: ARG001 - the signature of a reader
 ) -> Iterator[tuple[str, bytes]]:
-    """A `map_reader` for whole files, such as images: the only entry is (name, content)."""
+    """Yield a whole file, such as an image, as one `(name, bytes)` pair for the map function."""
     yield url, fd.read()
 
 
@@ -102,23 +106,31 @@ def parquet_reader(
     allow_missing_columns: bool = False,
     compact: bool = False,
 ) -> Generator[pa.RecordBatch, None, Any]:
-    """A `map_reader` for Parquet: each entry is a `pyarrow.RecordBatch` of up to `batch_rows` rows.
+    """Yield a Parquet file as `pyarrow.RecordBatch` objects. Use it as a `map_reader`.
 
-    A file without rows gives one empty batch. `columns` names those to read. One that a file lacks
-    is left out with a warning, and outside a job raises BadRow, unless `allow_missing_columns`.
-    The nodes need pyarrow.
+    The nodes need pyarrow. A file without rows yields one empty batch. If the input is a directory,
+    partition directories such as `year=2026` become columns, and `_SUCCESS` and checksum files are
+    skipped. To set options, use `functools.partial`.
 
-    A job makes several tasks of a large file, and sets `split`: which part of its row groups to
-    read, from 0, and of how many parts. If you set it yourself, files are not split further.
-
-    If the input is a folder, subfolders such as `year=2026` are columns too: of integers if the
-    values are digits, unless `text_partitions` names them. `_SUCCESS` and checksums are skipped.
-
-    `skip_unless=[("year", ">=", 2026)]` leaves out the row groups whose statistics show that no row
-    meets all these comparisons (`=`, `<`, `<=`, `>`, `>=`). The others come whole: filter them.
-
-    With `compact`, texts that the file stores in a small dictionary may come as a dictionary array,
-    and decimals in 32 or 64 bits. That is faster, but the types may differ from task to task.
+    Args:
+        fd: The binary file.
+        size: Ignored.
+        url: The file's name, including any partition directories.
+        params: Ignored.
+        columns: The columns to read. Within a job, a missing column is omitted with a warning.
+            Outside a job, a missing column raises BadRow.
+        batch_rows: The maximum number of rows in a batch.
+        text_partitions: Partition columns to read as strings. Otherwise, values that consist of
+            digits are read as integers.
+        split: A pair `(index, count)` that selects a part of the file's row groups, counting from
+            0. Jobs set this to divide a large file among tasks. If you set it yourself, files are
+            not split further.
+        skip_unless: Comparisons such as `[("year", ">=", 2026)]`, using `=`, `<`, `<=`, `>` or
+            `>=`. A row group is skipped if its statistics show that no row satisfies all
+            comparisons. Other row groups are read whole, so you still have to filter their rows.
+        allow_missing_columns: Whether to omit missing columns without a warning or an error.
+        compact: Whether to allow dictionary-encoded strings and 32-bit or 64-bit decimals. This is
+            faster, but the types may differ between tasks.
     """
     from peerdisco.dataflow.columns.parquet import read_parquet
 
@@ -144,10 +156,10 @@ def arrow_reader(
     url: str = "",  # noqa: ARG001 - the signature of a reader
     params: Any = None,  # noqa: ARG001 - the signature of a reader
 ) -> Iterator[pa.RecordBatch]:
-    """A `map_reader` for Arrow files and streams, and Feather: each entry is a `RecordBatch`.
+    """Yield an Arrow or Feather file as `pyarrow.RecordBatch` objects. Use it as a `map_reader`.
 
-    It also reads results of other jobs, if these have yielded `Columns`. A table without rows gives
-    one empty batch.
+    This function also reads Arrow streams, and the results of jobs that yielded `Columns`. A table
+    without rows yields one empty batch.
     """
     from pyarrow import ipc
 

@@ -14,13 +14,13 @@ def noop(*_: Any) -> None:
 
 
 def nop_map(entry: Any, params: Any) -> Iterator[Any]:
-    """A map that passes its entries on, which must be pairs."""
+    """Yield each (key, value) pair unchanged. Pass this function as a job's `map`."""
     del params
     yield entry
 
 
 def nop_reduce(records: Iterable[Any], out: Any, params: Any) -> None:
-    """A reduce that passes its records on."""
+    """Write each record unchanged. Pass this function as a job's `reduce`."""
     del params
     for key, value in records:
         out.add(key, value)
@@ -29,7 +29,7 @@ def nop_reduce(records: Iterable[Any], out: Any, params: Any) -> None:
 def sum_combiner(
     key: Any, value: Any, buffer: dict[Any, Any], done: bool, params: Any
 ) -> Iterable[tuple[Any, Any]] | None:
-    """A combiner that adds up the values of each key."""
+    """Sum the values of each key within a map task. Pass this function as a job's `combiner`."""
     del params
     if done:
         return buffer.items()
@@ -41,7 +41,7 @@ def sum_combiner(
 
 
 def sum_reduce(records: Iterable[tuple[Any, Any]], params: Any) -> Iterable[tuple[Any, Any]]:
-    """A reduce that adds up the values of each key."""
+    """Sum the values of each key. Pass this function as a job's `reduce`."""
     del params
     sums: dict[Any, Any] = {}
     add_up(sums, records)
@@ -51,10 +51,16 @@ def sum_reduce(records: Iterable[tuple[Any, Any]], params: Any) -> Iterable[tupl
 
 
 def make_range_partition(low: float, high: float) -> Callable[[Any, int, Any], int]:
-    """A partition function for numbers between two limits: all parts are equally wide.
+    """Return a partition function that splits numeric keys into equally wide ranges.
 
-    The keys of each part come before those of the next one. So with `sort=True` the results,
-    one after the other, are sorted. NaN is in the last part.
+    The ranges cover `low` to `high` in ascending order, so with `sort=True` the job's results are
+    sorted as a whole. Smaller keys go to the first partition. Larger keys and NaN go to the last.
+
+    Example:
+        >>> from peerdisco.functions import make_range_partition
+        >>> partition = make_range_partition(0, 100)
+        >>> [partition(key, 4, None) for key in (10, 60, 500)]
+        [0, 2, 3]
     """
     if not low < high:
         raise ValueError(f"the lower limit must be below the upper one; got {low!r} and {high!r}")

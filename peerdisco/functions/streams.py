@@ -32,7 +32,7 @@ def task_input_stream(stream: Any, size: int, url: str, params: Any) -> Any:
 
 
 def string_input_stream(text: str | bytes, size: int, url: str, params: Any) -> Any:
-    """Turn a text or bytes into a file."""
+    """Wrap a string or bytes in a binary file object, and return `(file, size, url)`."""
     del size, params
     data = text.encode() if isinstance(text, str) else text
     return io.BytesIO(data), len(data), url
@@ -43,13 +43,13 @@ disco_input_stream = chain_reader
 
 
 def gzip_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Any:
-    """The content of a gzip file. A file that is already decompressed is unchanged."""
+    """Decompress a gzip input stream. An uncompressed stream is returned unchanged."""
     del params
     return gunzipped(stream), size, url
 
 
 def gzip_line_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Iterator[str]:
-    """The lines of a gzip file, as far as it is not damaged; the damage becomes an event."""
+    """Yield the lines of a gzip file. If the file is damaged, log an event and skip the rest."""
     file = gzip_reader(stream, size, url, params)[0]
     try:
         yield from map(line_decoder(name=url, warn=print), utf8_lines(file))
@@ -75,10 +75,11 @@ def re_reader(
     output_tail: bool = False,
     read_buffer_size: int = 1 << 16,
 ) -> Iterator[Any]:
-    """The groups of each match of a regular expression, one after the other.
+    """Yield the groups of each consecutive match of the regular expression `item` in a stream.
 
-    `functools.partial(re_reader, "(.*?),(.*?);")` is a `map_reader`. A match must begin where the
-    one before ended. With `output_tail` what is left at the end is an item, too.
+    For example, pass `functools.partial(re_reader, "(.*?),(.*?);")` as a `map_reader`. Each match
+    must begin where the previous match ended. With `output_tail=True`, unmatched text at the end is
+    yielded too.
     """
     del size
     expression: re.Pattern[Any] = re.compile(item)
@@ -121,13 +122,13 @@ def task_output_stream(stream: Any, label: int, url: str, params: Any) -> Any:
 
 
 def disco_output_stream(stream: BinaryIO, label: int, url: str, params: Any) -> RecordStream:
-    """Writes records as jobs do when they have no stream of their own."""
+    """Return a writer that stores records in the default output format of jobs."""
     del label, url, params
     return RecordStream(stream)
 
 
 def plain_output_stream(stream: BinaryIO, label: int, url: str, params: Any) -> PlainStream:
-    """Writes keys and values as text, each after its length in bytes."""
+    """Return a writer that stores keys and values as text, each prefixed by its byte length."""
     del label, url, params
     return PlainStream(stream)
 

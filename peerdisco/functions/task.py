@@ -45,25 +45,25 @@ _known_values: BoundedDict[object, tuple[bytes, ...]] = BoundedDict(PREFIXES_MAX
 
 
 def this_name() -> str:
-    """The name of the job."""
+    """Return the name of the job that the running task belongs to."""
     name: str = Task.jobname
     return name
 
 
 def this_host() -> str:
-    """The name of the node that runs this task."""
+    """Return the name of the node that runs this task."""
     host: str = Task.host
     return host
 
 
 def this_partition() -> int:
-    """The label that this task works on."""
+    """Return the number of the partition that the running task processes."""
     label: int = Task.group_label
     return label
 
 
 def this_inputs() -> list[str]:
-    """The names of what this task reads. A file has one name, however it was split."""
+    """Return the names of the running task's inputs. A file that was split is listed once."""
     names: list[str] = []
     split: set[str] = set()
     for shown in Task.inputs:
@@ -76,10 +76,11 @@ def this_inputs() -> list[str]:
 
 
 def this_input_name() -> str:
-    """The name, in the job's `inputs`, of the input that the current entry comes from.
+    """Return the key in the job's `inputs` dictionary that the current record came from.
 
-    Raises LookupError if there is none: after the first stage, or if the entries of several inputs
-    have been sorted or all been read.
+    Raises:
+        LookupError: No named input is being read. This happens after the first stage, when several
+            inputs are sorted together, and after all records have been read.
     """
     name: str = Task.input_name()
     if not name:
@@ -91,9 +92,10 @@ def this_input_name() -> str:
 
 
 def put(key: str, value: bytes) -> None:
-    """Keep a side result, which `Job.oob_get(key)` returns.
+    """Store a side result, which the client can read with `Job.oob_get(key)`.
 
-    It counts when the task succeeds. Of several tasks that use a key, the last one wins.
+    The value is published only if the task succeeds. If several tasks use the same key, the last
+    task wins.
     """
     kept: dict[str, bytes] = Task.side_results
     if not isinstance(key, str) or KEY.fullmatch(key) is None:
@@ -108,9 +110,10 @@ def put(key: str, value: bytes) -> None:
 
 
 def get(key: str) -> bytes | None:
-    """The side result under a key: of this task, or else of one that has succeeded; or None.
+    """Return the side result that was stored with `put(key, ...)`, or None if there is none.
 
-    All tasks of earlier stages have succeeded.
+    The running task's own value takes precedence. Otherwise, the value comes from a task that has
+    succeeded, which includes all tasks of earlier stages.
     """
     kept: dict[str, bytes] = Task.side_results
     if str(key).endswith(ANY) or str(key).startswith(MARK):

@@ -34,14 +34,31 @@ all code and globals that build the object follows."""
 
 
 def per_process(kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwargs) -> Function:
-    """Return a function that is built once in each process, as `kind(*arguments, **keywords)`.
+    """Return a function whose expensive setup runs only once in each worker process.
 
-    `kind` is a class with `__call__`, or a function that returns something callable. The process
-    that has built the object takes the job's next tasks of the same stage, and ends with that
-    stage. It is killed then: neither `close` nor `__exit__` is called, unless the process has made
-    calls with limits, as of an `async def`.
+    Use this to load a model or open a connection once instead of for every item. The process is
+    reused for later tasks of the same stage, and is killed when the stage ends. Neither `close` nor
+    `__exit__` is called then, unless the function is async or runs with call limits such as `rate`.
 
-    Raises TypeError if the object could not be built or called.
+    Args:
+        kind: A class with a `__call__` method, or a factory function that returns a callable.
+        *arguments: Positional arguments for `kind`.
+        **keywords: Keyword arguments for `kind`.
+
+    Raises:
+        TypeError: `kind` does not accept the arguments, or its instances are not callable.
+
+    Example:
+        >>> import re
+        >>> import peerdisco
+        >>> class Finder:
+        ...     def __init__(self, pattern):
+        ...         self.pattern = re.compile(pattern)
+        ...
+        ...     def __call__(self, text):
+        ...         return self.pattern.findall(text)
+        >>> list(peerdisco.map(peerdisco.per_process(Finder, "[0-9]+"), ["a1", "b22"]))
+        [['1'], ['22']]
     """
     if not callable(kind):
         raise TypeError(f"per_process takes a class and its arguments; got {kind!r:.100}")

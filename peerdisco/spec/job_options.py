@@ -159,38 +159,40 @@ _stream_option = partial(
 _TABLE = (
     Option(
         "input",
-        "What the job reads: files of this machine, tags, URLs, or lists of URLs of replicas.",
+        "The job's inputs: local files, tags, URLs, or lists of replica URLs.",
         Destination.CLIENT,
         default=(),
         sources=Source.BOTH,
     ),
     Option(
         "inputs",
-        'Named inputs, in place of `input`: `{"orders": "orders.csv", "users": [...]}`. Then '
-        "`map`, `map_reader`, `reduce_reader` and the `input_chain` of a first stage may be "
-        "dictionaries with the same names.",
+        'Named inputs to use instead of `input`, such as `{"orders": "orders.csv", "users": '
+        "[...]}`. With named inputs, `map`, `map_reader`, `reduce_reader` and a first stage's "
+        "`input_chain` may be dictionaries with the same keys.",
         Destination.CLIENT,
         checks.named_inputs,
         wire=3,
     ),
     _function_option(
         "map",
-        "`map(entry, params)` is called for each entry of the input, by default a line, and yields "
-        "(key, value) pairs.",
+        "`map(entry, params)` is called for each input entry, and yields (key, value) pairs. "
+        "By default, an entry is a line of text.",
         stage="map",
         flag=Flag("The map function.", metavar="MODULE:FUNCTION", short="-m"),
     ),
     _function_option(
         "reduce",
-        "`reduce(iter, params)` gets the pairs of a partition and yields pairs. `reduce(iter, out, "
-        "params)` writes them with `out.add(key, value)` instead.",
+        "`reduce(iter, params)` receives the pairs of one partition, and yields result pairs. "
+        "The alternative form `reduce(iter, out, params)` writes results with `out.add(key, "
+        "value)`.",
         stage="reduce",
         flag=Flag("The reduce function.", metavar="MODULE:FUNCTION", short="-r"),
     ),
     Option(
         "partitions",
-        "Number of partitions of the map output, and so of reduce tasks. `'auto'` chooses it by "
-        "how much the maps write. In a pipeline, those of `partitioned_output()`.",
+        "The number of partitions of the map output, which is also the number of reduce "
+        "tasks. `'auto'` chooses the number from the size of the map output. In a pipeline, "
+        "this is the default number of partitions for `partitioned_output()`.",
         Destination.SPEC,
         checks.partitions,
         default=1,
@@ -215,14 +217,15 @@ _TABLE = (
     ),
     _function_option(
         "map_reader",
-        "`map_reader(file, size, url, params)` yields the entries of an input, as `csv_reader` "
-        "does. With a reader of your own, files are not split.",
+        "`map_reader(file, size, url, params)` yields the entries of an input file. "
+        "`csv_reader` is an example. Files are not split if you pass a custom reader.",
         stage="map",
     ),
     Option(
         "sort",
-        "Whether the reduce gets its input sorted by key. With `'total'`, each partition is also a "
-        "range of keys, so the results are sorted as a whole, and the job needs no reduce.",
+        "Whether the reduce function receives its input sorted by key. With `'total'`, each "
+        "partition also covers a range of keys, so the results are sorted as a whole and the "
+        "reduce function is optional.",
         Destination.WORKER,
         default=False,
         sources=Source.BOTH,
@@ -254,22 +257,23 @@ _TABLE = (
     ),
     Option(
         "pipeline",
-        "The stages of a job that is more than a map and a reduce: a list of (grouping, Stage) "
-        "pairs.",
+        "A list of `(grouping, Stage)` pairs, for jobs that need more stages than one map and "
+        "one reduce.",
         Destination.CLIENT,
         wire=2,
         sources=Source.BOTH,
     ),
     Option(
         "params",
-        "A value that every function gets; each task has its own copy. Default: an empty `Params`.",
+        "A value that is passed to every function. Each task receives its own copy. The "
+        "default is an empty `Params`.",
         Destination.WORKER,
         sources=Source.BOTH,
     ),
     Option(
         "encoding",
-        "Encoding of the text in the inputs. Default: UTF-8, or as a byte order mark says. With "
-        "`bytes`, lines are not decoded.",
+        "The text encoding of the inputs. The default is UTF-8, unless a file has a byte "
+        "order mark. With `'bytes'`, lines are not decoded.",
         Destination.WORKER,
         checks.encoding,
         wire=2,
@@ -277,8 +281,8 @@ _TABLE = (
     ),
     Option(
         "isolated",
-        "Whether each task, however short, has a process of its own, and the job loads its "
-        "libraries anew.",
+        "Whether to run every task in a separate process, however short the task is. The job "
+        "then also imports its libraries afresh.",
         Destination.WORKER,
         checks.switch,  # nodes look for this option's name (`worker/process/libraries.py`)
         default=False,
@@ -306,8 +310,8 @@ _TABLE = (
     ),
     _stream_option(
         "map_input_stream",
-        "Functions `(stream, size, url, params)`, applied in order, that turn an input file into "
-        "what `map_reader` gets, or into entries.",
+        "A chain of functions `(stream, size, url, params)` that convert an input file into "
+        "entries, or into the stream that `map_reader` receives.",
         stage="map",
     ),
     _stream_option(
@@ -330,8 +334,8 @@ _TABLE = (
     ),
     Option(
         "required_files",
-        "Files that each task finds in `lib/` of its working directory, or a mapping from paths "
-        "in that directory to contents.",
+        "Files to copy into `lib/` in each task's working directory. You can also pass a "
+        "mapping from relative paths to file contents.",
         Destination.WORKER,
         checks.unless_empty(checks.required_files),
         default=(),
@@ -340,8 +344,8 @@ _TABLE = (
     ),
     Option(
         "required_modules",
-        "Modules of your own to send that the job imports by a computed name. All others are found "
-        "and sent automatically.",
+        "Your own modules that the job imports dynamically by name. Modules that are imported "
+        "with an `import` statement are detected and sent automatically.",
         Destination.WORKER,
         checks.unless_empty(checks.required_modules),
         default=(),
@@ -350,23 +354,26 @@ _TABLE = (
     ),
     Option(
         "packages",
-        "The libraries that the job brings, in place of those of the nodes: a list of "
-        "requirements, a requirements or lock file, `'script'` for the PEP 723 header of the "
-        "program, or `'same'` for this program's versions of what the job imports.",
+        "The libraries to install for the job, instead of using the nodes' libraries. Pass a "
+        "list of requirements, a requirements or lock file, `'script'` to use the program's "
+        "PEP 723 header, or `'same'` to use the locally installed versions of the libraries "
+        "that the job imports.",
         Destination.CLIENT,
         checks.packages,
         wire=3,
         flag=Flag(
-            "Libraries that the job brings: requirements, a file of them, `script` or `same`.",
+            "The libraries to install for the job: requirements, a requirements file, `script` or "
+            "`same`.",
             checks.packages_flag,
             metavar="REQUIREMENT,...|FILE",
         ),
     ),
     Option(
         "wheels",
-        "For nodes without an index: with `True` this machine fetches the wheels of `packages` and "
-        "sends them, and with a folder it takes them from there. Default: it sends only wheels "
-        "that came from no configured index.",
+        "Upload the wheels for `packages`, for nodes that cannot reach a package index. Pass "
+        "`True` to download the wheels on this machine, or pass a directory that contains "
+        "them. By default, only wheels that did not come from a configured index are "
+        "uploaded.",
         Destination.CLIENT,
         checks.wheels,
         wire=3,
@@ -378,16 +385,18 @@ _TABLE = (
     ),
     Option(
         "schemes",
-        'Functions that open inputs: `{"db": open_row}` for `db://...`, where `open_row(url)` '
-        "returns a binary file. fsspec opens all other schemes that nodes do not know.",
+        'A mapping from URL schemes to functions that open inputs. With `{"db": open_row}`, '
+        "`open_row(url)` must return a binary file for each `db://` URL. Other unknown "
+        "schemes are opened with fsspec.",
         Destination.WORKER,
         checks.unless_empty(checks.scheme_openers),
         wire=2,
     ),
     Option(
         "split_size",
-        "With `parquet_reader`, how many bytes of a file each task reads, roughly, such as "
-        "`'64M'`; with 0, files are not split. Default: 16M to 128M, to fill the slots.",
+        "The approximate number of bytes of a Parquet file that each task reads with "
+        "`parquet_reader`, such as `'64M'`. With 0, files are not split. The default is "
+        "between 16M and 128M, chosen to keep all slots busy.",
         Destination.CLIENT,
         amounts.split_size,
         flag=Flag("Bytes of a Parquet file for each task, such as 64M.", metavar="SIZE"),
@@ -412,16 +421,18 @@ _TABLE = (
     ),
     Option(
         "output",
-        "Where the tasks write the results, in parts: `tag://name`, or the URL of a folder that "
-        "fsspec can write on the nodes. Its content is replaced if the job succeeds.",
+        "The destination to which tasks write the results as part files. This is either "
+        "`tag://name` or a directory URL that fsspec can write on the nodes. The existing "
+        "content is replaced if the job succeeds.",
         Destination.WORKER,
         checks.output_url,
         wire=3,
-        flag=Flag("A tag or a folder that the tasks write.", metavar="URL"),
+        flag=Flag("The tag or directory to write the results to.", metavar="URL"),
     ),
     Option(
         "output_format",
-        "The format of `output`: `parquet`, `csv`, `jsonl` or `text`. Default: by its extension.",
+        "The format of `output`: `parquet`, `csv`, `jsonl` or `text`. The default depends on "
+        "the extension of `output`.",
         Destination.WORKER,
         checks.output_format,
         wire=3,
@@ -429,8 +440,8 @@ _TABLE = (
     ),
     Option(
         "output_columns",
-        "The columns of `output`, as a list or as names with commas between; `Records` explains "
-        "how pairs fill them.",
+        "The column names of `output`, as a list or a comma-separated string. See `Records` "
+        "for how pairs are converted to rows.",
         Destination.WORKER,
         checks.columns,
         wire=3,
@@ -445,8 +456,8 @@ _TABLE = (
     ),
     Option(
         "temporary",
-        "Whether the results stay on the nodes that made them, for jobs that read them next. Lost "
-        "ones are recomputed until the job is killed or purged.",
+        "Whether to leave the results unreplicated on the nodes that produced them, as input "
+        "for a following job. Lost results are recomputed until the job is killed or purged.",
         Destination.SPEC,
         checks.switch,
         default=False,
@@ -481,9 +492,9 @@ _TABLE = (
     ),
     Option(
         "runner",
-        "With `'inline'`, all tasks run in this process, one after the other, so that a debugger "
-        "sees their exceptions. The job then has at least two maps, if the input can be split, and "
-        "two reduces; `partitions=None` gives one reduce.",
+        "With `'inline'`, all tasks run sequentially in this process, so that you can use a "
+        "debugger. An inline job has at least two map tasks if the input can be split, and at "
+        "least two reduce tasks unless you pass `partitions=None`.",
         Destination.CLIENT,
         checks.runner,
     ),
@@ -497,7 +508,7 @@ _TABLE = (
     ),
     Option(
         "retry_on",
-        "Exception classes after which a task is retried, as it is after system errors.",
+        "Exception classes that cause a task to be retried, in addition to system errors.",
         Destination.WORKER,
         checks.unless_empty(checks.exception_classes),
         default=(),
@@ -505,8 +516,8 @@ _TABLE = (
     ),
     Option(
         "timeout",
-        "Time limit of a task in seconds, after which it is ended and retried; `math.inf` for "
-        "none.",
+        "The time limit of a task in seconds. A task that exceeds the limit is stopped and "
+        "retried. Pass `math.inf` for no limit.",
         Destination.RUN_OPTIONS,
         amounts.seconds,
         field="timeout_s",
@@ -515,21 +526,23 @@ _TABLE = (
     ),
     Option(
         "cpus",
-        "Number of slots that each task takes, and of threads of its numeric libraries. Default: "
-        "1.",
+        "The number of slots that each task occupies. This also sets the number of threads "
+        "for numerical libraries. The default is 1.",
         Destination.RUN_OPTIONS,
         amounts.cpus,
         wire=3,
-        flag=Flag("Slots and threads of each task [1].", int),
+        flag=Flag("The number of slots and threads for each task.  [default: 1]", int),
     ),
     Option(
         "gpus",
-        "The GPUs of each task: whole devices, or a fraction of one such as 0.25. "
-        "`CUDA_VISIBLE_DEVICES` names them.",
+        "The number of GPUs for each task, or a fraction of one GPU such as 0.25. The task "
+        "finds its devices in `CUDA_VISIBLE_DEVICES`.",
         Destination.RUN_OPTIONS,
         checks.unless_zero(amounts.gpus),
         wire=3,
-        flag=Flag("GPUs of each task, or a fraction of one.", float, metavar="NUMBER"),
+        flag=Flag(
+            "The number of GPUs for each task, or a fraction of one GPU.", float, metavar="NUMBER"
+        ),
     ),
     Option(
         "labels",
@@ -541,8 +554,8 @@ _TABLE = (
     ),
     Option(
         "memory",
-        "Memory of each task, in bytes or such as `'2G'`. It is reserved on the node, and on "
-        "Linux, exceeding it raises `MemoryError`.",
+        "The memory to reserve for each task, as a number of bytes or a string such as "
+        "`'2G'`. On Linux, a task that exceeds this amount raises `MemoryError`.",
         Destination.RUN_OPTIONS,
         amounts.memory,
         field="memory_bytes",
@@ -551,22 +564,28 @@ _TABLE = (
     ),
     Option(
         "max_failed_inputs",
-        "The share of the inputs, such as 0.01, that may fail permanently without ending the job. "
-        "The results lack them, and an event names each.",
+        "The fraction of inputs, such as 0.01, that may fail permanently without failing the "
+        "job. Failed inputs are missing from the results, and each one is reported in the "
+        "job's events.",
         Destination.RUN_OPTIONS,
         amounts.share,
         wire=2,
-        flag=Flag("Tolerated share of failed inputs, such as 0.01.", float),
+        flag=Flag("The fraction of inputs that may fail, such as 0.01.", float),
     ),
     Option(
         "max_bad_records",
-        "How many records may be skipped because a built-in reader cannot parse them or the map "
-        "raises for them: a count such as 100, or a share of a stage's records such as 0.01. "
-        "`job.bad_records()` lists them. Default: none.",
+        "How many bad records the job may skip, as a count such as 100 or as a fraction of a "
+        "stage's records such as 0.01. A record is bad if a built-in reader cannot parse it "
+        "or the map function raises an exception for it. `job.bad_records()` lists the "
+        "skipped records. By default, no record is skipped.",
         Destination.RUN_OPTIONS,
         checks.unless_zero(amounts.count_or_share),
         wire=4,
-        flag=Flag("Bad records to skip, such as 100 or 0.01.", amounts.number, "COUNT|SHARE"),
+        flag=Flag(
+            "The number or fraction of bad records to skip, such as 100 or 0.01.",
+            amounts.number,
+            "COUNT|SHARE",
+        ),
     ),
     Option(
         "max_cores",
@@ -582,12 +601,12 @@ _TABLE = (
         Destination.RUN_OPTIONS,
         amounts.priority,
         wire=2,
-        flag=Flag("Priority of the job; higher ones go first [0].", int),
+        flag=Flag("Jobs with a higher priority receive free slots first.  [default: 0]", int),
     ),
     Option(
         "backups",
-        "Whether idle nodes run copies of slow tasks. Default: yes, except in `map`, the Executor "
-        "and stages with GPUs.",
+        "Whether idle nodes run copies of slow tasks (speculative execution). This is enabled "
+        "by default, except for `peerdisco.map`, the Executor and stages that use GPUs.",
         Destination.RUN_OPTIONS,
         checks.boolean,
         wire=3,
@@ -595,15 +614,16 @@ _TABLE = (
     ),
     Option(
         "cache",
-        "Keep the outputs of tasks, and reuse them when the code, the options and the input are "
-        "the same. Files, clocks and environment that the functions read by themselves are not "
-        "compared. A word such as `'v3'` is compared in place of the code.",
+        "Whether to cache task outputs, and reuse them when the code, options and input are "
+        "unchanged. The cache does not detect changes in files, clocks or environment "
+        "variables that your functions read directly. If you pass a version string such as "
+        "`'v3'`, that string is compared instead of the code.",
         Destination.CLIENT,
         checks.cache,
         default=False,
         wire=3,
         flag=Flag(
-            "Reuse and keep the outputs of tasks; WORD is compared in place of the code.",
+            "Cache and reuse task outputs. If WORD is given, it is compared instead of the code.",
             checks.cache_word,
             metavar="[WORD]",
             alone="true",
@@ -611,15 +631,19 @@ _TABLE = (
     ),
     Option(
         "cache_for",
-        "For how many seconds cached outputs stay after their last use. Default: 7 days.",
+        "How many seconds cached outputs are kept after their last use. The default is 7 days.",
         Destination.CLIENT,
         amounts.retention,
-        flag=Flag("How long unused outputs stay cached [604800].", float, metavar="SECONDS"),
+        flag=Flag(
+            "How many seconds unused outputs stay cached.  [default: 604800]",
+            float,
+            metavar="SECONDS",
+        ),
     ),
     Option(
         "resume",
-        "A job that has failed or was killed, or its name. Its finished tasks are reused where "
-        "their inputs are the same, even if the functions have changed.",
+        "A failed or killed job to resume, or its name. That job's finished tasks are reused "
+        "if their inputs are unchanged, even if the functions have changed.",
         Destination.CLIENT,
         checks.job_name,
         wire=3,
@@ -635,18 +659,22 @@ _TABLE = (
     ),
     Option(
         "resumable_for",
-        "For how many seconds the finished tasks are kept for `resume` if the job fails or is "
-        "killed; with 0 they are deleted at once. Default: a day.",
+        "How many seconds finished tasks are kept for `resume` if the job fails or is killed. "
+        "With 0, they are deleted immediately. The default is one day.",
         Destination.SPEC,
         amounts.retention,
         field="resumable_s",
         wire=3,
-        flag=Flag("How long a failed job can be resumed [86400].", float, metavar="SECONDS"),
+        flag=Flag(
+            "How many seconds a failed job remains resumable.  [default: 86400]",
+            float,
+            metavar="SECONDS",
+        ),
     ),
     Option(
         "secrets",
-        "The names of secrets that tasks receive as environment variables, or a mapping from "
-        "variables to such names. `peerdisco secret set` stores the values.",
+        "The names of secrets to pass to tasks as environment variables, or a mapping from "
+        "variable names to secret names. Store the values with `peerdisco secret set`.",
         Destination.RUN_OPTIONS,
         checked_secrets,
         wire=Feature.VARIABLES.since,
@@ -654,8 +682,9 @@ _TABLE = (
     ),
     Option(
         "env",
-        "Environment variables of the tasks, such as `{'MODEL': 'small'}`. Every user can read "
-        "them, and they count for `cache` and `remember`.",
+        "Environment variables for the tasks, such as `{'MODEL': 'small'}`. Every user of the "
+        "cluster can read these values. For `cache` and `remember`, a changed value counts as "
+        "changed code.",
         Destination.RUN_OPTIONS,
         checked_env,
         wire=Feature.VARIABLES.since,

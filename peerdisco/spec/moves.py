@@ -27,12 +27,13 @@ class MoversConfig:
     """Limits of the processes that copy and hash large blobs and outputs for a node.
 
     Attributes:
-        bytes_min: Smaller blobs, outputs and web inputs are carried by the daemon itself.
-        processes_max: Maximum number of movers, which start as the load needs them; never more than
-            one for every two cores.
-        timeout_s: How long a mover, or whoever is at its other end, may be silent before the daemon
-            does the rest of the transfer.
-        idle_s: How long a mover without work is kept.
+        bytes_min: The minimum size of a transfer that is handed to a separate data transfer process
+            (a mover).
+        processes_max: The maximum number of data transfer processes. They start on demand, with at
+            most one for every two cores.
+        timeout_s: How long a data transfer process may stall before the daemon finishes the
+            transfer itself.
+        idle_s: How long an idle data transfer process is kept.
     """
 
     bytes_min: int = 1 << 20

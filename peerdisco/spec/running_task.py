@@ -85,23 +85,23 @@ class CallHost(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class TaskFacts:
-    """A task as its functions see it.
+    """Information about the running task, which a job's functions can read through `Task`.
 
     Attributes:
         jobname: The name of the job.
         host: The name of the node.
         stage: The name of the stage.
-        taskid: Number of the task within its stage.
-        attempt: Number of the attempt within the job.
-        group_label: The label that a grouped task works on, else 0.
-        inputs: The display name of each input, which for a chunk says which lines it has.
-        urls: The URL of each input, for clients.
-        side_results: What `put` has kept so far.
-        input_name: Returns the name of the input being read; empty if there is none.
-        asked: Which of these attributes the functions have used, so that outputs are reused only
-            where the answers are the same.
-        programs: The command lines of the programs that were told about the task.
-        counts: The counters so far. peerdisco adds its own here (`INTERNAL` in `spec/counters.py`).
+        taskid: The number of the task within its stage.
+        attempt: The number of the attempt within the job.
+        group_label: The partition number that a grouped task processes, or 0 for other tasks.
+        inputs: The display name of each input. A chunk's name includes its position in the file.
+        urls: The URL at which clients can read each input.
+        side_results: The values that the task has stored with `put` so far.
+        input_name: A function that returns the name of the current input, or an empty string.
+        asked: The attributes that the job's functions have read. Cached outputs are reused only if
+            these attributes have the same values.
+        programs: The command lines of the subprocesses that received information about the task.
+        counts: The task's counters so far, including peerdisco's internal counters.
     """
 
     jobname: str

@@ -41,13 +41,15 @@ def simulate() -> None:
     type=click.Choice(list(SCENARIOS)),
     default="mapreduce",
     show_default=True,
-    help="What to run; `scenarios` describes each.",
+    help="The scenario to run. `peerdisco simulate scenarios` describes them.",
 )
 @click.option("--seed", type=int, default=1, show_default=True, help="The first seed.")
 @click.option("--seeds", type=click.IntRange(min=1), default=1, help="Number of seeds.")
 @click.option("--nodes", type=click.IntRange(1, NODES_MAX), help="Size of the cluster.")
 @click.option(
-    "--swarm", is_flag=True, help="Draw faults and workloads from each seed, instead of a scenario."
+    "--swarm",
+    is_flag=True,
+    help="Generate random faults and workloads from each seed, instead of running a scenario.",
 )
 @click.option(
     "--duration", type=DURATION, default=DURATION_S, help="Duration of the fault phase, in seconds."

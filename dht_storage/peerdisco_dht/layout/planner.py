@@ -65,7 +65,8 @@ class PlannerConfig:
     Attributes:
         join_after_s: How long a node must be alive before it stores data.
         dead_after_s: How long a node must be silent before its data is rebuilt elsewhere.
-        voters: Least size of the layout's group in a cluster of at least as many nodes, 3 or 5.
+        voters: The minimum size of the Raft group that manages the storage layout, either 3 or 5,
+            if the cluster has enough nodes.
     """
 
     join_after_s: float = 30.0

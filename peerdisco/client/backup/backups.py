@@ -37,16 +37,29 @@ PROBLEMS_SHOWN = 20
 
 
 class Backups:
-    """The backups of tags in one place.
+    """Create, restore and manage backups of tags in a directory or an object store.
+
+    `create`, `restore` and `verify` return a report with the `backup` ID and the numbers of `tags`,
+    `blobs` and `bytes` that were copied or read. If some tags fail, these methods finish the other
+    tags and then raise Incomplete.
+
+    The `backup` and `cluster` arguments of the methods accept an ID or a prefix of an ID. The
+    default backup is the cluster's newest. If the target holds backups of several clusters, the
+    default cluster is the one that the program is connected to.
 
     Args:
-        target: A folder, or a URL that fsspec can write to.
+        target: A directory, or any URL that fsspec can write to.
 
-    `create`, `restore` and `verify` return a report with `backup` (the id), the number of `tags`,
-    and the `blobs` and `bytes` that they copied or read; their `progress` gets it while it grows.
-    If some tags fail, they finish the others and raise Incomplete. A `backup` is an id or its
-    beginning, by default the newest of a `cluster`. That is an id or its beginning too, by default
-    the only cluster that has backups here, or else the one that the program works with.
+    Example:
+        >>> from io import BytesIO
+        >>> from peerdisco import DDFS, Backups
+        >>> stored = DDFS().push("notes", [(BytesIO(b"hello"), "greeting.txt")])
+        >>> backups = Backups("backups")
+        >>> backups.create("notes").tags
+        1
+        >>> report = backups.restore(prefix="restored:")
+        >>> DDFS().exists("restored:notes")
+        True
     """
 
     def __init__(self, target: str | os.PathLike[str]) -> None:
@@ -62,15 +75,18 @@ class Backups:
         tokens: Mapping[str, str] | None = None,
         progress: Progress | None = None,
     ) -> Report:
-        """Copy tags, each in one of its versions, and the blobs that the target lacks.
+        """Back up a consistent version of each tag, copying only blobs that the target lacks.
 
         Args:
-            patterns: Names of tags, with wildcards as in `logs:*`; by default all. Tags that these
-                refer to are included, the jobs' own only by a pattern that begins with `disco:`.
-            exclude: Patterns of tags to leave out.
-            peer: `host:port` of any node, or a client string; no embedded node is started.
-            tokens: The tokens of protected tags, by pattern. Default: `DDFS_READ_TOKEN`.
-            progress: Called often with the report so far, from several threads in turn.
+            patterns: Tag names or glob patterns, such as `logs:*`. The default is all tags. Nested
+                tags are included. The tags that jobs create for themselves are included only by a
+                pattern that starts with `disco:`.
+            exclude: Patterns of tags to skip.
+            peer: The `host:port` of any node, or a client string. No embedded node is started.
+            tokens: A mapping from patterns to the tokens of protected tags. The default token is
+                `DDFS_READ_TOKEN`.
+            progress: A function that receives the report so far. It is called from different
+                threads, but never concurrently.
         """
         selection, tally = TagSelection.of(patterns, exclude), Tally(new_id(), progress)
         files = _files(peer)
@@ -92,21 +108,23 @@ class Backups:
         tokens: Mapping[str, str] | None = None,
         progress: Progress | None = None,
     ) -> Report:
-        """Bring tags into a cluster, and verify each blob that is sent. Repeat it to continue.
+        """Restore tags into a cluster, verifying each blob that is uploaded.
+
+        If a restore is interrupted, call this method again to continue.
 
         Args:
-            patterns: Names of tags, with wildcards as in `logs:*`; by default all of the backup.
-            exclude: Patterns of tags to leave out.
-            backup: The id of the backup, or its beginning. Default: the newest.
-            cluster: The id of the cluster whose backup to take, if several have backups here.
-            prefix: Goes before the name of each tag, also where these tags refer to each other.
-            overwrite: Replace tags of the same names that differ; by default they are left, and
-                reported as problems.
-            unprotected: Restore protected tags for which there is no token, without protection.
-            peer: `host:port` of any node, or a client string; no embedded node is started.
-            tokens: New tokens for the tags that were protected, by patterns of their names in the
-                backup. Default: `DDFS_WRITE_TOKEN`.
-            progress: Called often with the report so far, from several threads in turn.
+            patterns: Tag names or glob patterns, such as `logs:*`. The default is all tags.
+            exclude: Patterns of tags to skip.
+            backup: The backup's ID, or a prefix of the ID. The default is the newest backup.
+            cluster: The ID of the source cluster, if the target holds backups of several clusters.
+            prefix: A string to prepend to each tag name, including references between the tags.
+            overwrite: Whether to replace existing tags that differ from the backup. By default,
+                such tags are left unchanged and reported as problems.
+            unprotected: Whether to restore protected tags without protection if no token is given.
+            peer: The `host:port` of any node, or a client string. No embedded node is started.
+            tokens: A mapping from patterns of the original tag names to new tokens for protected
+                tags. The default token is `DDFS_WRITE_TOKEN`.
+            progress: A function that receives the report so far, as for `create`.
         """
         selection = TagSelection.of(patterns, exclude)
         chosen = self._choose(backup, cluster, lambda: _id_of(_files(peer)), must_know=True)
@@ -133,13 +151,16 @@ class Backups:
         cluster: str | None = None,
         progress: Progress | None = None,
     ) -> Report:
-        """Read all of a backup, and compare each blob with its hash. It needs no cluster."""
+        """Read a whole backup and check each blob against its hash. No cluster is needed."""
         tally = Tally(self._choose(backup, cluster, self._own_cluster), progress)
         upkeep.verify(self._target, Manifest(self._target, tally.report.backup), tally)
         return _complete(tally.report, "cannot be restored completely")
 
     def tags(self, backup: str | None = None) -> Iterator[SavedTag]:
-        """The tags of a backup: `name`, `urls`, `attributes`, `owner`, and the sizes of `blobs`."""
+        """Yield the tags in a backup.
+
+        Each tag has a `name`, `urls`, `attributes`, an `owner`, and the sizes of its `blobs`.
+        """
         return Manifest(
             self._target, self._choose(backup, None, self._own_cluster, warns=False)
         ).tags()
@@ -153,17 +174,21 @@ class Backups:
         cluster: str | None = None,
         dry_run: bool = False,
     ) -> Pruned:
-        """Remove backups, and the blobs that no other one needs; the result lists the `removed`.
-
-        While a backup is running, the blobs stay until the next prune (`postponed`).
+        """Delete old backups, and the blobs that no remaining backup needs.
 
         Args:
-            backups: The ids of backups to remove.
-            keep: How many backups to keep for each set of patterns. The newest, the newest complete
-                one, and any with over twice the tags or bytes of all later ones always stay.
-            older_than_s: Remove older backups; with `keep`, only those beyond both limits.
-            cluster: The id of the cluster to whose backups the limits apply.
-            dry_run: Only report what would be removed.
+            backups: The IDs of specific backups to delete.
+            keep: The number of backups to keep for each set of patterns. The newest backup and the
+                newest complete backup are always kept. So is a backup that has more than twice the
+                tags or bytes of every later backup.
+            older_than_s: Delete backups that are older than this many seconds. If `keep` is also
+                set, a backup must exceed both limits to be deleted.
+            cluster: The ID of the cluster whose backups the limits apply to.
+            dry_run: Whether to only report what would be deleted.
+
+        Returns:
+            A report that lists the `removed` backups. If a backup is in progress, deleting the
+            blobs is `postponed` until the next prune.
         """
         if (keep is not None and keep < 1) or (older_than_s is not None and older_than_s < 0):
             raise BadInput("keep must be at least 1, and older_than_s at least 0")
@@ -263,7 +288,10 @@ class Backups:
 
     # Defined last, since it hides the built-in `list` from the annotations that follow it.
     def list(self) -> list[Backup]:
-        """All backups, oldest first: `id`, `cluster`, `patterns`, `tags`, `bytes`, `problems`."""
+        """Return all backups, oldest first.
+
+        Each backup has the attributes `id`, `cluster`, `patterns`, `tags`, `bytes` and `problems`.
+        """
         history = BackupHistory(self._target)
         for _, error in sorted(history.damaged.items()):
             if not isinstance(error, Damaged):

@@ -32,18 +32,25 @@ JOB_PREFIX = "executor"
 
 
 class Executor(futures.Executor):
-    """A `concurrent.futures.Executor` whose calls run on a cluster.
+    """A `concurrent.futures.Executor` that runs calls on a cluster.
 
-    Calls that come close together share a job, which is purged when their results are read. A call
-    counts as running once it is sent to the cluster; until then it can be cancelled.
+    Calls that are submitted close together share one job, which is deleted once their results have
+    been read. A call can be cancelled until it has been sent to the cluster.
 
     Args:
-        max_workers: Maximum number of calls that run at a time. Default: one in each slot.
-        initializer: Called with `initargs` in each process, before its first call. If it raises,
-            all futures and later calls of `submit` raise `BrokenExecutor`.
-        peer: `host:port` of any node, or a client string; see `connect`.
-        show_output: Whether what calls print appears on standard error, as in `Map`.
-        options: Options of `Job.run` that apply to calls, such as `timeout`, `cpus` or `memory`.
+        max_workers: The maximum number of simultaneous calls. The default is one per task slot.
+        initializer: A function to run in each worker process before its first call. If the
+            initializer fails, all futures and later `submit` calls raise `BrokenExecutor`.
+        initargs: The arguments for `initializer`.
+        peer: The `host:port` of any node, or a client string. See `connect` for the default.
+        show_output: Whether to copy what the calls print to standard error, as for `Map`.
+        options: Further options of `Job.run`, such as `timeout`, `cpus` or `memory`.
+
+    Example:
+        >>> import peerdisco
+        >>> with peerdisco.Executor() as executor:
+        ...     executor.submit(pow, 2, 10).result()
+        1024
     """
 
     def __init__(
@@ -92,9 +99,13 @@ class Executor(futures.Executor):
         return self._dispatcher.broken
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> futures.Future[T]:
-        """The future of `fn(*args, **kwargs)`. The call sees its arguments as they are now.
+        """Schedule `fn(*args, **kwargs)` on the cluster, and return a future of the result.
 
-        Raises RuntimeError after `shutdown`, and BrokenExecutor if the initializer has failed.
+        Changes that you make to the arguments afterwards do not affect the call.
+
+        Raises:
+            RuntimeError: The executor has been shut down.
+            BrokenExecutor: The initializer has failed.
         """
         future: futures.Future[T] = futures.Future()
         self._snapshots.submit(future, fn, args, kwargs)
@@ -108,15 +119,18 @@ class Executor(futures.Executor):
         chunksize: int = 1,
         buffersize: int | None = None,
     ) -> Iterator[T]:
-        """Like the builtin `map`. If the iterator raises or is closed, waiting calls are cancelled.
+        """Call `fn` on each item in parallel, and return an iterator over the results in order.
+
+        If the iterator raises an exception or is closed, the pending calls are cancelled.
 
         Args:
-            fn: Gets one item of each iterable.
-            *iterables: The items; the map ends with the shortest iterable.
-            timeout: Seconds from now after which the iterator raises TimeoutError if it must wait.
-            chunksize: Has no effect, since calls are batched by their measured duration.
-            buffersize: Maximum number of calls that are ahead of the iterator. Default: all items
-                are taken at once.
+            fn: A function that takes one argument from each iterable.
+            *iterables: The items. The map ends with the shortest iterable.
+            timeout: The number of seconds from now after which the iterator raises TimeoutError
+                instead of waiting for a result.
+            chunksize: Ignored, because calls are batched automatically by their measured duration.
+            buffersize: The maximum number of submitted calls whose results have not been yielded.
+                By default, all items are submitted immediately.
         """
         if chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
@@ -130,18 +144,19 @@ class Executor(futures.Executor):
         return results.in_order(self if buffersize else None)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002, RUF100 - as in Python
-        """Take no more calls.
+        """Stop accepting new calls.
 
         Args:
-            wait: Return when all calls have ended. Ctrl-C meanwhile stops them.
-            cancel_futures: Cancel the calls that are not sent yet.
+            wait: Whether to wait until all calls have ended. Pressing Ctrl-C during the wait stops
+                the calls.
+            cancel_futures: Whether to cancel the calls that have not been sent to the cluster yet.
         """
         self._dispatcher.close(cancel=cancel_futures)
         if wait:
             self._dispatcher.join()
 
     def kill_workers(self) -> None:
-        """Shut down at once: cancel the calls that wait, and stop those that were sent.
+        """Shut down immediately, cancelling pending calls and stopping running calls.
 
         The futures of stopped calls raise BrokenExecutor, as in Python 3.14's process pools.
         """

@@ -78,33 +78,49 @@ def map(  # noqa: A001 - it stands for the builtin
     max_failures: int | None = None,
     **options: Any,
 ) -> Map[T]:
-    """Call a function on each item in the cluster; returns a `Map` once all items are stored.
+    """Call a function on each item in parallel on the cluster, like the built-in `map`.
 
     Args:
-        function: Takes one argument from each iterable. It may be an `async def`.
-        iterables: The items, which must be picklable. They are read now, until the shortest ends.
-        name: The prefix of the job's name. Default: `map`.
-        peer: `host:port` of any node, or a client string; see `connect`.
-        return_exceptions: Return the exception of an item as its value, instead of raising it.
-        show: Whether to show progress. Default: `PEERDISCO_SHOW`, else in terminals and notebooks.
-        show_output: Whether to show what calls print. Default: in terminals and notebooks.
-        resume: An earlier map, or its name; this call waits for its end. Items that returned a
-            value there for the same arguments keep that value, even if the function has changed.
-        concurrency: How many calls the whole job has in flight: on event loops, or for a plain
-            function in threads. Default: 100 for an `async def`, else one in each process.
-        rate: The most calls of the whole job in a time, such as `"500/min"`.
-        remember: The tag in which results are kept by their arguments, for this and later jobs.
-        max_calls: The job fails rather than make more calls, with those of a map that it resumes.
-        accept_remembered: Use the remembered results although the function has changed.
-        wait_for_remembered: Begin only after running jobs with the same `remember` have ended.
-        batch_size: Call the function with a list of up to this many items for each iterable. It
-            returns a list of the same length. Limits count calls; results are remembered per item.
-        max_failures: Begin no further call once this many items have failed; the job then fails.
-        options: Options of `Job.run` that apply to items, such as `timeout`, `cpus` or `memory`.
+        function: A function or `async def` that takes one argument from each iterable.
+        iterables: The items, which must be picklable. The iterables are consumed immediately, until
+            the shortest one ends.
+        name: The prefix of the job's name. The default is `map`.
+        peer: The `host:port` of any node, or a client string. See `connect` for the default.
+        return_exceptions: Whether to return a failed item's exception instead of raising it.
+        show: Whether to show progress. The default comes from `PEERDISCO_SHOW`. If that variable is
+            unset, progress is shown in terminals and notebooks.
+        show_output: Whether to show what the function prints. By default, the output is shown in
+            terminals and notebooks.
+        resume: An earlier map, or its name. The call waits for that map to end. Items that
+            succeeded there with the same arguments keep their results, even if the function has
+            changed.
+        concurrency: The maximum number of simultaneous calls across the whole job. Plain functions
+            then run in threads. The default is 100 for an `async def`, and otherwise one call per
+            worker process.
+        rate: A rate limit for the whole job, such as `"500/min"`.
+        remember: The name of a tag in which to memoize results by their arguments, for this job and
+            for later jobs.
+        max_calls: The maximum number of calls, including those of a resumed map. The job fails
+            instead of exceeding this number.
+        accept_remembered: Whether to use memoized results even though the function has changed.
+        wait_for_remembered: Whether to wait for running jobs with the same `remember` name first.
+        batch_size: If set, the function receives a list of up to this many items from each
+            iterable, and must return a list of the same length. Limits count each batch as one
+            call, but results are memoized per item.
+        max_failures: The number of failed items after which the job stops making calls and fails.
+        options: Further options of `Job.run`, such as `timeout`, `cpus` or `memory`.
+
+    Returns:
+        A `Map` of the results, as soon as the cluster has stored all items.
 
     Raises:
-        BadInput, BadJob, TypeError: Nothing was submitted.
-        NoCluster, Unavailable, Refused: Submitting failed.
+        BadInput, BadJob, TypeError: An item or an option is invalid. Nothing was submitted.
+        NoCluster, Unavailable, Refused: The cluster is unreachable or rejected the job.
+
+    Example:
+        >>> import peerdisco
+        >>> list(peerdisco.map(pow, [2, 3, 4], [2, 2, 2]))
+        [4, 9, 16]
     """
     if not (callable(function) and iterables):
         raise TypeError("map() takes a callable, and then at least one iterable of its arguments")
@@ -132,28 +148,40 @@ def map(  # noqa: A001 - it stands for the builtin
 
 
 class Map(Generic[T]):
-    """The results of `peerdisco.map`, in the order of the items. Threads may share it.
+    """The results of `peerdisco.map`, in the order of the items. This class is thread-safe.
 
-    Iterating and `results[index]` wait for the items that they need, and may be repeated. They
-    raise the exception of an item that has failed, while the job goes on. If the job has ended
-    without an item, they raise what `Job.result` raises. `async for` works too.
+    You can iterate with `for` or `async for`, or read `results[index]`, as often as you like. Each
+    access waits for the items that it needs. Reading a failed item raises the item's exception, but
+    does not stop the job. If the job ended before an item ran, reading that item raises the same
+    error as `Job.result`.
+
+    Construct a `Map` yourself to read the results of a map that another program started.
 
     Args:
-        name: The full name of its job; or the `name` given to `map`, if only one map has it.
-        peer: `host:port` of any node, or a client string; see `connect`.
-        trusted: Also load objects that could run code, as with `result_iterator`.
-        return_exceptions: Return the exception of an item as its value, instead of raising it.
-        show: Whether to show progress while waiting, as in `Job.wait`. Default: as
-            `PEERDISCO_SHOW` says, else on a terminal and in a notebook.
-        show_output: Whether what calls print appears on standard error while results are waited
-            for. Default: on a terminal and in a notebook, up to 1,000 lines.
+        name: The job's full name, or the `name` that was passed to `map` if that name is unique.
+        peer: The `host:port` of any node, or a client string. See `connect` for the default.
+        trusted: Whether to unpickle objects that could run code, as for `result_iterator`.
+        return_exceptions: Whether to return a failed item's exception instead of raising it.
+        show: Whether to show progress while waiting, as for `peerdisco.map`.
+        show_output: Whether to copy what the function prints to standard error while waiting. By
+            default, up to 1,000 lines are shown in terminals and notebooks.
 
     Attributes:
-        name: The full name of its job.
-        job: The map's `Job`, for its status and events.
-        return_exceptions: Whether exceptions are returned as values; you may change it at any time.
-        resumed: With `resume`, how many items were `taken` from the earlier map, and how many run
-            because they had `failed`, were `unfinished` or are `new`; else None.
+        name: The job's full name.
+        job: The underlying `Job`, which reports the status and events.
+        return_exceptions: Whether exceptions are returned as values. You can change this at any
+            time.
+        resumed: None unless the map was started with `resume`. Otherwise, the number of items
+            `taken` from the earlier map, and the numbers that run because they `failed`, were
+            `unfinished` or are `new`.
+
+    Example:
+        >>> import peerdisco
+        >>> results = peerdisco.map(int, ["1", "two"], return_exceptions=True)
+        >>> results[0]
+        1
+        >>> results[1]
+        ValueError("invalid literal for int() with base 10: 'two'")
     """
 
     def __init__(
@@ -233,7 +261,10 @@ class Map(Generic[T]):
         return value
 
     def as_completed(self) -> Iterator[tuple[int, T]]:
-        """Yield (index, value) for every item, as soon as it is done. It has a `len`, for tqdm."""
+        """Yield `(index, value)` for each item as soon as the item finishes.
+
+        The iterator supports `len`, so progress bars such as tqdm can show the total.
+        """
         return Counted(self._as_completed(), self._count)
 
     def _as_completed(self) -> Generator[tuple[int, T]]:
@@ -253,10 +284,10 @@ class Map(Generic[T]):
             raise
 
     def finished(self) -> Iterator[tuple[int, T]]:
-        """Yield (index, value) for the items done so far, in order, even if the job was killed.
+        """Yield `(index, value)` in order for the items that have finished so far, without waiting.
 
-        It waits for no item and raises for none: without `return_exceptions`, those that have
-        failed are left out.
+        This also works after the job was killed. Failed items are skipped unless
+        `return_exceptions` is set.
         """
         with self._waiting():
             while self._missing and not self._has_ended and self._poll(len(self._done), 0.0):
@@ -270,11 +301,14 @@ class Map(Generic[T]):
                     yield index, self._failed(index, result)
 
     def done(self) -> bool:
-        """Whether all items are done, or the job has ended without some."""
+        """Return True if all items have finished or the job has ended."""
         return self._has_ended or not self._missing or self.job.done()
 
     def cancel(self) -> bool:
-        """Stop the job; finished items stay readable. Returns False if it had ended by itself."""
+        """Stop the job and return True, or return False if it has already succeeded or failed.
+
+        The results of finished items remain readable.
+        """
         return self.job.cancel()
 
     def purge(self) -> None:

@@ -175,18 +175,18 @@ class Future:
         raise NotImplementedError
 
     def result(self, timeout: float | None = None, *, show: Show = None) -> Records:
-        """Wait until the job ends, and return the records of its results.
+        """Wait until the job ends, and return its results as `Records`.
 
         Args:
-            timeout: Maximum time to wait, in seconds; None sets no limit.
-            show: Whether to show progress; see `wait`.
+            timeout: The maximum time to wait, in seconds. None sets no limit.
+            show: Whether to show progress, as for `wait`.
 
         Raises:
-            Exception: The one that a function of the job raised, with its own type where this
-                program knows it. Its `__cause__` is the JobError that `wait` raises.
-            JobError: The job failed for another reason, or was killed; then it is also a
-                `concurrent.futures.CancelledError`.
-            TimedOut: The job still runs.
+            Exception: A function of the job raised this exception. The exception keeps its type if
+                this program knows the class, and its `__cause__` is the JobError.
+            JobError: The job failed for another reason, or was killed. For a killed job, the error
+                is also a `concurrent.futures.CancelledError`.
+            TimedOut: The job is still running after `timeout` seconds.
         """
         try:
             urls = self.wait(show=show, timeout=timeout)
@@ -198,9 +198,11 @@ class Future:
         return Records.at(urls, self.cluster)
 
     def exception(self, timeout: float | None = None) -> Exception | None:
-        """Wait until the job ends, and return the exception that `result` raises, or None.
+        """Wait until the job ends, and return the exception that `result` would raise, or None.
 
-        Raises TimedOut, and for a job that was killed the same as `result`.
+        Raises:
+            TimedOut: The job is still running after `timeout` seconds.
+            JobError: The job was killed.
         """
         try:
             self.wait(timeout=timeout)
@@ -219,15 +221,15 @@ class Future:
             raise cancelled from None
 
     def done(self) -> bool:
-        """Whether the job has ended, successfully or not."""
+        """Return True if the job has ended, whether or not it succeeded."""
         return self._job_host.job(self.name).state.is_final
 
     def running(self) -> bool:
-        """Whether the job has not ended."""
+        """Return True if the job has not ended yet."""
         return not self.done()
 
     def cancel(self) -> bool:
-        """Stop the job. Returns False if it had already succeeded or failed."""
+        """Stop the job and return True, or return False if it has already succeeded or failed."""
         self._job_host.kill(self.name)
         is_cancelled = self.cancelled()
         if is_cancelled:
@@ -235,23 +237,27 @@ class Future:
         return is_cancelled
 
     def cancelled(self) -> bool:
-        """Whether the job was stopped before its end."""
+        """Return True if the job was cancelled or killed before it could finish."""
         job = self._job_host.job(self.name)
         return job.state is JobState.DEAD and job.error is None
 
     def add_done_callback(self, function: Callable[[Self], object]) -> None:
-        """Call `function(job)` when the job has ended; at once, if it already has.
+        """Call `function(job)` when the job ends.
 
-        Otherwise another thread calls the functions, in the order in which they were added.
+        If the job has already ended, the function is called immediately. Otherwise, a background
+        thread calls the callbacks in the order in which they were added.
         """
         self._current_completion().add_callback(partial(function, self), ask=True)
 
     def stream(self) -> Records:
-        """Yield the records of each partition as soon as it is ready, while others still run.
+        """Yield the records of each partition as soon as that partition is finished.
 
-        If the job dies, this raises like `result`, after the records that were ready. If a lost
-        task writes other records when it runs again, what was yielded may be outdated. Then this
-        yields no more and raises PeerdiscoError at the job's end; `result` has all records.
+        If the job fails, iteration yields the finished records and then raises the same error as
+        `result`.
+
+        A task that is repeated after a node failure may produce different records than you have
+        already received. In that case, iteration stops yielding and raises PeerdiscoError when the
+        job ends. Call `result` to read the complete, final records.
         """
         return Records(self.cluster, self._ready_parts, is_stream=True)
 
@@ -324,9 +330,14 @@ class Future:
 
 
 def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]:
-    """Yield each job when it has ended, whether it succeeded or not.
+    """Yield each job as soon as it ends, whether or not it succeeded.
 
-    Raises TimedOut when some still run after `timeout` seconds.
+    Args:
+        jobs: The submitted jobs to wait for.
+        timeout: The maximum total time to wait, in seconds. None sets no limit.
+
+    Raises:
+        TimedOut: Some jobs are still running after `timeout` seconds.
     """
     ended: SimpleQueue[J] = SimpleQueue()
     waiting = list(jobs)

@@ -30,18 +30,25 @@ Parts = Callable[[Reader | None], Iterator[Iterator[Any]]]
 
 
 class Records:
-    """What `Job.result` returns: (key, value) pairs, read from the cluster at each iteration.
+    """The (key, value) pairs that `Job.result` returns.
 
-    `async for` works too. Only values that hold plain data are unpickled; for other objects use
-    `result_iterator` with `trusted=True`. A prompt or a notebook shows the first rows.
+    Each `for` or `async for` loop reads the pairs from the cluster again. Only plain data is
+    unpickled, so use `result_iterator` with `trusted=True` to read other objects. An interactive
+    prompt or a notebook displays the first rows.
 
-    In a table each pair is a row with the columns `key` and `value`. With other `columns`, keys and
-    values that are tuples or lists are spread over several columns: `("ada", (3, "Oslo"))` fills
-    three. A line, as commands write it, is split at its tabs.
+    The methods that create a table turn each pair into a row with the columns `key` and `value`. If
+    you pass other `columns`, tuples and lists are spread across them. For example,
+    `("ada", (3, "Oslo"))` fills three columns. A line from a shell command is split at its tabs.
 
-    If the functions have yielded `Columns`, the table consists of those, and no row becomes a
-    Python object. They keep their names, and `columns` selects among these; other names
-    rename all columns in order, unless one would get the name of another.
+    If the job yielded `Columns`, those tables are concatenated without converting rows to Python
+    objects. `columns` then selects existing columns by name. Passing new names renames all columns
+    in order, unless a column would take another column's name.
+
+    Example:
+        >>> from peerdisco import Job
+        >>> job = Job().run(input=["raw://ada"], map=lambda name, params: [(name, (3, "Oslo"))])
+        >>> job.result().to_arrow(["name", "orders", "city"]).to_pylist()
+        [{'name': 'ada', 'orders': 3, 'city': 'Oslo'}]
     """
 
     _is_exact = False  # whether its CSV is that of datasets: `dataflow/texts/csv_exact.py`
@@ -54,7 +61,7 @@ class Records:
 
     @classmethod
     def at(cls, urls: ResultUrls, cluster: Cluster) -> Records:
-        """The records at these URLs."""
+        """Return a `Records` object that reads the given result URLs."""
         return cls(cluster, lambda reader: iter([result_iterator(urls, reader=reader)]))
 
     def __iter__(self) -> Iterator[Any]:
@@ -84,7 +91,7 @@ class Records:
         return self._first_rows.get()
 
     def to_pandas(self, columns: Sequence[str] = COLUMNS) -> pd.DataFrame:
-        """All records as a DataFrame; pandas must be installed."""
+        """Return all records as a pandas DataFrame. This requires pandas."""
         import pandas as pd
 
         if (table := self.table(columns)) is not None:
@@ -99,9 +106,10 @@ class Records:
         return frame
 
     def to_arrow(self, columns: Sequence[str] = COLUMNS) -> pa.Table:
-        """All records as a table; pyarrow must be installed (`pip install '.[arrow]'`).
+        """Return all records as an Arrow table. This requires the `arrow` extra.
 
-        Raises BadInput if the values of a column have no common type.
+        Raises:
+            BadInput: The values in a column have no common type.
         """
         from peerdisco.dataflow.writing.parquet import table_of
 
@@ -111,7 +119,7 @@ class Records:
             return table_of(list(self), columns)
 
     def to_polars(self, columns: Sequence[str] = COLUMNS) -> pl.DataFrame:
-        """The table of `to_arrow` as a DataFrame of polars, which must be installed."""
+        """Return all records as a polars DataFrame. This requires polars and pyarrow."""
         import polars as pl
 
         return pl.DataFrame(self.to_arrow(columns))
@@ -124,18 +132,19 @@ class Records:
         *,
         spreadsheet: bool = False,
     ) -> None:
-        """Write the records to a file while they are read, replacing an existing one.
+        """Stream the records to a file, replacing the file if it exists.
 
         Args:
-            target: A path, a tag (`tag://name`) or any URL that fsspec can write, such as `s3://`.
-            format: `text` (fields with a tab between them), `csv`, `jsonl` (JSON lines) or
-                `parquet`; by default the target's extension decides. All but Parquet are
-                compressed if the name ends with `.gz`, `.bz2`, `.xz` or `.zst`.
-            columns: The names of the columns; `Records` explains how pairs fill them.
-            spreadsheet: Put `'` before cells of CSV that a spreadsheet would run as formulas, such
-                as `=1+1`. Otherwise they are saved as they are, with one warning.
+            target: A path, a tag (`tag://name`), or any URL that fsspec can write, such as `s3://`.
+            format: `text` (tab-separated), `csv`, `jsonl` or `parquet`. The default depends on the
+                target's extension. Formats other than Parquet are compressed if the name ends with
+                `.gz`, `.bz2`, `.xz` or `.zst`.
+            columns: The column names. See `Records` for how pairs are converted to rows.
+            spreadsheet: Whether to prefix `'` to CSV cells that a spreadsheet would evaluate as
+                formulas, such as `=1+1`. By default, such cells are saved unchanged with a warning.
 
-        Raises BadInput for another format, and for records that do not fit the columns.
+        Raises:
+            BadInput: The format is unknown, or a record does not fit the columns.
         """
         from peerdisco.client.jobs.saving import save
         from peerdisco.dataflow.writing.content import Content
@@ -146,9 +155,10 @@ class Records:
         )
 
     def table(self, columns: Sequence[str] = COLUMNS) -> pa.Table | None:
-        """What functions have yielded as `Columns`, as one table; None if they yielded pairs.
+        """Return the `Columns` that the job yielded as one Arrow table, or None if there are none.
 
-        Raises BadInput if some did and others did not, and for another number of columns.
+        Raises:
+            BadInput: The job yielded both tables and pairs, or `columns` has the wrong length.
         """
         if not (tables := list(self._tables())):
             return None
@@ -160,7 +170,11 @@ class Records:
             return with_columns(table, columns)
 
     def rows(self, columns: Sequence[str] = COLUMNS) -> Iterator[tuple[Any, ...]]:
-        """The records as rows of a table with these columns. Raises BadInput."""
+        """Yield each record as a tuple with one value per column.
+
+        Raises:
+            BadInput: A record does not fit the columns.
+        """
         from peerdisco.dataflow.writing.cells import row_of
 
         with as_bad_input():

@@ -38,26 +38,39 @@ DESCRIPTION_CHARACTERS_MAX = 2000
 
 @dataclass(eq=False, init=False)
 class Stage:
-    """One step of a job's pipeline: the functions that each of its tasks runs.
+    """One step of a pipeline job, defined by the functions that each of its tasks runs.
 
-    `cpus`, `memory`, `gpus` and `labels` replace the job's options of these names for this stage.
-    `description` is text for the job's page and `peerdisco job show`, and may have several lines.
+    The functions write records with `interface.output(label).add(key, value)`, or tables with
+    `add(columns)`. A label is a partition number. To let the keys choose the labels, write to
+    `interface.partitioned_output(partitions)` instead.
+
+    The arguments `cpus`, `memory`, `gpus` and `labels` override the job's options for this stage.
+    The `description` appears in the web UI and in `peerdisco job show`, and may have several lines.
 
     Attributes:
-        name: Display name, unique within the job.
-        init: `init(interface, params)` returns the task's state, which the other functions get.
-        process: `process(interface, state, label, records)`, called for each input. Like the other
-            functions, it writes with `interface.output(label).add(key, value)` or `add(columns)`;
-            with `interface.partitioned_output(partitions)`, the keys choose the labels.
-        done: `done(interface, state)`, called at the end.
-        input_hook: `input_hook(state, labels)` returns the labels of inputs in the order in which
-            `process` shall get them; those that it leaves out are not read.
-        input_chain: Streams that make records of an input; `peerdisco.functions` has some. In
-            a first stage, it may be a mapping by the names of the job's `inputs`.
-        output_chain: Streams that write the records.
-        combine: Whether `process` is called once for each label, with the records of all its
-            inputs.
-        sort: Whether the records of a call come sorted by key.
+        name: The display name, which must be unique within the job.
+        init: `init(interface, params)` returns a state object that is passed to the other
+            functions.
+        process: `process(interface, state, label, records)` is called for each input.
+        done: `done(interface, state)` is called at the end of the task.
+        input_hook: `input_hook(state, labels)` returns the input labels in the order in which to
+            process them. Labels that the hook omits are not read.
+        input_chain: Stream functions that convert an input into records, such as those in
+            `peerdisco.functions`. A first stage also accepts a mapping from the names of the job's
+            `inputs` to such chains.
+        output_chain: Stream functions that write the records.
+        combine: Whether to call `process` only once for each label, with the records of all inputs
+            that have the label.
+        sort: Whether `process` receives its records sorted by key.
+
+    Example:
+        >>> from peerdisco import Job, Stage
+        >>> def measure(interface, state, label, lines):
+        ...     for line in lines:
+        ...         interface.output(0).add(line, len(line))
+        >>> pipeline = [("split", Stage("measure", process=measure))]
+        >>> list(Job().run(input=["raw://hello"], pipeline=pipeline).result())
+        [('hello', 5)]
     """
 
     name: str = ""

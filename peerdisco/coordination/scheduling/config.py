@@ -36,13 +36,12 @@ class JobDefaults:
     """Defaults for options that a job does not set; see `RunOptions`. 0 means no limit.
 
     Attributes:
-        retries: Default of `retries`: how often a failed task is retried.
-        timeout_s: Default of `timeout`: an attempt that takes longer is ended and counts as failed;
-            0 for no limit.
-        memory_bytes: Default of `memory`: the memory limit of a task's process; 0 for no limit.
-            It reserves nothing.
-        max_failed_inputs: Default of `max_failed_inputs`: the share of the inputs whose tasks may
-            fail permanently.
+        retries: The default number of times that a failed task is retried.
+        timeout_s: The default time limit of a task. A task that takes longer is stopped and counts
+            as failed. 0 means no limit.
+        memory_bytes: The default memory limit of a task's process. Unlike a job's `memory` option,
+            this default does not reserve memory. 0 means no limit.
+        max_failed_inputs: The default fraction of a job's inputs that may fail permanently.
     """
 
     retries: int = RETRIES
@@ -67,8 +66,8 @@ class CoordinationConfig:
         policy: Which job gets a free slot of this node.
         job: Defaults for jobs that this node accepts.
         sizes: From which sizes on a job is warned.
-        voters: Size of a job's group when the cluster is large enough; with 0, it survives as
-            many lost nodes as tags do.
+        voters: The number of nodes in a job's Raft group. With 0, jobs tolerate as many node
+            failures as tags do.
         call_timeout_s: Timeout of one call to another node.
         commit_timeout_s: Timeout of one proposal, barrier or change of voters.
         submissions_max: Submissions that a node handles at a time; further ones wait.
@@ -81,49 +80,57 @@ class CoordinationConfig:
         status_wait_max_s: The longest that a status request may wait for changes.
         status_pace_s: How long a status request waits for further changes, unless the job has
             ended.
-        gather_s: How long successes that nothing depends on yet wait for a common commit.
-        run_ahead_s: How long a job that its first coordinator runs alone may take, so that it is
-            committed together with its end. The response to its submission waits that long at most.
-            Keep it below `raft.first_entry_delay`, or an empty entry takes a sync before it.
-        slot_work_s: How long several short attempts that share a slot may take together.
-        queued_s_max: How long an attempt may wait on its node before it goes back to the
-            coordinator, if it gets no backups or asks for resources.
-        queued_backed_s_max: Replaces `queued_s_max` for attempts that get backups and ask for no
-            resources.
-        inputs_wait_s: How long an attempt that has read all its inputs waits for more, before it is
-            checked whether others need its slot.
+        gather_s: How long the coordinator may delay recording finished tasks that nothing depends
+            on yet, in order to commit several at once.
+        run_ahead_s: How long a new job may run on its coordinator before the submission is
+            committed. A job that finishes in this time needs only one commit. Keep the value below
+            `raft.first_entry_delay` to avoid an extra disk sync.
+        slot_work_s: The maximum total duration of the short tasks that are queued for one slot.
+        queued_s_max: How long a task may be queued on a node before it is returned to the
+            coordinator. This applies to tasks that request resources or have no speculative
+            execution.
+        queued_backed_s_max: The same limit as `queued_s_max`, for tasks that have speculative
+            execution and request no resources.
+        inputs_wait_s: How long a task of a concurrent stage waits for more input before the node
+            checks whether other tasks need its slot.
         settle_s: How long a call to a voter waits for an election to end, or for a majority to
             confirm the leader.
         pause_min_s: First pause between two rounds of finding a coordinator; it then doubles.
         pause_max_s: Longest pause between two rounds of finding a coordinator.
-        rest_max_s: The longest time for which a node requests no work of a job that fails on it.
+        rest_max_s: The maximum time for which a node stops requesting tasks of a job that keeps
+            failing on that node.
         all_failing_s: How long a job goes on while its attempts fail on every node that may run it.
-        offer_interval_s: Interval of offers to a node that does not respond to them.
+        offer_interval_s: How often a coordinator repeats an offer of work to a node that has not
+            responded.
         silence_s: How long a node that runs attempts may be silent before it is asked for a
             heartbeat.
         keepalive_s: Interval of the heartbeats of a node that runs attempts.
         idle_check_s: Interval of the heartbeats of a node that knows a job but runs none of its
             attempts.
         give_up_s: How long a node keeps a job that has no coordinator.
-        unseen_grace_s: How long a new coordinator waits for nodes that it has not seen alive yet,
-            and any coordinator for a node of the job's release, before the job starts again.
+        unseen_grace_s: How long a new coordinator waits for nodes that it has not yet seen alive.
+            This is also how long a job waits for a node of its own release before it restarts on a
+            newer release.
         upkeep_interval_s: Interval of the checks of a group's voters.
         voter_missing_s: How long a voter may be absent before it is replaced.
-        voters_lost_s: How long a job may lack most of its voters before waiting clients get an
-            error, and it can be killed without them.
+        voters_lost_s: How long a job's Raft group may be without a majority before waiting clients
+            receive an error and the job can be killed.
         holder_missing_s: How long readers wait for the node that holds temporary results if no
             other can recompute them, as during an upgrade.
-        abandoned_s: How long a Raft group waits for its job before it ends.
+        abandoned_s: How long a new Raft group waits for its job to be submitted before the group is
+            dissolved.
         resolve_timeout_s: Timeout of reading the tags among a job's inputs.
         keep_inputs_after_s: Age at which a job's inputs get protected from garbage collection.
         sweep_interval_s: Interval of the checks of groups that have no leader.
         garbage_interval_s: Interval of the searches for files of ended jobs on the node.
-        offers_max: Maximum number of offers that a coordinator sends in one turn.
-        turn_attempts_max: Maximum number of attempts that the heartbeats of one turn report and
-            request; it keeps a turn from blocking the event loop.
-        answer_inputs_max: A response assigns tasks until they have this many inputs, which take at
-            least 100 bytes each. The node is then offered the rest.
-        unreached_max: How often a task may miss inputs that only one node cannot reach, until they
+        offers_max: The maximum number of work offers that a coordinator sends in one scheduling
+            step.
+        turn_attempts_max: The maximum number of task reports and requests that a coordinator
+            handles in one scheduling step, so that the event loop is not blocked.
+        answer_inputs_max: The maximum total number of inputs of the tasks in one assignment
+            message. Each input takes at least 100 bytes. The remaining tasks are offered
+            separately.
+        unreached_max: How many times one node may fail to reach a task's inputs before those inputs
             are recomputed.
         sum_timeout_s: How long a node may take to sum the sizes of its outputs before they are
             recomputed.

@@ -62,32 +62,32 @@ class SchedulerConfig:
 
     Attributes:
         locality_delay_s: How long a task may wait for a node that has its inputs.
-        retry_elsewhere_s: How long a failed task may wait for a node on which it did not fail; each
-            further failure of a node makes it eight times as long. Otherwise one node with a full
-            disk could end a job while all others are busy.
+        retry_elsewhere_s: How long a failed task waits for a different node. The wait grows
+            eightfold with each further failure on a node, so that one node with a full disk cannot
+            fail a job while the other nodes are busy.
         retry_elsewhere_max_s: Longest wait of a failed task for another node.
         user_pause_s: Pause before the first retry after the user's code failed; it triples with
             each retry.
         user_pause_max_s: Longest pause before a retry of a failure of the user's code.
-        retry_pause_s: Pause before the first retry of a failure that is not the user's, and after
-            inputs were unreachable for the second time; it doubles with each retry.
-        retry_pause_max_s: Longest pause after a failure that is not the user's.
-        starved_pause_max_s: The longest pause after unreachable inputs. It is short, since inputs
-            are reachable only for moments while nodes keep failing.
-        made_again_pause_max_s: Longest pause after unreachable inputs that another job recomputes,
-            which may take hours.
-        backup_after_s: Minimum age at which an attempt gets a backup.
-        backup_factor: Minimum age for a backup in median durations of the stage, for inputs of
-            median size; proportionally more for larger ones.
-        backup_lag_s: Is added to that for a task that reads the job's inputs. Its size is known
-            only by the records that it has read so far, which heartbeats report this much later.
-        backup_blind_s: Minimum age for a backup while the median is unknown, because no attempt of
-            the stage has succeeded since this leader was elected.
-        hung_factor: Once a task runs on every node, an attempt that takes this many median
-            durations, and at least `backup_blind_s`, counts as hung, and the same nodes may try
-            again.
+        retry_pause_s: The delay before retrying a task after a system failure, or after its inputs
+            were unreachable twice. The delay doubles with each retry.
+        retry_pause_max_s: The maximum retry delay after a system failure.
+        starved_pause_max_s: The maximum retry delay after a task's inputs were unreachable. The
+            delay is short, because inputs may be reachable only briefly while nodes keep failing.
+        made_again_pause_max_s: The maximum retry delay while another job recomputes a task's lost
+            inputs, which may take hours.
+        backup_after_s: How long a task must have run before a speculative copy is started.
+        backup_factor: A speculative copy is started once a task has run this many times the stage's
+            median duration. The threshold is scaled up for larger inputs.
+        backup_lag_s: Extra time before a speculative copy of a task that reads the job's inputs.
+            The time allows for the delay with which heartbeats report the task's progress.
+        backup_blind_s: How long a task must have run before a speculative copy is started, if the
+            current coordinator has not yet seen any task of the stage finish.
+        hung_factor: When a task is already running on every node, an attempt counts as hung after
+            this many times the median duration, but not before `backup_blind_s`. The same node may
+            then start another attempt.
         copies_max: How many attempts of a task may run at a time, including the first one.
-        scan_max: How many waiting tasks of a stage, or attempts, are checked for one choice.
+        scan_max: The maximum number of tasks or attempts that one scheduling decision examines.
     """
 
     locality_delay_s: float = 0.2

@@ -32,12 +32,12 @@ class SizeConfig:
     """From which sizes on a job is warned.
 
     Attributes:
-        task_bytes: A job is warned if its only reduce task, or a single key, will get more stored
-            bytes.
-        task_records: A job is warned if its only reduce task, or a single key, will get more
-            records.
-        disk_bytes_min: A stage that writes less gets no warning about disk space, and its outputs
-            are not deleted when that is short.
+        task_bytes: A job warns if its only reduce task, or a single key, will receive more than
+            this many bytes.
+        task_records: A job warns if its only reduce task, or a single key, will receive more than
+            this many records.
+        disk_bytes_min: A stage that writes fewer bytes than this causes no disk space warning, and
+            its outputs are not deleted when space runs low.
     """
 
     task_bytes: int = 512 << 20

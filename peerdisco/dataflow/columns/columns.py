@@ -14,26 +14,26 @@ with suppress(ImportError):
 
 
 class Columns(ManyRecords):
-    """Many rows at once, which functions may yield or write in place of (key, value) pairs.
+    """A table that a job's functions can yield instead of individual (key, value) pairs.
+
+    Code that reads the table row by row receives (key, value) pairs. The key comes from the key
+    columns, or from the first column if there are none, and the value comes from the remaining
+    columns. A key or value that spans several columns is a tuple.
 
     Args:
-        table: A table, record batch or DataFrame of pyarrow, pandas, polars or any other library
-            that exports Arrow data; it is copied. An index of pandas becomes columns, unless it has
-            no name and holds integers or repeats a column. Categories without an order become their
-            values.
-        keys: The names of the columns, or the one column, by which rows are grouped: rows with
-            equal values there meet in one reduce task. Needed if the job has several reduce tasks.
-        name: Distinguishes tables if a reduce reads several, such as the two sides of a join.
-            Default: the name of the input that the task reads, if the job has named `inputs`.
-        join: Names the join that the table is for, if a task reads those of several. Only the
-            tables of one join need keys of the same kinds.
-
-    Where rows are read one by one, each is a (key, value) pair: the values of the key columns (else
-    of the first column), and those of the others. Several values make a tuple; a single one does
-    not.
+        table: A table, record batch or DataFrame from pyarrow, pandas, polars or another library
+            that exports Arrow data. The data is copied. A pandas index is converted to columns,
+            unless it is an unnamed integer index or repeats a column. Unordered categories are
+            converted to their values.
+        keys: The column or columns to partition by. Rows with equal keys go to the same reduce
+            task. This argument is required if the job has several reduce tasks.
+        name: A name that lets a reduce function tell tables apart, such as the two sides of a join.
+            If the job has named `inputs`, the default is the name of the task's input.
+        join: The name of the join that the table belongs to, if a task performs several joins. Only
+            tables within the same join need compatible key types.
 
     Attributes:
-        table: The `pyarrow.Table`.
+        table: The data as a `pyarrow.Table`.
     """
 
     __slots__ = ("join", "keys", "name", "table")
@@ -55,7 +55,7 @@ class Columns(ManyRecords):
                 raise ValueError(f"no column {key!r}: the table has {', '.join(names)}")
 
     def renamed(self, name: str) -> Columns:
-        """A copy with the same rows and keys under another name."""
+        """Return a `Columns` object with the same rows and keys, but a different name."""
         return uncopied(self.table, self.keys, name, self.join)
 
     def __len__(self) -> int:

@@ -61,27 +61,40 @@ def csv_reader(
     encoding: str | None = None,
     quoting: bool | None = None,
 ) -> Generator[Any, None, Header | None]:
-    """A `map_reader` for tables: each row is a dictionary, by the names in the first row.
+    r"""Yield each row of a CSV file as a dictionary. Pass this function as a job's `map_reader`.
 
-    Values are text. Rows whose fields are all blank are left out, except in a job's `output`.
-    Spaces around names are dropped; those at the start of values only if a space follows every
-    delimiter in the first row, as in `id, name`. `functools.partial` gives options,
-    as in `map_reader=partial(csv_reader, delimiter=";")`.
+    The first row provides the column names, and all values are strings. Rows in which every field
+    is blank are skipped, unless the file was written as a job's `output`. Spaces around column
+    names are removed. Leading spaces in values are removed only if a space follows every delimiter
+    in the first row, as in `id, name`.
+
+    To set options, use `functools.partial`, as in `map_reader=partial(csv_reader, delimiter=";")`.
 
     Args:
-        fd: The table, compressed or not, or a chunk of it.
-        size: Has no effect.
-        url: What the file is called in errors.
-        params: Has no effect.
-        header: False for rows that are lists, or the names of the columns of a table that has none.
-        delimiter: What separates the fields; default: the comma, semicolon, tab or bar in the
-            first row.
-        skip: Number of lines to skip before the first row.
-        encoding: The encoding of the text; by default UTF-8, or what a byte order mark says.
-        quoting: False if quotes are ordinary characters, as in many tab-separated files. When left
-            out, quotes enclose fields, and a warning says if they join lines of such a file.
+        fd: The binary file, which may be compressed or may be a chunk of a larger file.
+        size: Ignored.
+        url: The file name to use in error messages.
+        params: Ignored.
+        header: The column names, for a file without a header row. Pass False to receive each row as
+            a list.
+        delimiter: The field separator. By default, a comma, semicolon, tab or vertical bar is
+            detected in the first row.
+        skip: The number of lines to skip before the first row.
+        encoding: The text encoding. The default is UTF-8, unless the file has a byte order mark.
+        quoting: Pass False if quotes are ordinary characters, as in many tab-separated files. By
+            default, quotes enclose fields, and a warning appears if a quoted field spans lines of a
+            tab-separated file.
 
-    Raises BadRow, UnreadableKind and CorruptRecords.
+    Raises:
+        BadRow: A row is malformed.
+        UnreadableKind: The file has a format that cannot be read as text.
+        CorruptRecords: The file is damaged.
+
+    Example:
+        >>> from io import BytesIO
+        >>> from peerdisco import csv_reader
+        >>> list(csv_reader(BytesIO(b"city;sales\nOslo;3\n")))
+        [{'city': 'Oslo', 'sales': '3'}]
     """
     table, columns = opened_table(TableParser, fd, url, header, delimiter, skip, encoding, quoting)
     with at_lines(url, table.line):

@@ -74,8 +74,8 @@ def measure(
 ) -> None:
     """Run a large job on a large cluster, and find slow callbacks.
 
-    Callbacks take the CPU time that they cost on this machine. Those costs are part of a
-    recording, and FILE repeats one exactly.
+    Each callback advances the simulated clock by its real CPU time. These times are saved in the
+    recording, so passing a recording as FILE repeats the run exactly.
     """
     plan = Plan(nodes, slots, tasks, task_seconds, killed, seed=seed, partitions=partitions)
     meter = Meter()

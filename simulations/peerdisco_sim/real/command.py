@@ -51,9 +51,9 @@ NODES_MAX = 30
 def real(
     file: str | None, minutes: float, nodes: int, seed: int, loopback: bool, as_json: bool
 ) -> None:
-    """Run real daemons with real kills, cuts and power loss.
+    """Run real daemons with crashes and network faults.
 
-    Runs FILE, or drawn schedules for the given time; the exit status is 1 when
+    Runs FILE, or random faults for the given time; the exit status is 1 when
     anything was violated. As root each daemon gets its own network namespace and file
     system; unsupported faults are skipped and listed. Everything is removed at the end.
     """

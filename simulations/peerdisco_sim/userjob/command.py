@@ -49,9 +49,9 @@ def job(
 ) -> None:
     """Run a job under faults, and compare its results.
 
-    FILE is what `peerdisco job submit` takes: functions map and reduce, or a Job class
-    (FILE:CLASS). Its results must be those of a run in one process; the exit status is 1 when they
-    ever differ.
+    FILE defines map and reduce functions or a Job class (FILE:CLASS), as for `peerdisco job
+    submit`. Each simulated run must produce the same results as a run in a single process. The exit
+    status is 1 if any result differs.
     """
 
     def replay(number: int) -> str:
