@@ -7,6 +7,7 @@ from importlib import import_module
 
 import pytest
 
+from docs import chart
 from docs.reference import generate
 from peerdisco.cli.map import SET_FOR_TASKS
 from peerdisco.client import resolve
@@ -67,6 +68,11 @@ def test_the_references_are_up_to_date():
     generated = {name: text for name, text in pages.items() if text.startswith(generate.NOTICE)}
     without_extra = {generate.DATASETS: generated[generate.DATASETS]}
     assert without_extra | generate.pages() == generated
+
+
+def test_the_chart_shows_the_current_figures():
+    """If this fails, run `python docs/chart.py`."""
+    assert text_of(chart.CHART) == chart.draw_chart()
 
 
 def test_every_setting_of_a_node_is_documented():
