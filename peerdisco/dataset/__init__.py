@@ -1,4 +1,7 @@
-"""Datasets: lazy tables that compile to pipelines, with DuckDB in each task. Next: `README.md`."""
+"""Datasets: lazy tables whose queries compile to pipelines and run on DuckDB.
+
+`README.md` in this folder explains how a query is planned and executed.
+"""
 
 from importlib.util import find_spec
 

@@ -1,4 +1,4 @@
-"""Checks the arguments of a dataset's methods, and accepts those that people pass by habit."""
+"""Validation of the arguments of `Dataset` methods."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.python_steps import DRAW_BITS, Draw
 from peerdisco.dataset.sql.expressions import Sql, column, expression
 from peerdisco.dataset.tables.batches import FORMATS
-from peerdisco.dataset.tables.schemas import lowered
+from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 
 Format = Literal["arrow", "pandas", "polars", "numpy", "rows"]
 Names = str | Sequence[str]
-"""One name, or a list of them."""
+"""A column name, or a list of column names."""
 Result = str | Sql | float | bool | None
-"""The SQL of a column, or a constant that is no text."""
+"""The definition of a new column: a SQL expression, or a constant other than a string."""
 
 JOINS = ("inner", "left", "right", "full", "semi", "anti", "cross")
 _OTHER_JOINS = {
@@ -35,62 +35,75 @@ _OTHER_JOINS = {
 _CONSTANTS = (Number, bytes, dt.date, dt.time, dt.timedelta)
 
 
-def spread(given: Iterable[Any]) -> tuple[Any, ...]:
-    """Arguments, with the items of each list among them in its place."""
-    lists = (one if isinstance(one, list | tuple) else [one] for one in given)
-    return tuple(item for one in lists for item in one)
+def flatten_arguments(arguments: Iterable[Any]) -> tuple[Any, ...]:
+    """Flatten one level of lists and tuples, so that `f("a", ["b"])` means `f("a", "b")`."""
+    lists = (value if isinstance(value, list | tuple) else [value] for value in arguments)
+    return tuple(item for items in lists for item in items)
 
 
-def unique(method: str, *given: Names) -> tuple[str, ...]:
-    """Some names of columns. Raises TypeError for none, and BadQuery for one that is repeated."""
-    if not (names := spread(given)):
+def check_column_names(method: str, *arguments: Names) -> tuple[str, ...]:
+    """Validate the column names that were passed to `method`, and return them as a tuple.
+
+    Raises:
+        TypeError: If there are no names.
+        BadQuery: If a name is repeated.
+    """
+    names = flatten_arguments(arguments)
+    if not names:
         raise TypeError(f"{method} needs at least one column")
-    if len(lowered(column(name).shown for name in names)) < len(names):
+    if len(lowercase_names(column(name).shown for name in names)) < len(names):
         raise BadQuery(f"{method} names a column twice: {', '.join(names)}")
     return names
 
 
-def with_constants(results: Mapping[str, Any]) -> dict[str, str | Sql]:
-    """The SQL of some `Result`s. Raises TypeError for a function."""
-    found = {}
-    for name, given in results.items():
-        if callable(given):
+def constants_to_sql(results: Mapping[str, Any]) -> dict[str, str | Sql]:
+    """Convert the constants among column definitions to SQL expressions.
+
+    Raises TypeError if a definition is a Python function.
+    """
+    expressions = {}
+    for name, definition in results.items():
+        if callable(definition):
             raise TypeError(f"{name}= takes SQL, such as 'price * 2'; a function goes to map")
-        value = given.item() if isinstance(given, np.number | np.bool_) else given
+        value = definition.item() if isinstance(definition, np.number | np.bool_) else definition
         is_constant = value is None or isinstance(value, _CONSTANTS)
-        found[name] = Sql("$constant", {"constant": value}) if is_constant else value
-    return found
+        expressions[name] = Sql("$constant", {"constant": value}) if is_constant else value
+    return expressions
 
 
-def counted(name: str, value: int, least: int) -> int:
-    """An integer argument. Raises TypeError and ValueError."""
-    if (count := operator.index(value)) < least:
+def check_integer(name: str, value: int, least: int) -> int:
+    """Return `value` as an int, raising ValueError if it is less than `least`."""
+    count = operator.index(value)
+    if count < least:
         raise ValueError(f"{name} must be {least} or more; got {value}")
     return count
 
 
-def known_format(name: str) -> str:
-    """The format of batches. Raises BadQuery."""
+def check_format(name: str) -> str:
+    """Return `name` if it is a supported batch format, and raise BadQuery otherwise."""
     if name not in FORMATS:
         raise BadQuery(f"unknown format {name!r}: use one of {', '.join(FORMATS)}")
     return name
 
 
-def draws_of(shares: Sequence[float], seed: int | None) -> list[Draw]:
-    """A draw for each share of the rows; no two keep the same row. Raises ValueError."""
-    for share in shares:
-        if not (isinstance(share, Real) and 0 <= float(share) <= 1):
+def build_samples(fractions: Sequence[float], seed: int | None) -> list[Draw]:
+    """Return one sample definition per fraction, such that no two samples share a row.
+
+    Raises ValueError if a fraction is not between 0 and 1.
+    """
+    for fraction in fractions:
+        if not (isinstance(fraction, Real) and 0 <= float(fraction) <= 1):
             raise ValueError(
-                f"a share of the rows is from 0 to 1; got {share!r:.100}. For a number of rows, "
+                f"a share of the rows is from 0 to 1; got {fraction!r:.100}. For a number of rows, "
                 'use sort("random()").limit(n)'
             )
-    own = str(secrets.randbits(64) if seed is None else operator.index(seed))
-    sums = accumulate(map(float, shares), initial=0.0)
-    ends = (int((1 << DRAW_BITS) * (1 if math.isclose(one, 1) else one)) for one in sums)
-    return [Draw(own, range(start, end)) for start, end in pairwise(ends)]
+    seed_string = str(secrets.randbits(64) if seed is None else operator.index(seed))
+    sums = accumulate(map(float, fractions), initial=0.0)
+    ends = (int((1 << DRAW_BITS) * (1 if math.isclose(end, 1) else end)) for end in sums)
+    return [Draw(seed_string, range(start, end)) for start, end in pairwise(ends)]
 
 
-def join_of(
+def build_join(
     on: Names | Mapping[str, str] | None,
     how: str,
     broadcast: bool | None,
@@ -98,7 +111,7 @@ def join_of(
     where: str | Sql | None,
     asof: str | Mapping[str, str] | None,
 ) -> Join:
-    """The step for the arguments of `Dataset.join`. Raises BadQuery and TypeError."""
+    """Validate the arguments of `Dataset.join`, and return the corresponding plan step."""
     how = _OTHER_JOINS.get(str(how).replace("_", ""), how)
     if how not in JOINS:
         raise BadQuery(f"unknown how={how!r:.100}: use one of {', '.join(JOINS)}")
@@ -116,22 +129,28 @@ def join_of(
     if condition and (condition.is_random or condition.unnests):
         raise BadQuery(f"cannot join where {condition.shown}: use random() and unnest() before")
     return Join(
-        _pairs("on", on) if on else ((), ()),
-        "inner" if how == "cross" else how,
-        None if broadcast is None else bool(broadcast),
-        suffix,
-        condition,
-        None if asof is None else _times(asof, how, has_condition=condition is not None),
+        keys=_key_columns("on", on) if on else ((), ()),
+        how="inner" if how == "cross" else how,
+        broadcast=None if broadcast is None else bool(broadcast),
+        suffix=suffix,
+        where=condition,
+        asof=None
+        if asof is None
+        else _asof_columns(asof, how, has_condition=condition is not None),
     )
 
 
-def _pairs(name: str, given: Names | Mapping[str, str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    left = unique(name, *([given] if isinstance(given, str) else given))
-    return left, tuple(column(given[k]).shown for k in left) if isinstance(given, Mapping) else left
+def _key_columns(
+    name: str, keys: Names | Mapping[str, str]
+) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    left = check_column_names(name, *([keys] if isinstance(keys, str) else keys))
+    return left, tuple(column(keys[k]).shown for k in left) if isinstance(keys, Mapping) else left
 
 
-def _times(asof: str | Mapping[str, str], how: str, *, has_condition: bool) -> tuple[str, str]:
-    left, right = _pairs("asof", asof)
+def _asof_columns(
+    asof: str | Mapping[str, str], how: str, *, has_condition: bool
+) -> tuple[str, str]:
+    left, right = _key_columns("asof", asof)
     if len(left) > 1 or how not in ("inner", "left"):
         raise BadQuery("asof= names one column, in an inner or a left join")
     if has_condition:

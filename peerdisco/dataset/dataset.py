@@ -1,4 +1,8 @@
-"""`read` and `Dataset`: each method checks its arguments and adds steps. Next: `plan/nodes.py`."""
+"""The public dataset API: `read`, `from_items`, `Dataset` and `Groups`.
+
+Each transformation validates its arguments and adds steps to an immutable logical plan (see
+`plan/nodes.py`). Each action passes that plan to `execution/running.py`.
+"""
 
 from __future__ import annotations
 
@@ -28,23 +32,28 @@ from peerdisco.dataflow.columns.json_types import has_json
 from peerdisco.dataflow.columns.tables import as_table, copied
 from peerdisco.dataflow.remembered import remembered_rows, shown_rows
 from peerdisco.dataflow.snapshot_records import copied as snapshot
+from peerdisco.dataset.api_hints import (
+    DATASET_HINTS,
+    GROUPS_HINTS,
+    refuse_attribute,
+    with_argument_hints,
+)
 from peerdisco.dataset.arguments import (
     Format,
     Names,
     Result,
-    counted,
-    draws_of,
-    join_of,
-    known_format,
-    spread,
-    unique,
-    with_constants,
+    build_join,
+    build_samples,
+    check_column_names,
+    check_format,
+    check_integer,
+    constants_to_sql,
+    flatten_arguments,
 )
-from peerdisco.dataset.execution.running import Run, explained, with_listings, with_sources
-from peerdisco.dataset.habits import DATASET_WAYS, GROUPS_WAYS, refuse_attribute, showing_ways
-from peerdisco.dataset.plan.binding import node_of
-from peerdisco.dataset.plan.nodes import Node, has_unseen, is_from_csv, rewritten, walk
-from peerdisco.dataset.plan.order import break_ties, check_sort_lasts, limited
+from peerdisco.dataset.execution.running import Run, explain_query, map_sources, pin_listings
+from peerdisco.dataset.plan.binding import build_node
+from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv, rewrite_plan, walk
+from peerdisco.dataset.plan.order import break_ties, check_sort_lasts, plan_limit
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
     Draw,
@@ -57,7 +66,7 @@ from peerdisco.dataset.plan.python_steps import (
     Union,
 )
 from peerdisco.dataset.plan.reshaping import Drop, Rename, Unnest
-from peerdisco.dataset.plan.sampling import independent, reading_sample, sampled
+from peerdisco.dataset.plan.sampling import add_sample_to_read, make_independent, plan_sample
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     Aggregate,
@@ -68,31 +77,38 @@ from peerdisco.dataset.plan.sql_steps import (
     SqlStep,
     Step,
     Window,
-    drawn_once,
+    precompute_random_terms,
 )
-from peerdisco.dataset.plan.windows import filtered, projected
+from peerdisco.dataset.plan.windows import plan_filter, plan_projection
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, declared_schema, types_of
 from peerdisco.dataset.sources.filenames import with_filename
-from peerdisco.dataset.sources.files import files_of
+from peerdisco.dataset.sources.files import list_files
 from peerdisco.dataset.sources.json_lines import is_json
-from peerdisco.dataset.sources.reading import remembered_source, source_of
+from peerdisco.dataset.sources.reading import build_source, remembered_source
 from peerdisco.dataset.sources.source import Source
-from peerdisco.dataset.sources.statistics import ROW_BYTES, of_size
+from peerdisco.dataset.sources.statistics import ROW_BYTES, statistics_from_size
 from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.sql.expressions import (
     Expression,
     Sql,
     column,
-    divided,
     expression,
     order_terms,
+    split_aggregates,
 )
-from peerdisco.dataset.summary import Cells, Summary, summary_of
-from peerdisco.dataset.tables.rows import chunk_of, table_of
-from peerdisco.dataset.tables.schemas import HIDDEN, UNKNOWN, lowered, names_of, unified, visible
-from peerdisco.dataset.writes.request import DEFAULT_MODE, checked_request
+from peerdisco.dataset.summary import Cells, Summary, summarize
+from peerdisco.dataset.tables.rows import chunk_to_table, rows_to_chunk
+from peerdisco.dataset.tables.schemas import (
+    HIDDEN,
+    UNKNOWN,
+    lowercase_names,
+    unify_schemas,
+    visible_names,
+    visible_schema,
+)
+from peerdisco.dataset.writes.request import DEFAULT_MODE, build_request
 from peerdisco.dataset.writes.writing import write
 from peerdisco.errors import BadQuery
 from peerdisco.spec.asynchrony import defined
@@ -102,14 +118,14 @@ from peerdisco.spec.option_checks import check_not_async
 
 RESOURCES = ("cpus", "gpus", "memory", "labels")
 STEPS_MAX = 100
-"""The most steps after one another; each nests the SQL and the calls of a task deeper."""
+"""The maximum number of chained steps. Each step deepens a task's SQL and call stack."""
 TAKE_GROWTH = 8
-"""`take` tries this many times more files each time."""
+"""The factor by which `take` increases the number of files when it needs more rows."""
 
 _IN_SQL = 'columns are named in SQL, as in select("a") or filter("a > 1")'
 
-_DRAWN: WeakSet[Node] = WeakSet()
-"""The steps that an action has run."""
+_EXECUTED_NODES: WeakSet[Node] = WeakSet()
+"""The plan nodes that an action has run, used to warn when a random step runs again."""
 
 
 def read(
@@ -126,79 +142,119 @@ def read(
     version: int | None = None,
     peer: Peer = None,
 ) -> Dataset:
-    """A dataset of the rows in some files. It reads only their headers, and a sample of CSV.
+    r"""Create a dataset from files.
+
+    This call reads only file headers and, for CSV, a sample from which the column types are
+    inferred. The rows are read when you call an action such as `collect` or `write`.
 
     Args:
-        source: Any input of a job, or a list: files, patterns, folders of Parquet, tags, URLs.
-        format: By default, what the names of the files say. `text` has the column `value`, and
-            `files` a row for each file, with `name` and `content`. `json` reads JSON lines or
-            one array of objects, and `jsonl` always one row from each line.
-        schema: Types by column, such as `{"zip": str, "price": "decimal(9, 2)"}`. For CSV and
-            Parquet they replace those found; for JSON they are all columns to read. CSV also
-            takes spellings: a pattern like `"%d/%m/%Y"`, or `"1.234,5"` and `"1,234.5"`.
-        encoding: That of texts. Default: UTF-8, or as a byte order mark says.
-        header: For CSV without a header, the names of its columns. True says that its first line
-            has them, or that after `skip`.
-        delimiter: For CSV, what separates the fields, if it shall not be guessed.
-        skip: For CSV, the number of lines above the header, if it shall not be guessed.
-        quoting: For CSV, False if quotes are ordinary characters.
-        filename: True adds the column `filename`, with the path, URL or stored name of each row's
-            file. A string is another name for that column.
-        version: An earlier version of a tag, as `peerdisco ddfs history` lists them.
-        peer: The cluster; see `connect`.
+        source: A path, glob pattern, Parquet folder, tag or URL, or a list of these. Any job input
+            is accepted.
+        format: The file format. By default, it is chosen from the file names. `text` produces one
+            row per line, in the column `value`. `files` produces one row per file, with the columns
+            `name` and `content`. `json` accepts JSON lines or one array of objects, and `jsonl`
+            always reads one row from each line.
+        schema: Column types, such as `{"zip": str, "price": "decimal(9, 2)"}`. For CSV and Parquet,
+            they override the detected types of those columns. For JSON, only the listed columns are
+            read. For CSV, you can also give a date format such as `"%d/%m/%Y"`, or one of the
+            number formats `"1.234,5"` and `"1,234.5"`.
+        encoding: The text encoding. The default is UTF-8, unless a byte order mark indicates
+            another encoding.
+        header: The column names of a CSV file that has no header. Pass True to take the names from
+            the first line after any skipped lines.
+        delimiter: The CSV field separator. By default, it is detected.
+        skip: The number of lines above the CSV header. By default, it is detected.
+        quoting: Pass False to treat quotes in CSV as ordinary characters.
+        filename: Pass True to add the column `filename`, which contains the path, URL or stored
+            name of each row's file. Pass a string to give that column another name.
+        version: The version of a tag to read, as listed by `peerdisco ddfs history`.
+        peer: The cluster to use. See `connect`.
 
-    Raises BadInput, NotFound, and BadQuery if a column has no one type.
+    Returns:
+        A lazy dataset with the rows of all the files.
+
+    Raises:
+        BadInput: If the source is invalid or cannot be read.
+        NotFound: If a tag does not exist.
+        BadQuery: If the files have incompatible types for a column.
+
+    Example:
+        >>> import peerdisco
+        >>> with open("sales.csv", "w") as file:
+        ...     print("shop,amount", "north,3", "south,5", sep="\n", file=file)
+        >>> peerdisco.read("sales.csv").take(2)
+        [{'shop': 'north', 'amount': 3}, {'shop': 'south', 'amount': 5}]
     """
     if header is not None and header is not True and not isinstance(header, list | tuple):
         raise TypeError(f"header is a list of the columns' names, or True; got {header!r:.100}")
     dialect = {"header": header, "delimiter": delimiter, "skip": skip, "quoting": quoting}
-    given = {name: value for name, value in dialect.items() if value is not None}
-    found = None if format or version is not None else remembered_source(source, peer)
-    if found and filename:
-        raise BadQuery(f"{found.name} holds remembered results, not files: leave out filename=")
+    csv_options = {name: value for name, value in dialect.items() if value is not None}
+    resolved = None if format or version is not None else remembered_source(source, peer)
+    if resolved and filename:
+        raise BadQuery(f"{resolved.name} holds remembered results, not files: leave out filename=")
 
-    def find(columns: Columns | None) -> Source:
-        files = source_of(LazyCluster(peer), source, format, columns, encoding, given, version)
+    def resolve(columns: Columns | None) -> Source:
+        files = build_source(
+            LazyCluster(peer), source, format, columns, encoding, csv_options, version
+        )
         return with_filename(files, filename) if filename else files
 
     def with_strings(names: Sequence[str]) -> Source:
-        return find({**dict.fromkeys(names, str), **types_of(schema or {})})
+        return resolve({**dict.fromkeys(names, str), **types_of(schema or {})})
 
     source = list(source) if isinstance(source, Iterator) else source
-    found = found or find(schema)
-    if found.is_from_csv:
-        found = replace(found, with_strings=with_strings)
-    return _reading(found, peer, schema if found.schema is None else None)
+    resolved = resolved or resolve(schema)
+    if resolved.is_from_csv:
+        resolved = replace(resolved, with_strings=with_strings)
+    return _dataset_from_source(resolved, peer, schema if resolved.schema is None else None)
 
 
 def from_items(
     items: Iterable[Any], *, schema: Columns | None = None, tasks: int = 8, peer: Peer = None
 ) -> Dataset:
-    """A dataset of the items of a list, or of the rows of a table; they are sent with each job.
+    """Create a dataset from Python objects or an in-memory table.
+
+    The data is sent with every job that uses the dataset, so prefer `read` for large inputs.
 
     Args:
-        items: Dictionaries, other values, or a table of pyarrow, pandas or polars.
-        schema: The columns and their types, which an empty list cannot show.
-        tasks: Among how many tasks the items are divided, at most.
-        peer: The cluster; see `connect`.
+        items: An iterable of rows, or a PyArrow, pandas or Polars table. The keys of a dictionary
+            become columns. Any other value goes into the column `value`.
+        schema: Column names and types. By default, they are inferred from the items, which is not
+            possible for an empty list.
+        tasks: The maximum number of tasks among which the items are divided.
+        peer: The cluster to use. See `connect`.
+
+    Returns:
+        A lazy dataset with one row per item.
+
+    Raises:
+        TypeError: If `items` is a string, a bytes object or a single dictionary.
+
+    Example:
+        >>> import peerdisco
+        >>> peerdisco.from_items([{"shop": "north", "amount": 3}])
+        <Dataset: shop string, amount int64>
     """
     if isinstance(items, str | bytes | Mapping):
         raise TypeError(f"from_items takes a list of rows, or a table; got {items!r:.100}")
-    whole: Any = copied(as_table(items)) if is_table(items) else list(map(snapshot, items))
-    has_rows, known, size = isinstance(whole, list), None, ROW_BYTES * len(whole)
-    with suppress(BadQuery):  # any objects may go to a function
-        table = table_of(chunk_of(whole)) if has_rows else whole
-        known, size = unified([table.schema] if whole or not has_rows else []), table.nbytes
-    count = max(1, min(counted("tasks", tasks, 1), len(whole)))
-    ends = pairwise(len(whole) * number // count for number in range(count + 1))
-    step = Read(partial(decoding.items, whole), has_rows, None if has_rows else known)
+    data: Any = copied(as_table(items)) if is_table(items) else list(map(snapshot, items))
+    has_rows = isinstance(data, list)
+    inferred = None
+    size = ROW_BYTES * len(data)
+    with suppress(BadQuery):  # Items that Arrow cannot store can still be passed to a function.
+        table = chunk_to_table(rows_to_chunk(data)) if has_rows else data
+        inferred = unify_schemas([table.schema] if data or not has_rows else [])
+        size = table.nbytes
+    count = max(1, min(check_integer("tasks", tasks, 1), len(data)))
+    ends = pairwise(len(data) * number // count for number in range(count + 1))
+    step = Read(partial(decoding.items, data), has_rows, None if has_rows else inferred)
     inputs = [f"raw://{start}-{end}" for start, end in ends]
-    statistics = of_size(size, len(whole))
-    source = Source("items", inputs, step, schema=known, is_files=False, statistics=statistics)
-    return _reading(source, peer, schema)
+    statistics = statistics_from_size(size, len(data))
+    source = Source("items", inputs, step, schema=inferred, is_files=False, statistics=statistics)
+    return _dataset_from_source(source, peer, schema)
 
 
-def _reading(source: Source, peer: Peer, schema: Columns | None = None) -> Dataset:
+def _dataset_from_source(source: Source, peer: Peer, schema: Columns | None = None) -> Dataset:
     node = _node(source.read, source=source)
     if schema is None:
         return Dataset(node, peer, source.schema)
@@ -206,101 +262,259 @@ def _reading(source: Source, peer: Peer, schema: Columns | None = None) -> Datas
 
 
 class Dataset:
-    """Rows that are computed when an action asks for them; see `read` and `docs/datasets.md`.
+    """A lazy, immutable table whose rows are computed on the cluster.
 
-    A dataset never changes: its methods return new ones. They raise BadQuery for a mistake in SQL
-    or a column, at once if the columns are known. A function gets a row as a dictionary, or bare
-    if its only column is `value`; it may be a `per_process`.
+    Create a dataset with `read` or `from_items`. Transformations such as `filter` and `join` return
+    a new dataset and run nothing. Invalid SQL or an unknown column raises BadQuery: immediately if
+    the columns are known, and otherwise when the query runs.
 
-    The actions `write`, `collect`, `take`, `count`, `describe` and `persist` wait for their job.
-    They take `name`, `peer`, `show`, and the options of `Job.run` that say how a job runs, such as
-    `cache`, `resume`, `memory`, `packages`, `partitions`, `max_bad_records` and `runner`.
+    A Python function receives each row as a dictionary. If the only column is `value`, it receives
+    the value itself. The function may be a `per_process` object.
+
+    The actions `write`, `collect`, `take`, `count`, `describe` and `persist` run a job and wait for
+    it. They accept `name`, `peer`, `show`, and the execution options of `Job.run`, such as `cache`,
+    `resume`, `memory`, `packages`, `partitions`, `max_bad_records` and `runner`.
+
+    Example:
+        >>> import peerdisco
+        >>> numbers = peerdisco.from_items([1, 2, 3, 4])
+        >>> numbers.filter("value > 2").select(square="value * value").take(5)
+        [{'square': 9}, {'square': 16}]
     """
 
     def __init__(self, node: Node, peer: Peer, schema: pa.Schema | None = None) -> None:
-        self._node, self._peer = node, peer
-        self._table = node if node.is_typed else _tabulated(node, schema)
+        # `_node` may produce Python objects, which row functions receive unchanged. `_table`
+        # produces the same rows as typed tables, for SQL and for results.
+        self._node = node
+        self._peer = peer
+        self._table = node if node.is_typed else _add_schema_step(node, schema)
 
     def filter(self, condition: str | Sql | Callable[[Any], object], **resources: Any) -> Dataset:
-        """The rows for which SQL, or a function, is true. A window in SQL sees all rows."""
+        """Keep the rows that satisfy a condition.
+
+        Args:
+            condition: A SQL expression, or a function that takes a row and returns a true value to
+                keep it. A SQL window function sees all rows, including those that the rest of the
+                condition drops.
+            resources: Resources and call limits for a function, as in `map`.
+
+        Returns:
+            A dataset with the matching rows.
+
+        Example:
+            >>> import peerdisco
+            >>> peerdisco.from_items([1, 2, 3]).filter("value >= 2").take(5)
+            [2, 3]
+        """
         if callable(condition):
-            return self._calling(RowFunction("filter", condition), self._node, None, resources)
+            return self._add_function(RowFunction("filter", condition), self._node, None, resources)
         if resources:
             raise TypeError(f"only a function takes {min(resources)}=; values go into sql(...)")
-        return Dataset(filtered(_shallow(self._table), condition), self._peer)
+        return Dataset(plan_filter(_check_depth(self._table), condition), self._peer)
 
     def select(self, /, *names: Names, **columns: Result) -> Dataset:
-        """Only the named columns, and new ones of SQL: `select("id", total="price * amount")`."""
-        results = {**dict.fromkeys(unique("select", *names, *columns)), **with_constants(columns)}
-        return Dataset(projected(_shallow(self._table), results, keeps_others=False), self._peer)
+        """Choose columns and compute new ones, dropping all other columns.
+
+        Args:
+            names: The existing columns to keep.
+            columns: New columns, each defined by a SQL expression or a constant. A string is always
+                treated as SQL.
+
+        Returns:
+            A dataset with the named columns, followed by the new columns.
+
+        Example:
+            >>> import peerdisco
+            >>> orders = peerdisco.from_items([{"id": 1, "price": 4, "amount": 3}])
+            >>> orders.select("id", total="price * amount").take(1)
+            [{'id': 1, 'total': 12}]
+        """
+        results = {
+            **dict.fromkeys(check_column_names("select", *names, *columns)),
+            **constants_to_sql(columns),
+        }
+        return Dataset(
+            plan_projection(_check_depth(self._table), results, keeps_others=False), self._peer
+        )
 
     def with_columns(self, /, **columns: Result) -> Dataset:
-        """All columns, and new ones of SQL, which replace those of their names."""
-        unique("with_columns", *columns)
-        node = projected(_shallow(self._table), with_constants(columns), keeps_others=True)
+        """Add or replace columns, keeping all other columns.
+
+        Args:
+            columns: New columns, each defined by a SQL expression or a constant. A new column
+                replaces an existing column of the same name.
+
+        Returns:
+            A dataset with the existing and the new columns.
+
+        Example:
+            >>> import peerdisco
+            >>> peerdisco.from_items([{"price": 4}]).with_columns(cents="price * 100").take(1)
+            [{'price': 4, 'cents': 400}]
+        """
+        check_column_names("with_columns", *columns)
+        node = plan_projection(
+            _check_depth(self._table), constants_to_sql(columns), keeps_others=True
+        )
         return Dataset(node, self._peer)
 
     def rename(self, olds: Mapping[str, str] | None = None, /, **names: str) -> Dataset:
-        """Give columns new names: `rename(new="old")`, or as in pandas `rename({"old": "new"})`."""
-        if isinstance(given := names.get("columns"), Mapping) and not olds:
-            return self.rename(given)
+        """Rename columns, with either `rename(new="old")` or `rename({"old": "new"})`.
+
+        Args:
+            olds: A mapping from old names to new names, as in pandas.
+            names: Keyword arguments of the form `new_name="old_name"`.
+
+        Returns:
+            A dataset with the renamed columns in their original positions.
+
+        Example:
+            >>> import peerdisco
+            >>> peerdisco.from_items([{"id": 1, "qty": 3}]).rename(amount="qty").columns
+            ['id', 'amount']
+        """
+        pandas_columns = names.get("columns")
+        if isinstance(pandas_columns, Mapping) and not olds:
+            return self.rename(pandas_columns)
         if not isinstance(olds or {}, Mapping):
             raise TypeError(f'rename takes names as in rename(new="old"); got {olds!r:.100}')
         pairs = [*((new, old) for old, new in (olds or {}).items()), *names.items()]
-        new, old = (unique("rename", *(pair[side] for pair in pairs)) for side in (0, 1))
-        if self._table.names >= lowered(new) and self._table.names.isdisjoint(lowered(old)):
+        new, old = (
+            check_column_names("rename", *(pair[side] for pair in pairs)) for side in (0, 1)
+        )
+        if self._table.names >= lowercase_names(new) and self._table.names.isdisjoint(
+            lowercase_names(old)
+        ):
             raise BadQuery(f'there is no column {old[0]!r}: the new name is first, as in new="old"')
         return self._then(Rename(dict(zip(new, old, strict=True))))
 
-    @showing_ways
+    @with_argument_hints
     def drop(self, *names: Names) -> Dataset:
-        """All columns but these."""
-        step = Drop(unique("drop", *names))
+        """Remove columns.
+
+        Args:
+            names: The columns to remove. Each column must exist.
+
+        Returns:
+            A dataset with the remaining columns.
+        """
+        step = Drop(check_column_names("drop", *names))
         node = _node(step, self._table)
-        return Dataset(replace(node, step=replace(step, is_checked=_is_known(node))), self._peer)
+        return Dataset(
+            replace(node, step=replace(step, is_checked=_has_known_schema(node))), self._peer
+        )
 
     def unnest(self, name: str) -> Dataset:
-        """A row for each item of a column of lists, or a column for each field of one of structs.
+        """Expand a list column into rows, or a struct column into columns.
 
-        A row whose list is empty or null is left out.
+        Args:
+            name: The column to expand.
+
+        Returns:
+            A dataset with one row per list item, or one column per struct field. A row whose list
+            is empty or null is dropped.
+
+        Example:
+            >>> import peerdisco
+            >>> peerdisco.from_items([{"id": 1, "tag": ["a", "b"]}]).unnest("tag").take(5)
+            [{'id': 1, 'tag': 'a'}, {'id': 1, 'tag': 'b'}]
         """
         return self._then(Unnest(column(name).shown))
 
     def limit(self, count: int, offset: int = 0) -> Dataset:
-        """The first rows after `offset` others: the same in every action, also among ties."""
-        count, offset = counted("count", count, 0), counted("offset", offset, 0)
-        node = limited(_shallow(self._node), self._table, count, offset)
+        """Keep the first `count` rows, after skipping `offset` rows.
+
+        Every action sees the same rows. If the rows have no order, or tie in a sort, their values
+        determine which rows are kept.
+
+        Args:
+            count: The maximum number of rows to keep.
+            offset: The number of rows to skip.
+
+        Returns:
+            A dataset with at most `count` rows.
+
+        Example:
+            >>> import peerdisco
+            >>> list(peerdisco.from_items([10, 20, 30, 40]).limit(2, offset=1).collect())
+            [20, 30]
+        """
+        count = check_integer("count", count, 0)
+        offset = check_integer("offset", offset, 0)
+        node = plan_limit(_check_depth(self._node), self._table, count, offset)
         return Dataset(node, self._peer, self._table.schema)
 
-    @showing_ways
+    @with_argument_hints
     def sample(self, fraction: float, *, seed: int | None = None) -> Dataset:
-        """About this share of the rows: the same in every action, whatever its number of tasks.
+        """Take a random sample of the rows.
 
-        With a `seed`, also in every program that reads the same files by the same names, which
-        `cache` and `resume` need.
+        Every action on the sample sees the same rows, regardless of the number of tasks.
+
+        Args:
+            fraction: The probability that a row is kept, from 0 to 1.
+            seed: Makes the sample reproducible in any program that reads the same files under the
+                same names. `cache` and `resume` need a seed.
+
+        Returns:
+            A dataset with approximately that fraction of the rows.
+
+        Raises:
+            ValueError: If `fraction` is not between 0 and 1.
         """
-        (draw,) = draws_of([fraction], seed)
-        return self._drawn(draw)
+        (draw,) = build_samples([fraction], seed)
+        return self._apply_sample(draw)
 
-    @showing_ways
+    @with_argument_hints
     def split(self, *fractions: float, seed: int | None = None) -> tuple[Dataset, ...]:
-        """Samples with these shares, which add up to 1; each row is in exactly one of them."""
-        if not math.isclose(total := float(sum(fractions := spread(fractions))), 1):
+        """Split the rows randomly into several datasets, such as a training and a test set.
+
+        Args:
+            fractions: The approximate fraction of the rows for each dataset.
+            seed: Makes the split reproducible, as in `sample`.
+
+        Returns:
+            One dataset per fraction. Each row is in exactly one of the datasets.
+
+        Raises:
+            ValueError: If the fractions do not add up to 1.
+
+        Example:
+            >>> import peerdisco
+            >>> train, test = peerdisco.from_items(range(100)).split(0.8, 0.2, seed=1)
+            >>> train.count() + test.count()
+            100
+        """
+        fractions = flatten_arguments(fractions)
+        total = float(sum(fractions))
+        if not math.isclose(total, 1):
             raise ValueError(f"the shares must add up to 1, as in split(0.8, 0.2); got {total:g}")
-        return tuple(map(self._drawn, draws_of(fractions, seed)))
+        return tuple(map(self._apply_sample, build_samples(fractions, seed)))
 
     def map(
         self, function: Callable[[Any], Any], *, schema: Columns | None = None, **resources: Any
     ) -> Dataset:
-        """What a function returns for each row: a dictionary of columns, or any other value.
+        """Apply a Python function to each row.
 
-        `schema` gives the types of all its columns, which are otherwise learnt as it runs.
-        `resources` are `cpus`, `gpus`, `memory` and `labels`, as of a `Stage`. The function may be
-        an `async def`; `concurrency`, `rate`, `remember`, `max_calls` and `accept_remembered` are
-        as for `peerdisco.map`. With `batch_size=N`, the function receives a list of up to N rows,
-        and returns a list of the same length.
+        Args:
+            function: Takes a row, and returns a dictionary of columns or any other value. It may be
+                an `async def` function.
+            schema: The names and types of all output columns. By default, they are inferred from
+                the results while the query runs.
+            resources: `cpus`, `gpus`, `memory` and `labels` work as in `Stage`. `concurrency`,
+                `rate`, `remember`, `max_calls` and `accept_remembered` work as in `peerdisco.map`.
+                With `batch_size=N`, the function receives a list of up to N rows, and must return a
+                list of the same length.
+
+        Returns:
+            A dataset of the function's results.
+
+        Example:
+            >>> import peerdisco
+            >>> words = peerdisco.from_items(["map", "reduce"])
+            >>> list(words.map(lambda word: {"word": word, "size": len(word)}).collect())
+            [{'word': 'map', 'size': 3}, {'word': 'reduce', 'size': 6}]
         """
-        return self._calling(RowFunction("map", function), self._node, schema, resources)
+        return self._add_function(RowFunction("map", function), self._node, schema, resources)
 
     def flat_map(
         self,
@@ -309,8 +523,22 @@ class Dataset:
         schema: Columns | None = None,
         **resources: Any,
     ) -> Dataset:
-        """Like `map`, for a function that returns or yields any number of rows."""
-        return self._calling(RowFunction("flat_map", function), self._node, schema, resources)
+        """Apply a Python function that turns each row into any number of rows.
+
+        Args:
+            function: Takes a row, and returns a list of rows or yields rows.
+            schema: The names and types of all output columns. By default, they are inferred.
+            resources: Resources and call limits as in `map`, except for `batch_size`.
+
+        Returns:
+            A dataset of all the rows that the function produces.
+
+        Example:
+            >>> import peerdisco
+            >>> list(peerdisco.from_items(["to be", "or"]).flat_map(str.split).collect())
+            ['to', 'be', 'or']
+        """
+        return self._add_function(RowFunction("flat_map", function), self._node, schema, resources)
 
     def map_batches(
         self,
@@ -321,33 +549,78 @@ class Dataset:
         schema: Columns | None = None,
         **resources: Any,
     ) -> Dataset:
-        """Like `map`, for a function of so many `rows` at a time; a task's last batch has fewer.
+        """Apply a Python function to batches of up to `rows` rows.
 
-        It gets a table of that `format`: for `numpy` a dictionary of arrays, and for `rows` a
-        list. It returns or yields any of these, with any number of rows.
+        Args:
+            function: Takes a batch, and returns or yields batches. These may have any supported
+                format and any number of rows.
+            rows: The batch size. The last batch of each task may be smaller.
+            format: The type of batch that the function receives. `arrow`, `pandas` and `polars` are
+                tables, `numpy` is a dictionary of arrays, and `rows` is a list of rows.
+            schema: The names and types of all output columns. By default, they are inferred.
+            resources: `cpus`, `gpus`, `memory` and `labels`, as in `Stage`.
+
+        Returns:
+            A dataset with the rows of all returned batches.
+
+        Example:
+            >>> import peerdisco
+            >>> def double(batch):
+            ...     return {"y": batch["x"] * 2}
+            >>> points = peerdisco.from_items([{"x": 1}, {"x": 2}])
+            >>> list(points.map_batches(double, format="numpy").collect())
+            [{'y': 2}, {'y': 4}]
         """
         step = BatchFunction(
-            "map_batches", function, known_format(format), counted("rows", rows, 1)
+            "map_batches", function, check_format(format), check_integer("rows", rows, 1)
         )
-        return self._calling(step, self._table, schema, resources)
+        return self._add_function(step, self._table, schema, resources)
 
     def group_by(self, /, *keys: Names, **named: Result) -> Groups:
-        """The rows in groups with equal values: `group_by("shop", day="t::date")`.
+        """Group the rows that have equal keys.
 
-        Without any key, all are in one group.
+        Without keys, all rows form one group.
+
+        Args:
+            keys: The columns to group by.
+            named: Computed keys, each defined by a SQL expression, as in `day="t::date"`.
+
+        Returns:
+            A `Groups` object. Call its `agg` or `map_groups` method to get a dataset.
+
+        Example:
+            >>> import peerdisco
+            >>> words = peerdisco.from_items(["a", "b", "a"])
+            >>> words.group_by("value").agg(n="count(*)").sort("value").take(5)
+            [{'value': 'a', 'n': 2}, {'value': 'b', 'n': 1}]
         """
-        if (keys := spread(keys)) or named:
-            unique("group_by", *keys, *named)
-        return Groups(self, spread(keys), with_constants(named))
+        keys = flatten_arguments(keys)
+        if keys or named:
+            check_column_names("group_by", *keys, *named)
+        return Groups(self, flatten_arguments(keys), constants_to_sql(named))
 
-    @showing_ways
+    @with_argument_hints
     def distinct(self, *keys: Names, keep: str | Sql | None = None) -> Dataset:
-        """One row for each value of these columns, or of all: the first in the order `keep`.
+        """Remove duplicate rows, keeping one row for each distinct key.
 
-        Among ties, it keeps the first row of the input; if the rows have no order, their values
-        decide. So every action keeps the same rows.
+        If several rows qualify, the first row of the input is kept. If the rows have no order,
+        their values determine the choice. Every action therefore keeps the same rows.
+
+        Args:
+            keys: The columns to compare. By default, all columns are compared.
+            keep: A SQL sort order, such as `"updated desc"`. The first row of each key in this
+                order is kept. This argument requires `keys`.
+
+        Returns:
+            A dataset without duplicates, in no particular order.
+
+        Example:
+            >>> import peerdisco
+            >>> pages = peerdisco.from_items([{"id": 1, "version": 1}, {"id": 1, "version": 2}])
+            >>> pages.distinct("id", keep="version desc").take(5)
+            [{'id': 1, 'version': 2}]
         """
-        keys = spread(keys)
+        keys = flatten_arguments(keys)
         if keep is not None and not keys:
             raise BadQuery("keep= chooses among the rows of one key: name the key's columns")
         if keys and keep is None:
@@ -355,12 +628,12 @@ class Dataset:
         order = [] if keep is None else order_terms(keep)
         if not keys:
             return self._then(Distinct(EVERY, order, is_final=True))
-        names = unique("distinct", *keys)
+        names = check_column_names("distinct", *keys)
         rows, ties = break_ties(self._table, names)
         step = Distinct(names, order, is_final=True, ties=ties)
-        return reduce(Dataset._then, drawn_once(step), Dataset(rows, self._peer))
+        return reduce(Dataset._then, precompute_random_terms(step), Dataset(rows, self._peer))
 
-    @showing_ways
+    @with_argument_hints
     def join(
         self,
         other: Dataset,
@@ -372,36 +645,78 @@ class Dataset:
         where: str | Sql | None = None,
         asof: str | Mapping[str, str] | None = None,
     ) -> Dataset:
-        """Each row together with those of another dataset that have equal keys.
+        """Join this dataset (the left side) with another dataset (the right side).
 
         Args:
-            other: The right side. Without `suffix`, only keys may have the same names on both.
-            on: The names of the keys, or a mapping from the names here to those in `other`.
-            how: `left` also keeps rows of this side without a partner, `right` those of the other,
-                and `full` both. `semi` gives the rows of this side that have one, and `anti` those
-                that have none. `cross` has no keys, and pairs all rows.
-            broadcast: Whether each task gets all of `other` (in a right join, of this side), which
-                saves a shuffle; never above 64 MiB. By default, the smaller side is broadcast if it
-                turns out to have at most 32 MiB. True and False also keep the join where it is.
-            suffix: Added to the names in `other` that this side has too, such as `"_r"`.
-            where: SQL over the joined columns that must also hold for two rows to be partners.
-            asof: A column, or a mapping as for `on`. A row's only partner is the latest at or
-                before it; of several, that with the greatest values. For inner and left joins.
+            other: The right side. Without `suffix`, the two sides may share only key columns.
+            on: The key columns, or a mapping from left column names to right column names.
+            how: The join type. `inner` returns the matching pairs of rows. `left`, `right` and
+                `full` also keep the unmatched rows of the left side, the right side or both. `semi`
+                returns the left rows that have a match, and `anti` those that have none. `cross`
+                takes no keys and returns all pairs.
+            broadcast: Whether to avoid a shuffle by sending the whole right side (in a right join,
+                the left side) to every task. A side larger than 64 MiB is never broadcast. By
+                default, the smaller side is broadcast if its measured size is at most 32 MiB.
+                Passing True or False also stops the planner from reordering this join.
+            suffix: A string, such as `"_r"`, to append to right column names that also exist on the
+                left side.
+            where: An additional SQL condition that two rows must satisfy to match.
+            asof: The time column of an as-of join, or a mapping as for `on`. Each left row matches
+                only the latest right row at or before its time. If several rows tie, the row with
+                the greatest values is used. Only inner and left joins support this.
+
+        Returns:
+            A dataset with the joined rows, in no particular order.
+
+        Raises:
+            BadQuery: If the key types are incompatible, or column names collide.
+
+        Example:
+            >>> import peerdisco
+            >>> sales = peerdisco.from_items([{"shop": 1, "amount": 3}])
+            >>> shops = peerdisco.from_items([{"shop": 1, "city": "Oslo"}])
+            >>> sales.join(shops, on="shop").take(5)
+            [{'shop': 1, 'amount': 3, 'city': 'Oslo'}]
         """
-        step = join_of(on, how, broadcast, suffix, where, asof)
-        return Dataset(_node(step, self._table, self._of(other)), self._peer or other._peer)
+        step = build_join(on, how, broadcast, suffix, where, asof)
+        return Dataset(_node(step, self._table, self._table_of(other)), self._peer or other._peer)
 
     def union(self, *others: Dataset) -> Dataset:
-        """The rows of all, duplicates too. Columns are matched by name; missing ones are null."""
-        tables = [self._table, *map(self._of, others := spread(others))]
-        flat = (one for t in tables for one in (t.inputs if isinstance(t.step, Union) else [t]))
-        peer = next((one._peer for one in (self, *others) if one._peer), None)
-        return Dataset(_node(Union(), *flat), peer)
+        """Combine the rows of several datasets, keeping duplicates.
 
-    @showing_ways
+        Args:
+            others: The datasets to add. Columns are matched by name, and a column that a dataset
+                lacks is filled with nulls.
+
+        Returns:
+            A dataset with all the rows, in no particular order.
+        """
+        others = flatten_arguments(others)
+        branches: list[Node] = []
+        for table in [self._table, *map(self._table_of, others)]:
+            branches += table.inputs if isinstance(table.step, Union) else [table]
+        peer = next((dataset._peer for dataset in (self, *others) if dataset._peer), None)
+        return Dataset(_node(Union(), *branches), peer)
+
+    @with_argument_hints
     def sort(self, *order: Names | Sql) -> Dataset:
-        """The rows in an order of SQL, such as `sort("n desc", "name")`; nulls come last."""
-        if not (terms := [term for given in spread(order) for term in self._terms(given)]):
+        """Sort the rows.
+
+        By default, the order is ascending and nulls come last.
+
+        Args:
+            order: Column names or SQL `ORDER BY` terms, as in `sort("n desc", "name")`.
+
+        Returns:
+            A dataset with the rows in that order.
+
+        Example:
+            >>> import peerdisco
+            >>> peerdisco.from_items([2, 3, 1]).sort("value desc").take(2)
+            [3, 2]
+        """
+        terms = [term for clause in flatten_arguments(order) for term in self._parse_order(clause)]
+        if not terms:
             raise TypeError("sort needs an order, such as 'n desc'")
         return self._then(Sort(terms))
 
@@ -417,103 +732,174 @@ class Dataset:
         evolve_schema: bool = False,
         **options: Any,
     ) -> Job:
-        """Write the rows, and return the job that has done it.
+        """Run the query and write its rows to a tag, a folder or a local file.
 
         Args:
-            target: A `tag://` or the URL of a folder, for parts; a path is one local file.
-            format: By default that of the target's extension; without any, Parquet.
-            partition_by: Columns whose values become folders of Parquet, as in `day=2026-01-01/`.
-            mode: What the rows replace: everything (`replace`), the partitions that receive rows
-                (`replace_partitions`), nothing (`append`), or the rows with their keys (`upsert`).
+            target: A `tag://` name or a folder URL, which receives several part files, or the path
+                of a single local file.
+            format: The file format. By default, it is chosen from the target's extension. A target
+                without an extension is written as Parquet.
+            partition_by: Columns whose values become Hive-style folders of Parquet files, such as
+                `day=2026-01-01/`.
+            mode: What happens to existing rows. `replace` replaces all of them.
+                `replace_partitions` replaces only the partitions that receive new rows. `append`
+                keeps all of them. `upsert` replaces the rows that have the same key as a new row.
             key: For an upsert, the columns that identify a row in the whole table.
             replace_where: A SQL condition. The write replaces only the rows that match it, and all
                 new rows must match it. With no new rows, it deletes the matching rows.
             evolve_schema: Whether the write may add columns and struct fields, and widen types.
-            options: Those of all actions.
+            options: The job options that all actions accept. See `Dataset`.
 
-        Raises WriteConflict, and changes nothing, if a concurrent write would otherwise be lost.
+        Returns:
+            The finished job.
+
+        Raises:
+            WriteConflict: If committing would discard a concurrent write. The target is left
+                unchanged.
+
+        Example:
+            >>> import peerdisco
+            >>> job = peerdisco.from_items([{"id": 1}, {"id": 2}]).write("ids.parquet")
+            >>> peerdisco.read("ids.parquet").count()
+            2
         """
-        _note_draws(self._table)
-        request = checked_request(
+        _warn_if_random_step_repeats(self._table)
+        request = build_request(
             str(target), format, partition_by, mode, key, replace_where, evolve_schema
         )
         return write(self._table, self._peer, request, options)
 
     def collect(self, **options: Any) -> Rows:
-        """Compute all rows, to iterate over them or to get pandas, polars or Arrow."""
-        _note_draws(self._table)
-        return _collected(Run(self._peer, options), self._table)
+        """Run the query and return all its rows.
+
+        Args:
+            options: The job options that all actions accept. See `Dataset`.
+
+        Returns:
+            A `Rows` object, which you can iterate over or convert to pandas, Polars or Arrow. The
+            rows stay in the cluster until you read them.
+
+        Example:
+            >>> import peerdisco
+            >>> rows = peerdisco.from_items([{"id": 1}, {"id": 2}]).collect()
+            >>> rows.to_arrow().to_pydict()
+            {'id': [1, 2]}
+        """
+        _warn_if_random_step_repeats(self._table)
+        return _collect(Run(self._peer, options), self._table)
 
     def take(self, count: int, **options: Any) -> list[Any]:
-        """The first rows. It reads as few files as it can, and after `sort` sorts only the best."""
-        if not (count := counted("count", count, 0)):
+        """Return the first `count` rows as a list, reading as few files as possible.
+
+        After `sort`, this runs a top-k query instead of a full sort.
+
+        Args:
+            count: The maximum number of rows to return.
+            options: The job options that all actions accept. See `Dataset`.
+
+        Returns:
+            A list of dictionaries, or of plain values if the only column is `value`.
+        """
+        count = check_integer("count", count, 0)
+        if not count:
             return []
         check_sort_lasts(self._node, "take", Window)
-        _note_draws(self._table)
+        _warn_if_random_step_repeats(self._table)
         root = _node(Limit(count), self._node)
         if not root.is_typed:
-            root = _tabulated(root, self._table.schema)
+            root = _add_schema_step(root, self._table.schema)
         run = Run(self._peer, options)
-        for some in _on_first_files(root, run.cluster):
+        for partial_query in _queries_on_first_files(root, run.cluster):
             try:
-                rows = list(islice(_collected(run, some), count))
+                rows = list(islice(_collect(run, partial_query), count))
             except BadQuery:
-                if not any(_follows_learning(node) for node in walk(some)):
+                # A missing column may exist only in the files that have not been read yet.
+                if not any(_depends_on_inference(node) for node in walk(partial_query)):
                     raise
-            else:  # else a column may be only in later files
+            else:
                 if len(rows) == count:
                     return rows
-        return list(islice(_collected(run, root), count))
+        return list(islice(_collect(run, root), count))
 
     def count(self, **options: Any) -> int:
-        """The number of rows."""
+        """Run the query and count its rows.
+
+        Args:
+            options: The job options that all actions accept. See `Dataset`.
+
+        Returns:
+            The number of rows.
+        """
         (count,) = self.group_by().agg(value="count(*)").collect(**options)
         return int(count)
 
     def persist(self, **options: Any) -> Dataset:
-        """Compute the rows now, and return a dataset that reads them, until their job is purged."""
-        _note_draws(self._table)
+        """Run the query now and store its rows, so that later actions do not recompute them.
+
+        Args:
+            options: The job options that all actions accept. See `Dataset`.
+
+        Returns:
+            A dataset that reads the stored rows. It remains valid until their job is purged.
+        """
+        _warn_if_random_step_repeats(self._table)
         run = Run(self._peer, options)
-        query, listings = with_listings(self._table, run.cluster, None)
+        query, listings = pin_listings(self._table, run.cluster, None)
         source = replace(
             run.result(query).source(), listings=listings, is_from_csv=is_from_csv(query)
         )
-        return _reading(source, options.get("peer") or self._peer)
+        return _dataset_from_source(source, options.get("peer") or self._peer)
 
     def describe(self, **options: Any) -> Summary:
-        """For each column its `type`, its `count` of values, `nulls`, `distinct`, `min` and `max`.
+        """Compute exact summary statistics for every column, in one pass over the data.
 
-        All are exact, from one pass. The extremes are texts, and None for lists and structs.
+        Args:
+            options: The job options that all actions accept. See `Dataset`.
+
+        Returns:
+            A list that prints as a table. It has one dictionary per column, with the keys `column`,
+            `type`, `count` (of non-null values), `nulls`, `distinct`, `min` and `max`. The minimum
+            and maximum are strings, or None for lists and structs.
         """
-        return summary_of(self._then(Cells()), options)
+        return summarize(self._then(Cells()), options)
 
     @cached_property
     def schema(self) -> pa.Schema:
-        """The columns with their types. If these must be learnt from the rows, that runs a job."""
-        if (known := self._table.schema) is None:
-            for paid in (node.limits for node in walk(self._node)):
-                if paid and not paid.remember:
+        """The column names and types, as an Arrow schema.
+
+        If the types must be inferred from the rows, reading this property runs a job.
+        """
+        known = self._table.schema
+        if known is None:
+            for limits in (node.limits for node in walk(self._node)):
+                if limits and not limits.remember:
                     raise BadQuery(
-                        f"learning the columns would call {paid.function} for every row, and drop "
-                        "the results. Keep them with remember= or persist(), or name the columns "
-                        "with schema= in the last step that has a function"
+                        f"learning the columns would call {limits.function} for every row, and "
+                        "drop the results. Keep them with remember= or persist(), or name the "
+                        "columns with schema= in the last step that has a function"
                     )
             return self.filter("false").collect().schema
-        return visible(known) if names_of(known) else pa.schema([])
+        return visible_schema(known) if visible_names(known) else pa.schema([])
 
     @property
     def columns(self) -> list[str]:
-        """The names of `schema`."""
+        """The column names. Like `schema`, this runs a job if the columns must be inferred."""
         return list(self.schema.names)
 
     def explain(self) -> str:
-        """Describe the stages of `collect`, with their steps and columns. It runs nothing."""
-        return _Text(explained(self._table, LazyCluster(self._peer)))
+        """Describe the query plan without running the query.
+
+        Returns:
+            A string that lists the stages that `collect` would run, with their steps and the
+            columns that they read.
+        """
+        return _Text(explain_query(self._table, LazyCluster(self._peer)))
 
     def __repr__(self) -> str:
-        if (schema := self._table.schema) is None:
+        schema = self._table.schema
+        if schema is None:
             return "<Dataset: its columns are known when it has run>"
-        columns = (f"{name} {schema.field(name).type}" for name in names_of(schema))
+        columns = (f"{name} {schema.field(name).type}" for name in visible_names(schema))
         return f"<Dataset: {', '.join(columns) or 'no columns'}>"
 
     def __bool__(self) -> NoReturn:
@@ -521,47 +907,48 @@ class Dataset:
 
     __len__ = __iter__ = __bool__
 
-    if not TYPE_CHECKING:  # which would take every name for an attribute
+    if not TYPE_CHECKING:  # With `__getattr__`, a type checker would accept any attribute.
 
         def __getattr__(self, name: str) -> NoReturn:
             is_column = name.lower() in vars(self).get("_table", Node(Step())).names
-            refuse_attribute(self, name, DATASET_WAYS, f": {_IN_SQL}" * is_column)
+            refuse_attribute(self, name, DATASET_HINTS, f": {_IN_SQL}" if is_column else "")
 
         def __getitem__(self, _key: object) -> NoReturn:
             raise TypeError(f"a dataset takes no []: {_IN_SQL}, and limit(10) gives rows")
 
-    def _terms(self, given: str | Sql) -> list[Expression]:
+    def _parse_order(self, clause: str | Sql) -> list[Expression]:
         try:
-            return order_terms(given)
+            return order_terms(clause)
         except BadQuery:
-            if not (isinstance(given, str) and given.lower() in self._table.names):
+            if not (isinstance(clause, str) and clause.lower() in self._table.names):
                 raise
-        return order_terms(quoted(given))
+        return order_terms(quoted(clause))
 
-    def _drawn(self, draw: Draw) -> Dataset:
-        draw, source = independent(draw, self._table), self._node.source
-        if source is not None and not source.is_files:  # items may be any objects
-            return Dataset(reading_sample(self._node, draw), self._peer, source.schema)
-        made = Dataset(sampled(_shallow(self._table), draw), self._peer)
-        if is_json(source):  # functions get its lines as they are
-            made._node = reading_sample(self._node, draw)
-        return made
+    def _apply_sample(self, draw: Draw) -> Dataset:
+        draw = make_independent(draw, self._table)
+        source = self._node.source
+        if source is not None and not source.is_files:  # The items may be arbitrary objects.
+            return Dataset(add_sample_to_read(self._node, draw), self._peer, source.schema)
+        sample = Dataset(plan_sample(_check_depth(self._table), draw), self._peer)
+        if is_json(source):  # Row functions must still receive the parsed lines unchanged.
+            sample._node = add_sample_to_read(self._node, draw)
+        return sample
 
     def _then(self, step: Step) -> Dataset:
         return Dataset(_node(step, self._table), self._peer)
 
-    def _calling(
-        self, step: Function, given: Node, schema: Columns | None, resources: Mapping[str, Any]
+    def _add_function(
+        self, step: Function, child: Node, schema: Columns | None, resources: Mapping[str, Any]
     ) -> Dataset:
         if not callable(step.function) or not accepts(step.function, ["row"]):
             raise TypeError(
                 f"{step.method} takes a function of one argument; got {step.function!r:.100}"
             )
         is_by_row = isinstance(step, RowFunction)
-        known = {*RESOURCES, *(CALL_OPTIONS if is_by_row else ())}
+        allowed = {*RESOURCES, *(CALL_OPTIONS if is_by_row else ())}
         if step.method == "map":
-            known.add("batch_size")
-        for name in sorted(resources.keys() - known):
+            allowed.add("batch_size")
+        for name in sorted(resources.keys() - allowed):
             hint = ""
             if name in (*CALL_OPTIONS, "batch_size"):
                 hint = ": for batches with limits, use map(function, batch_size=N, ...)"
@@ -578,52 +965,73 @@ class Dataset:
             checked_resources(resources)
         except BadOption as error:
             raise BadJob(str(error)) from None
-        node = _node(step, given, resources=resources, limits=limits)
+        node = _node(step, child, resources=resources, limits=limits)
         if schema is not None:
             node = _node(Tabulate(declared_schema(schema), is_strict=True), node)
         is_filter = step.method == "filter"
         return Dataset(node, self._peer, self._table.schema if is_filter else None)
 
     @staticmethod
-    def _of(other: Dataset) -> Node:
+    def _table_of(other: Dataset) -> Node:
         if not isinstance(other, Dataset):
             raise TypeError(f"expected a dataset, as of read or from_items; got {other!r:.100}")
         return other._table
 
 
 class Groups:
-    """What `Dataset.group_by` returns. Nulls are one group, and NaN is another."""
+    """The grouped rows of a dataset, as returned by `Dataset.group_by`.
+
+    Rows with a null key form one group, and rows with a NaN key form another.
+    """
 
     def __init__(
         self, rows: Dataset, keys: tuple[str, ...], named: Mapping[str, str | Sql] | None = None
     ) -> None:
-        self._rows, self._keys = rows, keys
-        self._named = {name: expression(one) for name, one in (named or {}).items()}
+        self._rows = rows
+        self._keys = keys
+        self._named = {name: expression(sql) for name, sql in (named or {}).items()}
         self._keyed = rows._then(Project(self._named, keeps_others=True)) if named else rows
 
     def agg(self, /, **columns: Result) -> Dataset:
-        """A row for each group: its keys, and aggregates of SQL, as in `agg(n="count(*)")`."""
+        """Compute SQL aggregates for each group.
+
+        Args:
+            columns: The output columns, each defined by a SQL aggregate, as in `n="count(*)"`.
+
+        Returns:
+            A dataset with one row per group, containing the keys and the aggregates.
+
+        Example:
+            >>> import peerdisco
+            >>> peerdisco.from_items([1, 2, 3]).group_by().agg(total="sum(value)").take(1)
+            [{'total': 6}]
+        """
         keys = (*self._keys, *self._named)
-        unique("agg", *keys, *unique("agg", *columns))
-        given = with_constants(columns).items()
-        results = {name: expression(one, aggregates=True) for name, one in given}
+        check_column_names("agg", *keys, *check_column_names("agg", *columns))
+        definitions = constants_to_sql(columns).items()
+        results = {name: expression(sql, aggregates=True) for name, sql in definitions}
         rows = self._rows._table
-        if not self._named or (_is_known(rows) and rows.names.isdisjoint(lowered(self._named))):
+        if not self._named or (
+            _has_known_schema(rows) and rows.names.isdisjoint(lowercase_names(self._named))
+        ):
             aggregated = self._keyed._then(Aggregate(keys, results, None))
         else:
-            aggregated = self._beside_columns(results)
-        if divided(tuple(results.values())) is None:
+            aggregated = self._aggregate_by_hidden_keys(results)
+        if split_aggregates(tuple(results.values())) is None:
             _check_unsorted(self._rows._node, "agg", "give it its own, as in first(x order by t)")
         return aggregated
 
-    def _beside_columns(self, results: Mapping[str, Expression]) -> Dataset:
-        """As in SQL, a key does not replace the column of its name that aggregates see."""
-        hidden = {HIDDEN + name: one for name, one in self._named.items()}
+    def _aggregate_by_hidden_keys(self, results: Mapping[str, Expression]) -> Dataset:
+        """Aggregate by computed keys whose names may also be the names of input columns.
+
+        As in SQL, the aggregates must see the input column, so the keys get temporary names.
+        """
+        hidden = {HIDDEN + name: key for name, key in self._named.items()}
         shown = {name: replace(column(HIDDEN + name), shown=name) for name in self._named}
         steps = (
             Project(hidden, keeps_others=True),
             Aggregate((*self._keys, *hidden), {**shown, **results}, None),
-            Project({}, True, tuple(hidden)),
+            Project({}, keeps_others=True, drops=tuple(hidden)),
         )
         return reduce(Dataset._then, steps, self._rows)
 
@@ -635,39 +1043,51 @@ class Groups:
         schema: Columns | None = None,
         **resources: Any,
     ) -> Dataset:
-        """Like `Dataset.map_batches`, with all rows of one group in each batch, in any order."""
+        """Call a Python function once for each group.
+
+        Args:
+            function: Takes one batch with all the rows of a group, in no particular order. It
+                returns or yields batches, as in `Dataset.map_batches`. Each group must fit into the
+                memory of a task.
+            format: The type of batch that the function receives, as in `Dataset.map_batches`.
+            schema: The names and types of all output columns. By default, they are inferred.
+            resources: `cpus`, `gpus`, `memory` and `labels`, as in `Stage`.
+
+        Returns:
+            A dataset with the rows of all returned batches.
+        """
         _check_unsorted(self._rows._node, "map_groups", "sort within the function")
-        step = BatchFunction("map_groups", function, known_format(format))
+        step = BatchFunction("map_groups", function, check_format(format))
         grouped = _node(Group((*self._keys, *self._named)), self._keyed._table)
-        return self._rows._calling(step, grouped, schema, resources)
+        return self._rows._add_function(step, grouped, schema, resources)
 
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> NoReturn:
-            refuse_attribute(self, name, GROUPS_WAYS, "")
+            refuse_attribute(self, name, GROUPS_HINTS, "")
 
         def __getitem__(self, _key: object) -> NoReturn:
             raise TypeError('groups take no []: name the column in SQL, as in agg(n="sum(x)")')
 
 
 class _Text(str):
-    """Lines that a prompt or a notebook shows as lines."""
+    """A string that a REPL or notebook displays without quotes or escaped newlines."""
 
     __repr__ = str.__str__
 
 
-def _collected(run: Run, root: Node) -> Rows:
+def _collect(run: Run, root: Node) -> Rows:
     result = run.result(root)
     return Rows(result.urls, result.schema, result.job)
 
 
 def _node(step: Step, *inputs: Node, **fields: Any) -> Node:
-    is_free = isinstance(step, Tabulate | Limit | Settle)
-    return node_of(step, *(inputs if is_free else map(_shallow, inputs)), **fields)
+    is_internal = isinstance(step, Tabulate | Limit | Settle)
+    return build_node(step, *(inputs if is_internal else map(_check_depth, inputs)), **fields)
 
 
-def _shallow(node: Node) -> Node:
-    """A node that may have one more step."""
+def _check_depth(node: Node) -> Node:
+    """Return `node`, or raise BadQuery if the plan is too deep to take another step."""
     if node.depth >= STEPS_MAX:
         raise BadQuery(
             f"a dataset can have {STEPS_MAX} steps after one another: make several columns in one "
@@ -676,16 +1096,16 @@ def _shallow(node: Node) -> Node:
     return node
 
 
-def _is_known(node: Node) -> bool:
+def _has_known_schema(node: Node) -> bool:
     return node.schema is not None and UNKNOWN not in node.names
 
 
-def _tabulated(rows: Node, schema: pa.Schema | None) -> Node:
-    """Give rows a schema: this one, or one that is learnt."""
+def _add_schema_step(rows: Node, schema: pa.Schema | None) -> Node:
+    """Add the steps that convert rows to typed tables, inferring the schema if it is None."""
     nodes = list(walk(rows))
     has_function = any(isinstance(node.step, RowFunction) for node in nodes)
     if schema is None and any(map(_reads_remembered, nodes)) and not has_function:
-        rows = rewritten(rows, _with_shown_rows)  # a function gets the objects themselves
+        rows = rewrite_plan(rows, _with_shown_rows)  # Only functions get the original objects.
     if schema is None and rows.gives_rows and any(map(_has_json, walk(rows))):
         return _node(Settle(), _node(Tabulate(is_irregular=True), rows))
     return _node(Tabulate(schema), rows)
@@ -707,44 +1127,53 @@ def _with_shown_rows(node: Node, inputs: tuple[Node, ...]) -> Node:
     return node.over(*inputs)
 
 
-def _follows_learning(node: Node) -> bool:
-    """Whether a step may fail only because a column is in no file that was read."""
+def _depends_on_inference(node: Node) -> bool:
+    """Return True if the step could fail just because too few files were read to infer types."""
     is_sql = isinstance(node.step, SqlStep)
-    return is_sql and (has_unseen(node) or any(one.is_learning for one in walk(node)))
+    return is_sql and (
+        has_unsampled_column(node) or any(upstream.is_inferring for upstream in walk(node))
+    )
 
 
-def _note_draws(root: Node) -> None:
-    """Warn of a random step that an earlier action has run, too."""
+def _warn_if_random_step_repeats(root: Node) -> None:
+    """Warn if the query has a random expression that an earlier action already evaluated."""
     for node in walk(root):
-        for one in node.step.expressions if isinstance(node.step, SqlStep) else ():
-            if one.is_random and node in _DRAWN:
+        for term in node.step.expressions if isinstance(node.step, SqlStep) else ():
+            if term.is_random and node in _EXECUTED_NODES:
                 warn(
-                    f"{one.shown} is random, and each action that computes it draws anew. To get "
+                    f"{term.shown} is random, and each action that computes it draws anew. To get "
                     "the same rows again, call persist() after that step, and use its result"
                 )
                 break
-        _DRAWN.add(node)
+        _EXECUTED_NODES.add(node)
 
 
 def _check_unsorted(node: Node, method: str, remedy: str) -> None:
-    """Refuse what pandas would do in the order of a sort, and may seem right on little data."""
+    """Raise BadQuery if `method` follows a sort whose order it would ignore.
+
+    Such a query works in pandas, and could appear to work here on small inputs.
+    """
     while len(node.inputs) == 1 and node.step.shuffle_keys(0) is None:
         node = node.inputs[0]
     if isinstance(node.step, Sort):
         raise BadQuery(f"{method} would not see the order of a sort: leave that out, and {remedy}")
 
 
-def _on_first_files(root: Node, cluster: LazyCluster) -> Iterable[Node]:
-    """Yield a query without a shuffle on ever more of its files, but not on all."""
+def _queries_on_first_files(root: Node, cluster: LazyCluster) -> Iterable[Node]:
+    """Yield copies of the query that read only its first 1, 8, 64, ... files.
+
+    The complete query is never yielded. Nothing is yielded if the query has a shuffle.
+    """
     read, *later = walk(root)
-    if any(len(one.inputs) != 1 or one.step.shuffle_keys(0) is not None for one in later):
+    if any(len(node.inputs) != 1 or node.step.shuffle_keys(0) is not None for node in later):
         return
     assert read.source is not None
-    source, count = read.source.listed(cluster), 1
+    source = read.source.with_fixed_files(cluster)
+    count = 1
     while True:
         inputs = source.inputs[: count + 1]
         if source.is_files:
-            inputs = [file.given for file in files_of(cluster, source.inputs, count + 1)]
+            inputs = [file.job_input for file in list_files(cluster, source.inputs, count + 1)]
         if len(inputs) <= count:
             return
         yield _with_inputs(root, inputs[:count])
@@ -752,4 +1181,4 @@ def _on_first_files(root: Node, cluster: LazyCluster) -> Iterable[Node]:
 
 
 def _with_inputs(root: Node, inputs: Sequence[Input]) -> Node:
-    return with_sources(root, lambda source: replace(source, inputs=inputs))
+    return map_sources(root, lambda source: replace(source, inputs=inputs))

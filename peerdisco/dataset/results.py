@@ -1,4 +1,4 @@
-"""`Rows`: the result of a dataset, which stays in the cluster until it is read."""
+"""The result of a dataset query, which stays in the cluster until it is read."""
 
 from __future__ import annotations
 
@@ -17,54 +17,76 @@ from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.dataflow.columns.arrays import values_of
 from peerdisco.dataflow.records import result_tables
 from peerdisco.dataflow.writing.cells import with_columns
-from peerdisco.dataset.arguments import Format, counted, known_format
+from peerdisco.dataset.arguments import Format, check_format, check_integer
 from peerdisco.dataset.tables.batches import FORMATS
-from peerdisco.dataset.tables.rows import in_batches, rows_of
-from peerdisco.dataset.tables.schemas import VALUE, conformed, empty, visible
+from peerdisco.dataset.tables.rows import iter_rows, rebatch
+from peerdisco.dataset.tables.schemas import VALUE, conformed, empty_table, visible_schema
 
 EXIT_WAIT_S = 0.05
-"""How long the threads of Arrow get when the program ends.
+"""The number of seconds to wait for Arrow's threads when the program exits.
 
-After `read_table` of a result, one may still drop our types for JSON, and needs the GIL for that.
-If the interpreter is shutting down by then, the process aborts.
+After `read_table`, an Arrow thread may still be releasing our JSON extension types, which requires
+the GIL. If the interpreter is already shutting down, the process aborts.
 """
 atexit.register(time.sleep, EXIT_WAIT_S)  # noqa: TID251 - no event loop runs by then
 
 
 class Rows(Records):
-    """What `Dataset.collect` returns: `Records` that are rows, as a dataset's functions get them.
+    """The result of `Dataset.collect`.
+
+    Iterating yields each row as a dictionary, or as a plain value if the only column is `value`.
+    The methods of `Records`, such as `to_pandas`, are also available.
 
     Attributes:
-        schema: The columns, as a schema of Arrow.
-        jobs: The one job of the query, for its counters, bad records and page. It holds the rows,
-            until it is purged.
+        schema: The column names and types, as an Arrow schema.
+        jobs: A tuple containing the job that ran the query. Use it to inspect counters and bad
+            records. The rows remain available until that job is purged.
     """
 
     _is_exact = True
 
     def __init__(self, urls: ResultUrls, schema: pa.Schema, job: Job) -> None:
-        super().__init__(job.cluster, lambda _: map(rows_of, self._tables()))
+        super().__init__(job.cluster, lambda _: map(iter_rows, self._tables()))
         self._urls = urls
-        self.schema = visible(schema)
+        self.schema = visible_schema(schema)
         self.jobs = (job,)
         is_bare = self.schema.names == [VALUE]
         self._first_rows = FirstRows(lambda _: [({VALUE: row} if is_bare else row for row in self)])
 
     def rows(self, columns: Sequence[str] = COLUMNS) -> Iterator[tuple[Any, ...]]:
-        """The rows as tuples of all columns, or of these."""
+        """Iterate over the rows as tuples.
+
+        Args:
+            columns: The columns to include. By default, all columns are included.
+
+        Returns:
+            An iterator with one tuple per row.
+        """
         for table in self._tables():
             yield from zip(*map(values_of, with_columns(table, columns).columns), strict=True)
 
     def batches(self, rows: int = 8192, format: Format = "arrow") -> Iterator[Any]:
-        """The rows in their order, so many at a time; the last batch may have fewer.
+        """Iterate over the rows in batches, preserving their order.
 
-        Each is what `Dataset.map_batches` passes for that `format`. They are fetched as they are
-        needed, so all rows need not fit into memory.
+        Batches are downloaded on demand, so the whole result does not need to fit into memory.
+
+        Args:
+            rows: The batch size. The last batch may be smaller.
+            format: The type of each batch, as in `Dataset.map_batches`.
+
+        Returns:
+            An iterator of batches.
+
+        Example:
+            >>> import peerdisco
+            >>> list(peerdisco.from_items([1, 2, 3]).collect().batches(2, "rows"))
+            [[1, 2], [3]]
         """
-        count, convert = counted("rows", rows, 1), FORMATS[known_format(format)]
-        return map(convert, in_batches(filter(len, self._tables()), count))
+        count = check_integer("rows", rows, 1)
+        convert = FORMATS[check_format(format)]
+        return map(convert, rebatch(filter(len, self._tables()), count))
 
     def _tables(self) -> Iterator[pa.Table]:
         stored = result_iterator(self._urls, reader=result_tables)
-        tables = (conformed(one.table, self.schema) for one in stored if one)
-        return chain(tables, [empty(self.schema)])
+        tables = (conformed(part.table, self.schema) for part in stored if part)
+        return chain(tables, [empty_table(self.schema)])

@@ -1,4 +1,4 @@
-"""`describe`: a query that counts the distinct values of all columns at once."""
+"""The query behind `Dataset.describe`, which summarizes all columns in one pass."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from peerdisco.client.jobs.first_rows import whole_table
 from peerdisco.dataset.plan.sql_steps import EVERY, FIRST, SqlStep
 from peerdisco.dataset.sql.engine import Engine, literal, quoted
 from peerdisco.dataset.sql.expressions import Expression
-from peerdisco.dataset.sql.types import fed_type
-from peerdisco.dataset.tables.schemas import HIDDEN, Wanted, names_of
+from peerdisco.dataset.sql.types import to_duckdb_type
+from peerdisco.dataset.tables.schemas import HIDDEN, RequiredColumns, visible_names
 
 
 class Summary(list[dict[str, Any]]):
-    """What `Dataset.describe` returns: a dictionary for each column, shown as a table."""
+    """The result of `Dataset.describe`: one dictionary per column, printed as a table."""
 
     def __repr__(self) -> str:
         return "\n".join(whole_table(self))
@@ -26,9 +26,11 @@ class Summary(list[dict[str, Any]]):
 
 @dataclass(frozen=True)
 class Cells(SqlStep):
-    """A row for each value of each column, with a `key` that sorts as it does, and its `text`.
+    """A plan step that unpivots a table into one row per cell.
 
-    Each task adds a row of nulls with the `weight` 0, so that a column without rows is there too.
+    Each output row has the column's position, name and type, a sort `key` for the value, and the
+    value as `text`. Each task also adds a row of nulls with `weight` 0, so that the columns of an
+    empty table still appear in the summary.
     """
 
     def __str__(self) -> str:
@@ -37,7 +39,7 @@ class Cells(SqlStep):
     def reads(self, _side: int) -> Iterable[str]:
         return EVERY
 
-    def needs(self, _side: int, _wanted: Wanted) -> Wanted:
+    def needs(self, _side: int, _wanted: RequiredColumns) -> RequiredColumns:
         return None
 
     def origin(self, _name: str) -> Expression:
@@ -47,19 +49,22 @@ class Cells(SqlStep):
         return False
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
-        fields = list(map(schemas[0].field, names_of(schemas[0])))
-        values = [f"cell.{quoted(one.name)}" for one in fields]
-        has_text = [not (one.type.num_fields or fed_type(one.type) != one.type) for one in fields]
-        # Without the empty text, a short key would be a number.
+        fields = list(map(schemas[0].field, visible_names(schemas[0])))
+        values = [f"cell.{quoted(field.name)}" for field in fields]
+        has_text = [
+            not (field.type.num_fields or to_duckdb_type(field.type) != field.type)
+            for field in fields
+        ]
+        # The empty string prevents DuckDB from encoding a short sort key as an integer.
         key = "if({0} IS NULL, NULL, create_sort_key(sortable({0}), {1}, '', {1}))"
         lists = {
             "place": map(str, range(len(fields))),
-            "name": (literal(one.name) for one in fields),
-            "type": (literal(str(one.type)) for one in fields),
+            "name": (literal(field.name) for field in fields),
+            "type": (literal(str(field.type)) for field in fields),
             "key": (key.format(value, "'ASC NULLS LAST'") for value in values),
             "text": (
-                f"{v}::VARCHAR" if ok else "NULL::VARCHAR"
-                for v, ok in zip(values, has_text, strict=True)
+                f"{value}::VARCHAR" if is_printable else "NULL::VARCHAR"
+                for value, is_printable in zip(values, has_text, strict=True)
             ),
         }
         terms = (f"unnest([{', '.join(items)}]) AS {name}" for name, items in lists.items())
@@ -68,17 +73,17 @@ class Cells(SqlStep):
         return f"SELECT {', '.join(terms)}, {weight} AS weight FROM ({rows}) AS cell"
 
 
-def summary_of(cells: Any, options: Mapping[str, Any]) -> Summary:
-    """Run the query over a dataset of `Cells`."""
+def summarize(cells: Any, options: Mapping[str, Any]) -> Summary:
+    """Compute per-column statistics from a dataset that `Cells` has unpivoted."""
     column = "place", "name", "type"
     values = cells.group_by(*column, "key").agg(rows="sum(weight)", text="min(text)")
     extreme = "({}({{'key': key, 'text': text}}) filter (key is not null)).text"
-    found = values.group_by(column).agg(
+    statistics = values.group_by(column).agg(
         count="coalesce(sum(rows) filter (key is not null), 0)",
         nulls="sum(rows) filter (key is null)",
         distinct="count(key)",
         min=extreme.format("min"),
         max=extreme.format("max"),
     )
-    rows = sorted(found.rename(column="name").collect(**options), key=itemgetter("place"))
+    rows = sorted(statistics.rename(column="name").collect(**options), key=itemgetter("place"))
     return Summary({key: row[key] for key in row if key != "place"} for row in rows)

@@ -1,10 +1,15 @@
-"""Blocks of items, and the pack of a job over them.
+"""Grouping of pickled items into blocks, and construction of the job pack.
 
-A block has groups of items, and the table of the parcels that these refer to. An item is a tuple of
-arguments if these are numbers and short texts: a group pickles thousands of them at once. Any other
-is pickled as soon as it is read, so that it fails alone and nothing can change it later: a
-bytearray has small arguments of plain data, and bytes have (function, arguments, keywords). A task
-unpickles only the groups of its batch. A block of a resumed map may have a `Plan` instead.
+A block contains groups of items, and a table of the parcels (shared objects) that they refer to. A
+task unpickles only the groups that it needs. Each item has one of three forms:
+
+- A tuple of arguments, if these are all numbers or short strings. A group pickles thousands of such
+  items at once.
+- A bytearray with the pickle of small arguments of built-in types.
+- A bytes object with the pickle of `(function, arguments, keywords)`.
+
+The last two forms are pickled as soon as the item is read, so that an error names the right item
+and later mutation has no effect. A block of a resumed map may contain a `Plan` instead of items.
 """
 
 from __future__ import annotations
@@ -21,7 +26,14 @@ import zstandard
 from peerdisco import jobpack
 from peerdisco.items.iterables import runs_code
 from peerdisco.items.kinds import SCALARS, SHARED_BYTES_MIN, PlainPickler
-from peerdisco.items.parcels import BLOB_BYTES_MIN, Parcel, Part, Reference, Table, with_needs
+from peerdisco.items.parcels import (
+    BLOB_BYTES_MIN,
+    Parcel,
+    Part,
+    Reference,
+    Table,
+    with_dependencies,
+)
 from peerdisco.items.sharing import Pinned, Sharer
 from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, Need, StageSpec
 from peerdisco.program.libraries import Imports, merged
@@ -37,46 +49,54 @@ STAGES = (StageSpec("map", Grouping.SPLIT),)
 GROUP_ITEMS_MAX = 2048
 GROUP_BYTES_MAX = 64 << 10
 BLOCK_BYTES_MAX = 2 << 20
-"""A block's uncompressed size. Its last group may exceed it; its first item's parcels are extra."""
+"""The target uncompressed size of a block.
+
+The last group may exceed it, and the shared objects of the first item are not counted.
+"""
 
 BLOCK_BLOBS_MAX = 64
 BLOCK_BLOB_BYTES_MAX = 32 << 20
-"""The most blob bytes of a block beyond its first item's: a node fetches all for any batch."""
+"""Limits on the blobs that a block refers to, not counting those of its first item.
+
+A node downloads all these blobs before it runs any item of the block.
+"""
 
 LOGGED_BYTES_MAX = 1 << 20
-"""The most bytes of a submission's blocks in the log; further blocks are blobs, however small."""
+"""The maximum total size of blocks stored inline in the job's log. Later blocks become blobs."""
 
 ITEMS_MAX = 50_000_000
 BLOBS_MAX = 20_000
-"""The most blobs of one map. The job's spec lists each once per block that needs it."""
+"""The maximum number of blobs per map, counting a blob once for each block that uses it."""
 
 PLAIN_PAUSE_MAX = 256
-"""The most items that skip the fast pickler for plain data after it has failed repeatedly."""
+"""The maximum number of items that skip the fast pickler after it has failed repeatedly."""
 
 NAMED_BYTES_MAX = 16 << 10
-"""How much of the first block's parcels is repeated in the pack."""
+"""The number of pickled bytes copied into the job pack, so nodes see which libraries to preload."""
 
 RUN = -1
-"""In a `Plan`, marks an item that must run, since it has no earlier value."""
+"""In the plan of a resumed map, marks an item that has no earlier result and must run."""
 
 _NUMPY_SCALAR = b"core.multiarray\x94\x8c\x06scalar"
-"""Bytes that occur in the pickle of a group that has numbers of numpy."""
+"""A byte sequence that reveals that a pickle contains NumPy scalars."""
 
 Function = Callable[..., Any]
 Entry = tuple[Any, ...] | bytearray | bytes
 Store = Callable[[Sequence[Part]], str]
-"""Stores bytes, which are valid only until it returns, as a blob, and returns its URL."""
+"""A callback that stores bytes as a blob and returns its URL. It must not keep the buffers."""
 
 
 class ItemSetup(NamedTuple):
-    """What all items of a job share; the pack has it as a plain tuple under the name `items`.
+    """The function and settings that all items of a job share.
+
+    The job pack stores this as a plain tuple under the name `items`.
 
     Attributes:
-        function: The function of a map; None for the calls of an Executor.
-        preparation: The pickled (initializer, arguments), which a process calls first.
-        table: The parcels of the function and the preparation. Each block lists their blobs too.
-        retries: How often an item is retried; None if the job's options do not say.
-        named: Pickles in which nodes look for the names of libraries to preload.
+        function: The function of a map, or None for the calls of an Executor.
+        preparation: The pickled `(initializer, arguments)` that each worker process calls first.
+        table: The parcels of the function and the initializer. Each block also lists their blobs.
+        retries: The number of retries per item, or None if the job does not set it.
+        named: Pickled data that nodes search for the names of libraries to preload.
     """
 
     function: Reference | None
@@ -87,12 +107,15 @@ class ItemSetup(NamedTuple):
 
 
 class Call(NamedTuple):
-    """A call of an Executor, as it was at `submit`.
+    """A pickled Executor call, which captures its arguments at the time of `submit`.
 
     Attributes:
-        preparation: The initializer with its arguments, which the call's process runs first.
+        data: The pickle of the function and its arguments.
+        parcels: The separately pickled objects that `data` refers to.
+        preparation: The initializer and its arguments, which the worker process runs first.
+        generation: Increases when a function is redefined. Calls of different generations run in
+            different processes.
         function: The display name of the function.
-        generation: Calls from before and after a function was redefined get different processes.
     """
 
     data: bytes
@@ -103,7 +126,7 @@ class Call(NamedTuple):
 
 
 class CallMaker:
-    """Pickles the calls of one Executor, for all its jobs; in one thread at a time."""
+    """Pickles the calls of one Executor, across all its jobs. This class is not thread-safe."""
 
     def __init__(
         self,
@@ -113,9 +136,9 @@ class CallMaker:
         arguments: Sequence[Any] = (),
     ) -> None:
         self.sharer = sharer
-        self._prepare = partial(_preparation, sharer, values, initializer, tuple(arguments))
+        self._prepare = partial(_pickle_initializer, sharer, values, initializer, tuple(arguments))
         self._last = Call(b"", (), None, -1)
-        """The last call, kept so that its parcels are not copied again for the next one."""
+        """The previous call, kept alive so that the next call can reuse its shared objects."""
 
     def pickled(
         self,
@@ -124,7 +147,10 @@ class CallMaker:
         keywords: Mapping[str, Any],
         name: str = "",
     ) -> Call:
-        """Pickle a call. Raises Unpicklable for the initializer, else what pickling raises."""
+        """Pickle a function call together with the Executor's initializer.
+
+        Raises Unpicklable if the initializer cannot be pickled. Other pickling errors propagate.
+        """
         try:
             data, parcels = self.sharer.pickled(function, arguments, keywords)
         except Exception as error:
@@ -144,12 +170,15 @@ class CallMaker:
 
 
 class Plan(NamedTuple):
-    """Items of which some take over the values of an earlier map; see `resumption.py`.
+    """Describes which items of a resumed map reuse earlier results.
+
+    See `resumption.py`.
 
     Attributes:
-        source: The URL of the block that has these items, after its first `skip`.
-        results: The URL and the size of each blob of earlier results.
-        places: For each item `RUN`, or where its value is `located`.
+        source: The URL of the block that contains the items.
+        skip: The number of items to skip at the start of that block.
+        results: The URL and size of each blob of earlier results.
+        places: For each item, either `RUN` or the location of its result (see `located`).
     """
 
     source: str
@@ -159,12 +188,18 @@ class Plan(NamedTuple):
 
 
 def located(place: int) -> tuple[int, int]:
-    """Split a `Plan`'s place into the number of a result blob and a position in that blob."""
+    """Decode the location of an earlier result into a blob index and a position in that blob."""
     return divmod(place, jobpack.BLOCK_ITEMS_MAX)
 
 
 class BlockContent(NamedTuple):
-    """What is in a block: its parcels, and each group's number of items and pickle."""
+    """The decoded contents of a block of items.
+
+    Attributes:
+        table: The shared objects that the items refer to.
+        groups: The item count and the pickle of each group of items.
+        plan: For a resumed map, the earlier results to reuse.
+    """
 
     table: Table
     groups: list[tuple[int, bytes]]
@@ -172,7 +207,7 @@ class BlockContent(NamedTuple):
 
     @classmethod
     def of(cls, data: bytes, loads: Callable[[bytes], Any] = pickle.loads) -> BlockContent:
-        """Decode a block with `loads`. Raises ZstdError if its bytes are damaged."""
+        """Decompress and unpickle a block of items, raising ZstdError if it is corrupt."""
         table, groups, *plan = loads(zstandard.decompress(data))
         return cls(table, groups, Plan(*plan) if plan else None)
 
@@ -181,23 +216,24 @@ class BlockContent(NamedTuple):
         return compressor.compress(pickle.dumps((self.table, self.groups, *(self.plan or ())), 5))
 
     def entries(self, skip: int, count: int) -> Iterator[Entry]:
-        """The `count` items after the first `skip`."""
+        """Unpickle and iterate over `count` items, after skipping the first `skip` items."""
         first = 0
         while skip >= self.groups[first][0]:
-            skip, first = skip - self.groups[first][0], first + 1
+            skip -= self.groups[first][0]
+            first += 1
         loaded = (pickle.loads(data) for _, data in self.groups[first:])  # noqa: S301 - as above
         return islice(chain.from_iterable(loaded), skip, skip + count)
 
 
 class BlockMaker:
-    """Pickles the items of one job: those of a map once, or calls again and again.
+    """Builds the input blocks of one job, from a map's items or from an Executor's calls.
 
     Args:
-        store: Gets each block and parcel that becomes a blob, once.
-        values: The job's checked options.
+        store: Called once for each block or parcel that must be stored as a blob.
+        values: The job's validated options.
 
     Attributes:
-        count: The number of items taken so far.
+        count: The number of items added so far.
     """
 
     def __init__(
@@ -231,27 +267,32 @@ class BlockMaker:
 
     @property
     def is_open(self) -> bool:
-        """Whether the job is for the calls of an Executor."""
+        """Whether the job belongs to an Executor, and can therefore receive more calls."""
         return self._function is None
 
     def imports(self) -> Imports:
-        """The modules needed by the function, the initializer and the items so far."""
+        """Return the modules that the function, the initializer and the items so far need."""
         seen = merged(self.sharer.by_value.imports(), self._other_imports)
         of_items = {name: min(need, Need.ITEMS) for name, need in seen.items()}
         required = dict.fromkeys(self.values.get("required_modules", ()), Need.RUN)
         return merged(required, of_items, self._pinned_imports)
 
     def of_items(self, function: Function, items: Iterable[tuple[Any, ...]]) -> list[Block]:
-        """Pickle a map's items into blocks. Raises Unpicklable, OverLimit, what `items` raises."""
-        self._preparation = self._add_common(_preparation(self.sharer, self.values))
-        pinned = _pinned(self.sharer, "function", function, function)
+        """Pickle a map's function and items, and return the resulting blocks.
+
+        Raises Unpicklable if pickling fails, and OverLimit if there are too many items. Exceptions
+        from the iterable propagate.
+        """
+        self._preparation = self._add_common(_pickle_initializer(self.sharer, self.values))
+        pinned = _pin(self.sharer, "function", function, function)
         self._function = self._add_common(pinned)
-        if not pinned.packed.members:  # else items may have objects in common with it
+        # The fast pickler would duplicate objects that an item shares with the function.
+        if not pinned.packed.members:
             self._plain = _PlainItems()
         if runs_code(items):
             items = self._in_instants(items)
-        left = iter(items)
-        while self._take_group(pinned, left):
+        remaining = iter(items)
+        while self._take_group(pinned, remaining):
             if self.count > ITEMS_MAX or self._blobs > BLOBS_MAX:
                 raise OverLimit(
                     f"a map takes at most {ITEMS_MAX:,} items and {BLOBS_MAX:,} blobs, of "
@@ -270,9 +311,9 @@ class BlockMaker:
                 sharer.next_instant()
 
     def of_calls(self, calls: Sequence[Call], alone: Container[int] = ()) -> list[Block]:
-        """Put further calls, all of one generation, into blocks.
+        """Put pickled Executor calls, which must have the same `generation`, into blocks.
 
-        The calls at the positions in `alone` get a block each, and so a task of their own.
+        Each call whose index is in `alone` gets its own block, and therefore its own task.
         """
         self._preparation = self._preparation or self._add_common(calls[0].preparation)
         for position, call in enumerate(calls):
@@ -287,8 +328,12 @@ class BlockMaker:
     def pack(
         self, name: str, blocks: Sequence[Block], limits: CallLimits | None = None, **fields: Any
     ) -> bytes:
-        """The job pack, with further fields of its spec. Raises Unpicklable and BadPack."""
-        values, is_open = self.values, self.is_open
+        """Build the serialized job, adding `fields` to its spec.
+
+        Raises Unpicklable if an option cannot be pickled, and BadPack if the job is invalid.
+        """
+        values = self.values
+        is_open = self.is_open
         spec = jobpack.new_spec(
             name,
             STAGES if limits is None else (StageSpec("map", Grouping.SPLIT, calls=(limits,)),),
@@ -299,7 +344,7 @@ class BlockMaker:
             **fields,
         )
         options = sent_to(Destination.WORKER, values)
-        options.pop("required_modules", None)  # they are in the preparation
+        options.pop("required_modules", None)  # They are pickled with the initializer.
         imports = self.imports()
         # Large values are not in the pack, so nodes would not see which libraries they need.
         needed = sorted(name for name, need in imports.items() if need >= Need.ITEMS)
@@ -312,38 +357,45 @@ class BlockMaker:
         return ItemSetup(self._function, self._preparation, self._common, retries, self._named)
 
     def _add_common(self, pinned: Pinned | None) -> Reference | None:
-        """Put a function's parcels into the table that all blocks have in common."""
+        """Add a pickled function to the table that all blocks share, and return its reference."""
         if pinned is None:
             return None
         self._common.update(
-            (one.key, self._place(one)) for one in with_needs([pinned.packed.parcel])
+            (parcel.key, self._store_parcel(parcel))
+            for parcel in with_dependencies([pinned.packed.parcel])
         )
         self._pinned_imports = merged(self._pinned_imports, pinned.imports)
         return pinned.packed.reference
 
     def _take_group(self, function: Pinned, items: Iterator[tuple[Any, ...]]) -> bool:
-        """Read items until a group is full; False if there were no more."""
-        append, size, is_over = self._group.append, 0, False
-        before, numbers = self.count, _number_types()
+        """Read items until one group is full. Return False if there were no items left."""
+        append = self._group.append
+        size = 0
+        is_full = False
+        before = self.count
+        numbers = _number_types()
         for item in islice(items, GROUP_ITEMS_MAX):
-            for one in item:
-                if (kind := type(one)) in numbers:
+            for argument in item:
+                kind = type(argument)
+                if kind in numbers:
                     continue
-                if (kind is str or kind is bytes) and len(one) < SHARED_BYTES_MIN:
-                    size += len(one)
+                if (kind is str or kind is bytes) and len(argument) < SHARED_BYTES_MIN:
+                    size += len(argument)
                     continue
                 self._add_item(function, item)
-                append, is_over = self._group.append, self._group_bytes >= GROUP_BYTES_MAX
+                append = self._group.append
+                is_full = self._group_bytes >= GROUP_BYTES_MAX
                 break
             else:
                 append(tuple(item))
-            if is_over or size >= GROUP_BYTES_MAX:
+            if is_full or size >= GROUP_BYTES_MAX:
                 break
         self._end_group()
         return self.count > before
 
     def _add_item(self, function: Pinned, item: tuple[Any, ...]) -> None:
-        if self._plain is not None and (plain := self._plain.pickled(item)):
+        plain = None if self._plain is None else self._plain.pickled(item)
+        if plain:
             self._group.append(plain)
             self._group_bytes += len(plain)
             return
@@ -357,11 +409,11 @@ class BlockMaker:
         self._add(data, parcels)
 
     def _add(self, data: bytes, parcels: Sequence[Parcel]) -> None:
-        if any(not (self._has(one) and one.is_copied) for one in parcels):
-            needed = list(with_needs(parcels))
-            self._add_parcels([one for one in needed if one.key not in self._common])
-            for one in needed:  # also a duplicate must release the program's memory
-                self._place(one)
+        if any(not (self._has(parcel) and parcel.is_copied) for parcel in parcels):
+            needed = list(with_dependencies(parcels))
+            self._add_parcels([parcel for parcel in needed if parcel.key not in self._common])
+            for parcel in needed:  # Even a duplicate must release its views of the user's memory.
+                self._store_parcel(parcel)
         self._group.append(data)
         self._group_bytes += len(data)
 
@@ -369,8 +421,8 @@ class BlockMaker:
         return parcel.key in self._table or parcel.key in self._common
 
     def _add_parcels(self, parcels: Sequence[Parcel]) -> None:
-        """Put the next item's parcels into the table, of a new block if they do not fit."""
-        new = {one.key: one.size for one in parcels if one.key not in self._table}
+        """Add an item's shared objects to the block, starting a new block if they do not fit."""
+        new = {parcel.key: parcel.size for parcel in parcels if parcel.key not in self._table}
         sizes = [size for size in new.values() if size >= BLOB_BYTES_MIN]
         if sizes and (self._groups or self._group):
             self._blob_sizes += sizes
@@ -380,20 +432,22 @@ class BlockMaker:
             ):
                 self._end_group()
                 self._end_block()
-        for one in parcels:
-            if one.key not in self._table:
-                place = self._table[one.key] = self._place(one)
-                if self._groups or self._group:  # else each block might have only one item
+        for parcel in parcels:
+            if parcel.key not in self._table:
+                place = self._table[parcel.key] = self._store_parcel(parcel)
+                # Counting the first item's parcels could limit every block to one item.
+                if self._groups or self._group:
                     self._group_bytes += len(place)
                     self._block_bytes += len(place)
 
-    def _place(self, parcel: Parcel) -> bytes | str:
+    def _store_parcel(self, parcel: Parcel) -> bytes | str:
         if parcel.size < BLOB_BYTES_MIN:
             return bytes(parcel.parts[0])
         if parcel.key not in self._stored:
             self._stored[parcel.key] = self._store(parcel.parts)
         if not parcel.is_copied:
-            parcel.parts, parcel.is_copied = (), True
+            parcel.parts = ()
+            parcel.is_copied = True
         return self._stored[parcel.key]
 
     def _end_group(self) -> None:
@@ -404,7 +458,8 @@ class BlockMaker:
             self._groups.append((len(self._group), data))
             self.count += len(self._group)
             self._block_bytes += len(data)
-            self._group, self._group_bytes = [], 0
+            self._group = []
+            self._group_bytes = 0
         if self._block_bytes >= BLOCK_BYTES_MAX:
             self._end_block()
 
@@ -413,9 +468,9 @@ class BlockMaker:
             return
         places = [*self._common.values(), *self._table.values()]
         if not self._blocks and not self._named:
-            small = (one for one in self._table.values() if isinstance(one, bytes))
+            small = (data for data in self._table.values() if isinstance(data, bytes))
             self._named = b"".join(small)[:NAMED_BYTES_MAX]
-        urls = tuple(dict.fromkeys(one for one in places if isinstance(one, str)))
+        urls = tuple(dict.fromkeys(place for place in places if isinstance(place, str)))
         data = BlockContent(self._table, self._groups).encoded()
         count = sum(count for count, _ in self._groups)
         if len(data) < BLOCK_LOGGED_BYTES_MAX and self._logged_bytes < LOGGED_BYTES_MAX:
@@ -443,14 +498,15 @@ class _PlainItems:
         self._pickler = PlainPickler(self)
 
     def pickled(self, item: object) -> bytearray | None:
-        """The pickle of a small item of plain data; None for any other item."""
+        """Pickle a small item of built-in types, or return None if the item is unsuitable."""
         if self._skipped < self._pause:
             self._skipped += 1
             return None
         try:
             self._pickler.dump(item)
         except Exception:
-            self._pause, self._skipped = min(2 * self._pause + 1, PLAIN_PAUSE_MAX), 0
+            self._pause = min(2 * self._pause + 1, PLAIN_PAUSE_MAX)
+            self._skipped = 0
             self._pickler.memo = {}
             return None
         self._pickler.clear_memo()
@@ -458,13 +514,13 @@ class _PlainItems:
         return self._data
 
     def write(self, data: Any) -> None:
-        """Keep a small pickle, which comes in one piece; refuse any large piece."""
+        """Receive the pickler's output, raising ValueError if the pickle is large."""
         if memoryview(data).nbytes >= SHARED_BYTES_MIN:
             raise ValueError("items may share a part of it")
         self._data = bytearray(data)
 
 
-def _preparation(
+def _pickle_initializer(
     sharer: Sharer,
     values: Mapping[str, Any],
     initializer: Function | None = None,
@@ -473,10 +529,10 @@ def _preparation(
     modules = values.get("required_modules", ())
     if initializer is None and not modules:
         return None
-    return _pinned(sharer, "initializer", initializer, (initializer, arguments), modules)
+    return _pin(sharer, "initializer", initializer, (initializer, arguments), modules)
 
 
-def _pinned(
+def _pin(
     sharer: Sharer, what: str, function: object, value: object, modules: Sequence[str] | None = None
 ) -> Pinned:
     try:
@@ -490,8 +546,9 @@ def _pinned(
 
 
 def _number_types() -> frozenset[type]:
-    """Python's number types, and those that iterating over an array of numpy gives."""
-    if (numpy := sys.modules.get("numpy")) is None:
+    """Return Python's scalar types, plus NumPy's numeric scalar types if NumPy is imported."""
+    numpy = sys.modules.get("numpy")
+    if numpy is None:
         return SCALARS
     kinds: list[Any] = list(numpy.sctypeDict.values())
-    return SCALARS | {one for one in kinds if one is numpy.bool_ or numpy.number in one.__mro__}
+    return SCALARS | {kind for kind in kinds if kind is numpy.bool_ or numpy.number in kind.__mro__}

@@ -1,7 +1,7 @@
-"""The functions, classes and modules that were sent, and whether they have changed since.
+"""Change detection for the functions, classes and modules that have already been sent.
 
-A survey (`peerdisco/program/survey.py`) tells that much sooner than pickling them again. It also
-gives a parcel the versions of its variables, for `peerdisco/worker/items/variables.py`.
+A dependency scan (`peerdisco/program/survey.py`) detects changes much faster than pickling again.
+It also computes the versions of global variables, which `peerdisco/worker/items/variables.py` uses.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from peerdisco.items.drafts import Draft, Packed
 from peerdisco.items.parcels import Parcel, Trailer
 from peerdisco.items.shared import Snapshot
-from peerdisco.items.values import ComparingTime
+from peerdisco.items.values import ComparisonTimer
 from peerdisco.jobpack import is_named
 from peerdisco.program.files import Package, source_lines
 from peerdisco.program.modules import imported_modules, own_names
@@ -24,15 +24,16 @@ from peerdisco.program.pickling import Contents, Namespaces
 from peerdisco.program.survey import Findings, Survey, code_digest
 
 FRAME_BYTES_MAX = 1 << 20
-"""A longer piece of a pickle is one large text, which names no module."""
+"""Pickle fragments of this size hold one large string, and are not searched for module names."""
 
 
-class Surveyed(NamedTuple):
-    """What a self-contained pickle has of the program.
+class ScanResult(NamedTuple):
+    """The user's code and variables that a dependency scan has found in a pickle.
 
     Attributes:
-        companions: The definitions that are sent with its value, which may not refer to them.
-        codes: The digests of its functions' code.
+        companions: Other functions, classes and modules that are sent with the value, even if the
+            value does not refer to them.
+        codes: The hashes of the code of the pickled functions.
     """
 
     trailer: Trailer
@@ -42,12 +43,14 @@ class Surveyed(NamedTuple):
 
 
 @dataclass(slots=True, eq=False)
-class Sent:
-    """A definition as it was last sent. It keeps none of the program alive.
+class SentDefinition:
+    """A record of how a function, class or module was last sent.
+
+    It holds only weak references to the user's objects.
 
     Attributes:
-        serial: Tells it from equal definitions.
-        instant: The instant in which it was last known to match its parcel.
+        serial: Distinguishes this definition from other definitions with the same pickle.
+        instant: The last instant in which the definition was known to be unchanged.
     """
 
     parcel: Parcel
@@ -60,16 +63,16 @@ class Sent:
 
 
 class DefinitionCache:
-    """The parcels of definitions.
+    """Caches the pickles of functions, classes and modules, and detects when they are outdated.
 
     Attributes:
-        instant: The number of the current instant.
+        instant: A counter that increases whenever the user's code may have run.
     """
 
-    def __init__(self, namespaces: Namespaces, comparing: ComparingTime) -> None:
+    def __init__(self, namespaces: Namespaces, comparing: ComparisonTimer) -> None:
         self._survey = Survey(namespaces, _parcel_key)
         self._comparing = comparing
-        self._sent: dict[int, Sent] = {}
+        self._sent: dict[int, SentDefinition] = {}
         self._serials = count(1)
         self.instant = 0
 
@@ -77,44 +80,50 @@ class DefinitionCache:
         self.instant += 1
         self._survey.forget()
 
-    def find(self, value: Any, since: int, *, with_state: bool) -> Sent | None:
-        """A definition as it was in some instant from `since` on; None if it must be pickled.
+    def find(self, value: Any, since: int, *, with_state: bool) -> SentDefinition | None:
+        """Return the cached pickle of a function, class or module, or None if it is outdated.
 
-        `with_state` asks for up-to-date `Findings.objects`.
+        An entry that was checked in instant `since` or later is not checked again. `with_state`
+        also refreshes the entry's set of mutable objects.
         """
         sent = self._sent.get(id(value))
         if sent is None or sent.is_library or sent.instant >= since:
             return sent
         began = time.thread_time()
-        companions = [one for reference in sent.companions if (one := reference()) is not None]
-        found = self._survey.of(value, companions, ties=with_state)
-        if (found.root, found.versions) != (sent.findings.root, sent.findings.versions):
+        referents = (reference() for reference in sent.companions)
+        companions = [companion for companion in referents if companion is not None]
+        scan = self._survey.of(value, companions, ties=with_state)
+        if (scan.root, scan.versions) != (sent.findings.root, sent.findings.versions):
             return None
         self._comparing.add(began, f"the variables of {getattr(value, '__name__', '')}")
         sent.instant = self.instant
         if with_state:
-            sent.findings = found
+            sent.findings = scan
         return sent
 
-    def add(self, value: Any, parcel: Parcel, surveyed: Surveyed) -> Sent:
-        key, every = id(value), self._sent
-        sent = every[key] = Sent(
-            parcel,
-            surveyed.findings,
-            list(map(weakref.ref, surveyed.companions)),
-            every[key].serial if key in every else next(self._serials),
-            self.instant,
-            self._survey.is_fixed(value),
-            weakref.ref(value, lambda _: every.pop(key, None)),
+    def add(self, value: Any, parcel: Parcel, result: ScanResult) -> SentDefinition:
+        key = id(value)
+        entries = self._sent
+        sent = entries[key] = SentDefinition(
+            parcel=parcel,
+            findings=result.findings,
+            companions=list(map(weakref.ref, result.companions)),
+            serial=entries[key].serial if key in entries else next(self._serials),
+            instant=self.instant,
+            is_library=self._survey.is_fixed(value),
+            alive=weakref.ref(value, lambda _: entries.pop(key, None)),
         )
         return sent
 
     def refresh_modules(self) -> None:
-        """Learn which modules are the program's own. Call it within `ByValue.active`."""
+        """Update the set of the user's own modules. Call this inside `ByValue.active`."""
         self._survey.own = own_names()
 
     def alias_of(self, function: object) -> list[object]:
-        """What follows a function in its `Alias`; empty unless it is one of an own module."""
+        """Return the identity by which a worker recognizes a user's function, as a list.
+
+        The list becomes the tail of an `Alias`. It is empty for a library function.
+        """
         identity = self._survey.identity(function)
         return [identity] if identity else []
 
@@ -127,26 +136,33 @@ class DefinitionCache:
         required_modules: Sequence[str],
         *,
         is_definition: bool,
-    ) -> Surveyed:
-        """Survey a value that was just pickled with these contents, within `ByValue.active`."""
+    ) -> ScanResult:
+        """Scan a value that was just pickled for the modules and variables that it depends on.
+
+        Call this inside `ByValue.active`.
+        """
         definitions = list(contents.definitions.values())
         pickled = [*imported_modules(definitions, required_modules), *definitions]
         functions = contents.own_functions()
         sources = source_lines(functions)
         self.refresh_modules()  # pickling may have imported some
-        companions = [one for one in pickled if one is not value and not self._survey.is_fixed(one)]
+        companions = [
+            definition
+            for definition in pickled
+            if definition is not value and not self._survey.is_fixed(definition)
+        ]
         frames = tuple(
-            one for one in draft.parts if type(one) is bytes and len(one) < FRAME_BYTES_MAX
+            part for part in draft.parts if type(part) is bytes and len(part) < FRAME_BYTES_MAX
         )
         modules = tuple(name for name in sorted(self._survey.own) if is_named(name, frames))
-        found = Findings()
+        scan = Findings()
         if modules or is_definition:
-            found = self._survey.of(value, companions, ties=True)
-        trailer = Trailer(modules, sources, packages, versions=found.versions, tied=found.tied)
-        codes = frozenset(code_digest(one.__code__) for one in functions)
-        return Surveyed(trailer, found, companions, codes)
+            scan = self._survey.of(value, companions, ties=True)
+        trailer = Trailer(modules, sources, packages, versions=scan.versions, tied=scan.tied)
+        codes = frozenset(code_digest(function.__code__) for function in functions)
+        return ScanResult(trailer, scan, companions, codes)
 
 
 def _parcel_key(value: Any) -> bytes | None:
-    """What a survey hashes in place of an object that stands for a parcel."""
+    """Return the content hash of an already pickled object, or None for any other value."""
     return value.parcel.key if type(value) in (Snapshot, Packed) else None

@@ -1,10 +1,12 @@
-"""`Draft`: the record of one run of the pickler. It pickles nothing itself.
+"""Bookkeeping for one run of the pickler, which ensures that no object is sent twice.
 
-No object may be loaded twice. A *holder* is a parcel with objects that have an identity, its
-*members*; a draft refers to these as `Member`s instead of pickling them. That fails if a member
-comes before its holder, as in `f(rows[0], rows)`, or if two holders have a member in common. The
-draft then `has_duplicates`, and a `revised` one, which knows its holders in advance, replaces it.
-Next: `packing.py`, which fills drafts.
+In `f(rows, rows[0])`, the second argument must still be an element of the first after unpickling.
+If `rows` becomes a parcel, that parcel is a *holder*, and the mutable objects inside it are its
+*members*. The call then refers to `rows[0]` as a `Member` instead of pickling it again.
+
+This fails in `f(rows[0], rows)`, where the member is pickled before its holder is known, or if two
+holders share a member. The draft then sets `has_duplicates`, and the call is pickled again into a
+`revised` draft that knows its holders in advance. `packing.py` runs the pickler.
 """
 
 from __future__ import annotations
@@ -19,24 +21,27 @@ from peerdisco.items.parcels import ROOT, Member, Parcel, Part, Reference, Role
 from peerdisco.program.survey import has_identity
 
 BUFFER_BYTES_MIN = 4 << 10
-"""A smaller array stays within the pickle of its parcel."""
+"""Arrays smaller than this are stored inside the pickle, not as out-of-band buffers."""
 
 Members = dict[int, tuple[tuple[Reference, ...], int, object]]
-"""By an object's id: the nested parcels that lead to it, its index in the memo, and the object."""
+"""Maps an object's id to its path through nested parcels, its pickle memo index, and itself."""
 
 Aliases = dict[int, Sequence[object]]
-"""By an object's id: what follows the object in its `Alias`; empty if it needs none."""
+"""Maps an object's id to the identity by which workers recognize it (the tail of an `Alias`)."""
 
 
 @dataclass(slots=True, eq=False)
 class Packed:
-    """A value with its parcel. In a pickle, this object stands for the value.
+    """A value together with its separate pickle, or parcel.
+
+    When the pickler encounters this object, it writes a reference to the parcel.
 
     Attributes:
-        number: The number in its `Reference`; if None, equal parcels are numbered in each pickle.
-        state: The ids of the mutable objects of a function that each call gets a copy of.
-        needs_definitions: Whether it refers to the parcel of a function, a class or a module.
-        codes: The digests of the program's code in its own pickle.
+        number: The last element of the `Reference`. If None, each pickle numbers equal parcels.
+        members: The objects inside the value that other pickles can refer to.
+        state: For a function that is copied for each call, the ids of its mutable objects.
+        needs_definitions: Whether the parcel refers to the parcel of a function, class or module.
+        codes: The hashes of the user's code in the parcel's own pickle.
     """
 
     value: object
@@ -50,7 +55,7 @@ class Packed:
 
     @property
     def reference(self) -> Reference:
-        """The reference to this value in a pickle that has no equal value before it."""
+        """The persistent ID for this value, assuming that no equal value precedes it."""
         return self.parcel.key, int(self.role), self.number or 0
 
     def overlaps(self, other: Packed) -> bool:
@@ -59,21 +64,23 @@ class Packed:
 
 @dataclass(slots=True, eq=False)
 class Draft:
-    """A pickle, with the objects that it contains and the parcels that it refers to.
+    """The output of one pickler run, with the objects it contains and the parcels it refers to.
 
     Attributes:
-        aliases: None unless the pickle is *self-contained*: it has its functions and classes.
-        splits: Whether large values are left to parcels.
-        callee: The function, if this is the pickle of a call. As a holder it takes precedence.
-        holders: The holders whose members are referred to.
-        is_revised: Whether it takes no further holders.
-        reached: The holders that the pickled value has an object in common with.
-        objects: The objects with an identity that it contains, and such arrays that it refers to.
-        others: The other objects that it contains.
-        states: The `Packed.state` of the functions that it refers to.
-        announced: The object that the pickle must continue with: after the start of an `Alias`
-            its first element, and after the start of an instance usually its class.
-        definitions: The references to definitions, by their ids and whether they are arguments.
+        aliases: None unless the pickle is *self-contained*, meaning that it includes its functions
+            and classes.
+        splits: Whether large values are moved into separate parcels.
+        callee: The function, if this is the pickle of a call. It takes precedence as a holder.
+        holders: The parcels whose members are referenced instead of being pickled again.
+        is_revised: Whether this is a second attempt, whose list of holders is fixed.
+        has_duplicates: Whether some object would be unpickled twice.
+        reached: The holders that share an object with the pickled value.
+        objects: The contained objects whose identity matters, and referenced mutable arrays.
+        others: All other contained objects.
+        states: The `Packed.state` of each referenced function.
+        announced: The object that the pickler is expected to visit next: the first element of an
+            `Alias` that it has just started, or the class of an instance.
+        definitions: References to definitions, keyed by id and by whether they are arguments.
         memo: The pickler's memo, if this is the pickle of a parcel.
     """
 
@@ -106,21 +113,27 @@ class Draft:
         return sum(map(len, self.parts))
 
     def write(self, part: Any) -> None:
-        """Keep a piece without copying it; the pickler passes large texts as they are."""
+        """Append a piece of the pickler's output without copying it."""
         self.parts.append(part if type(part) is bytes else pickle.PickleBuffer(part).raw())
 
     def is_in_band(self, buffer: pickle.PickleBuffer) -> bool:
-        """The pickler's `buffer_callback`: keep a large buffer beside the pickle."""
+        """Keep a large buffer out of band, or return True to have a small one pickled inline."""
         view = buffer.raw()
         if len(view) >= BUFFER_BYTES_MIN:
             self.buffers.append(view)
         return len(view) < BUFFER_BYTES_MIN
 
     def refer_to(self, packed: Packed) -> Reference:
-        """Return the reference to a parcel. Equal values that are not one object get two."""
-        key, role = packed.parcel.key, packed.role._value_
-        if (reference := self._references.get((id(packed.value), role, key))) is None:
-            if (number := packed.number) is None:
+        """Return the persistent ID for a separately pickled value.
+
+        Equal but distinct objects get different IDs, so that they stay distinct when unpickled.
+        """
+        key = packed.parcel.key
+        role = packed.role._value_
+        reference = self._references.get((id(packed.value), role, key))
+        if reference is None:
+            number = packed.number
+            if number is None:
                 number = self._equals[key] = self._equals.get(key, -1) + 1
             reference = self._references[id(packed.value), role, key] = key, role, number
             self._used[reference] = packed
@@ -129,17 +142,20 @@ class Draft:
         return reference
 
     def may_take(self, packed: Packed) -> bool:
-        """Whether a parcel duplicates no member of a fixed holder, and no object with an alias."""
+        """Return True if referring to this separately pickled value would duplicate no object.
+
+        It could duplicate a member of a revised draft's holder, or an object that has an alias.
+        """
         if self.is_revised and packed.members:
             return False
         aliased = (packed.members[key][2] for key in self.aliases or () if key in packed.members)
         # A function has its alias in every parcel.
-        return all(one is packed.value or has_state(one) for one in aliased)
+        return all(member is packed.value or has_state(member) for member in aliased)
 
     def take(self, packed: Packed) -> Reference:
-        """Leave a value to its parcel, and return the reference."""
+        """Record that a value is pickled separately, and return the reference that replaces it."""
         if packed.members:
-            overlapping = [one for one in self.holders if one.overlaps(packed)]
+            overlapping = [holder for holder in self.holders if holder.overlaps(packed)]
             if overlapping or not self.objects.keys().isdisjoint(packed.members.keys()):
                 self.has_duplicates = True
             self.reached |= dict.fromkeys([*overlapping, packed])
@@ -150,7 +166,7 @@ class Draft:
         return reference
 
     def find(self, value: object) -> Reference | Member | None:
-        """Return how to refer to a value that is already left to a parcel, or is within one."""
+        """Return a reference to a value that is already in a separate pickle, otherwise None."""
         key = id(value)
         if key in self._values:
             return self._values[key]
@@ -165,41 +181,46 @@ class Draft:
         return None
 
     def revised(self) -> Draft:
-        """Return an empty draft with holders that do not overlap, preferring the larger ones."""
+        """Return an empty draft for a second pickling attempt that avoids duplicate objects.
+
+        Its holders are fixed in advance and do not overlap. Larger holders are preferred.
+        """
         draft = Draft(self.aliases, self.splits, self.callee, is_revised=True)
-        for one in sorted(self.reached, key=lambda one: -one.parcel.size):
-            if not any(map(one.overlaps, draft.holders)):
-                draft.holders.append(one)
+        for holder in sorted(self.reached, key=lambda holder: -holder.parcel.size):
+            if not any(map(holder.overlaps, draft.holders)):
+                draft.holders.append(holder)
         return draft
 
     def has_part_of(self, holder: Packed) -> bool:
-        """Whether the pickled value, or the state of a function in it, has a holder's member."""
+        """Return True if the pickled value, including closures, shares an object with `holder`."""
         members = holder.members.keys()
         return holder in self.reached or not all(map(members.isdisjoint, self.states))
 
     def shares_state(self) -> bool:
-        """Whether the state of a function in it has an object in common with another value."""
+        """Return True if a function's closure or defaults share an object with another value."""
         if not self.states:
             return False
         ids = frozenset[int]().union(*self.states)
         if len(ids) < sum(map(len, self.states)):
             return True
-        others = (self.objects.keys(), *(one.members.keys() for one in self.holders))
-        return not all(some.isdisjoint(ids) for some in others)
+        others = (self.objects.keys(), *(holder.members.keys() for holder in self.holders))
+        return not all(keys.isdisjoint(ids) for keys in others)
 
     def parcels(self) -> list[Parcel]:
-        return [one.parcel for one in self._used.values()]
+        return [packed.parcel for packed in self._used.values()]
 
     def contents(self) -> dict[int, object]:
-        """All its objects by their ids, including those left to parcels, except for definitions."""
-        left = (one for one in self._used.values() if not one.role & Role.DEFINITION)
-        return self.objects | self.others | {id(one.value): one.value for one in left}
+        """Return the data objects that the pickle contains or refers to, keyed by id."""
+        referenced = (packed for packed in self._used.values() if not packed.role & Role.DEFINITION)
+        return (
+            self.objects | self.others | {id(packed.value): packed.value for packed in referenced}
+        )
 
     def packed(self, value: object, role: Role, parcel: Parcel) -> Packed:
-        """Describe the parcel that was made of this draft."""
+        """Return the `Packed` record for a value whose finished pickle is `parcel`."""
         packed = Packed(value, role, parcel)
         packed.needs_definitions = any(
-            one.role & Role.DEFINITION or one.needs_definitions for one in self._used.values()
+            inner.role & Role.DEFINITION or inner.needs_definitions for inner in self._used.values()
         )
         if role is Role.COMPOSITE:
             packed.members = self._members(value)

@@ -1,7 +1,8 @@
-"""`Graph`: finds the members of a parcel that lead back to its whole value.
+"""Detection of the objects in a cyclic value that refer back to the whole value.
 
-Such a member, like a node with a link to its parent, cannot be pickled without all the rest. A call
-can refer to it at once, instead of walking through the graph until it meets the parcel's value.
+Such an object, like a tree node with a link to its parent, cannot be pickled without the whole
+value. A call can therefore refer to the existing parcel immediately, instead of traversing the
+graph again.
 """
 
 from __future__ import annotations
@@ -16,38 +17,40 @@ from peerdisco.program.pickling import Contents, new_pickler
 from peerdisco.program.survey import DEFINITIONS
 
 WALKED_MIN = 100
-"""A call that has pickled fewer members before it met their holder is no reason for a search."""
+"""Cycles are analyzed only after a call has needlessly pickled this many objects of one value."""
 
 
 class Graph:
-    """A parcel of this instant whose value may have cycles."""
+    """Finds the objects within a pickled value from which the whole value is reachable."""
 
     def __init__(self, packed: Packed) -> None:
         self.packed = packed
 
     def is_reached_from(self, value: object) -> bool:
-        """Whether a value is a member whose pickle would contain the whole graph."""
+        """Return True if `value` is part of the graph, and pickling it would include the root."""
         return id(value) in self.packed.members and id(value) in self._leading_back
 
     @cached_property
     def _leading_back(self) -> set[int]:
         referrers = _referrers(self.packed.value)
         pending = [id(self.packed.value)]
-        found = set(pending)
+        visited = set(pending)
         while pending:
-            new = set(referrers[pending.pop()]) - found
-            found |= new
+            new = set(referrers[pending.pop()]) - visited
+            visited |= new
             pending += new
-        return found
+        return visited
 
 
 def _referrers(root: object) -> dict[int, list[int]]:
-    """For the id of each object within `root`, the ids of those whose pickles refer to it.
+    """Map the id of each object within `root` to the ids of the objects that refer to it.
 
-    Each is pickled alone. Only the pickler knows the links: `__getstate__` may leave some out.
+    The links are found by pickling each object, because `__getstate__` may omit some attributes.
     """
     referrers: dict[int, list[int]] = defaultdict(list)
-    alive, pending, current = {id(root): root}, [root], root
+    alive = {id(root): root}
+    pending = [root]
+    current = root
 
     def note_link(value: object) -> bool | None:
         if value is current or type(value) in SCALARS:
@@ -65,5 +68,5 @@ def _referrers(root: object) -> dict[int, list[int]]:
         current = pending.pop()
         pickler.dump(current)
         pickler.clear_memo()
-    alive.clear()  # the pickler's class holds it until it is collected
+    alive.clear()  # The pickler's class would keep these objects alive until garbage collection.
     return referrers

@@ -1,4 +1,4 @@
-"""Whether reading the next item may run code of the program, and so change what was pickled."""
+"""Detection of iterables that run user code, which could mutate objects already pickled."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 
 
 class _Indexed:
-    """Has no `__iter__`, like an array of numpy, so Python iterates over it by index."""
+    """A class without `__iter__`, used to obtain the iterator type that NumPy arrays use."""
 
     def __getitem__(self, index: int) -> None:
         raise IndexError(index)
@@ -21,18 +21,29 @@ _COLLECTIONS: tuple[Any, ...] = (
     *([], (), {}, {}.values(), {}.items()),
     *(set(), deque(), "", b"", range(0)),
 )
-_INERT = {list, tuple, repeat, count, product, *(type(iter(one)) for one in _COLLECTIONS)}
+_INERT = {
+    list,
+    tuple,
+    repeat,
+    count,
+    product,
+    *(type(iter(collection)) for collection in _COLLECTIONS),
+}
 _WRAPPERS = (zip, enumerate, islice, cycle)
 _ITERATOR_BY_INDEX = type(iter(_Indexed()))
 
 
 def runs_code(items: object) -> bool:
-    """Whether iterating over `items` may run the program's own code."""
-    if type(items) in _WRAPPERS:  # only the garbage collector can see into all of them
+    """Return True if iterating over `items` may run the user's code, as a generator does."""
+    if type(items) in _WRAPPERS:  # Only `gc` can reveal the iterators that these types wrap.
         sources = gc.get_referents(items)
-        inner = chain.from_iterable(one if type(one) is tuple else (one,) for one in sources)
-        return any(runs_code(one) for one in inner if isinstance(one, Iterator))
+        inner = chain.from_iterable(
+            source if type(source) is tuple else (source,) for source in sources
+        )
+        return any(runs_code(referent) for referent in inner if isinstance(referent, Iterator))
     if type(items) is _ITERATOR_BY_INDEX:
         numpy = sys.modules.get("numpy")
-        return not (numpy and [type(one) for one in gc.get_referents(items)] == [numpy.ndarray])
+        return not (
+            numpy and [type(referent) for referent in gc.get_referents(items)] == [numpy.ndarray]
+        )
     return type(items) not in _INERT

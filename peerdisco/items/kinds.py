@@ -1,4 +1,4 @@
-"""What a type says about its objects: their role as parcels, and how large one probably is."""
+"""Classification of types for pickling, and cheap estimates of object sizes."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from peerdisco.program.pickling import home_of
 from peerdisco.program.survey import DEFINITIONS, has_identity, is_constant
 
 SHARED_BYTES_MIN = 16 << 10
-"""A smaller value is pickled with each item that has it."""
+"""Values smaller than this are pickled with every item instead of being shared."""
 
 LARGE_BYTES = 1 << 20
-"""A value of this estimated size becomes a parcel when it is first met."""
+"""A value with at least this estimated size is pickled separately the first time it is seen."""
 
 ELEMENT_BYTES = 105
 """The assumed size of a collection's element."""
@@ -35,11 +35,11 @@ _COLLECTIONS = (list, tuple, dict, set, frozenset, deque)
 
 
 class Kind(NamedTuple):
-    """What all objects of a type have in common.
+    """How the objects of one type are treated when they are pickled.
 
     Attributes:
-        has_identity: Whether a call could tell such an object from an equal copy.
-        size_of: Estimates an object's bytes without pickling it; 0 if that is impossible.
+        has_identity: Whether a function could distinguish such an object from an equal copy.
+        size_of: Estimates an object's size in bytes without pickling it, or returns 0.
     """
 
     role: Role
@@ -48,7 +48,7 @@ class Kind(NamedTuple):
 
 
 class PlainPickler(pickle.Pickler):
-    """Pickles plain data without a Python call for each object, and refuses all else."""
+    """A fast pickler that accepts only built-in data types, and raises TypeError otherwise."""
 
     def __init__(self, file: Any) -> None:
         super().__init__(file, 5)
@@ -58,7 +58,7 @@ class PlainPickler(pickle.Pickler):
 
 
 def classify(cls: type) -> Kind:
-    """Describe a type. This is slow, so callers keep the result."""
+    """Determine how objects of a type are pickled. This is slow, so callers cache the result."""
     role = Role.COMPOSITE
     size_of: Callable[[Any], int] = _unknown_bytes
     if cls is Snapshot:
@@ -66,23 +66,26 @@ def classify(cls: type) -> Kind:
     elif issubclass(cls, DEFINITIONS):
         role = Role.DEFINITION
     elif cls in _TEXTS:
-        role, size_of = Role.ARRAY, len
-    elif cls is array.array or any("__array__" in vars(one) for one in cls.__mro__):
+        role = Role.ARRAY
+        size_of = len
+    elif cls is array.array or any("__array__" in vars(parent) for parent in cls.__mro__):
         size_of = _array_bytes
         if installed_among([str(cls.__module__).partition(".")[0]]):
-            role = Role.ARRAY  # not the program's types, whose parts may be arguments too
+            # Only for library types: parts of a user's object may be passed as arguments too.
+            role = Role.ARRAY
     elif cls in _COLLECTIONS:
         size_of = _collection_bytes
-    elif base := next((one for one in _COLLECTIONS if issubclass(cls, one)), None):
+    elif issubclass(cls, _COLLECTIONS):
+        base = next(collection for collection in _COLLECTIONS if issubclass(cls, collection))
         size_of = partial(_subclass_bytes, base)
     return Kind(role, has_identity(cls), size_of)
 
 
 def has_state(value: object) -> bool:
-    """Whether a function has a closure, or defaults or attributes that a call could mutate.
+    """Return True for a function with a closure, or with mutable defaults or attributes.
 
-    The closure of a decorated function of a module does not count: it is a part of the program.
-    Nor do the attributes of one that names itself: it uses them as it would use globals.
+    Two cases count as global program state instead: the closure of a decorated module-level
+    function, and the attributes of a function that refers to itself by name.
     """
     if type(value) is not FunctionType:
         return False
@@ -95,20 +98,22 @@ def has_state(value: object) -> bool:
 
 
 def is_object_array(value: object) -> bool:
-    """Whether a value is an array of numpy whose cells are Python objects."""
+    """Return True if the value is a NumPy array that contains Python objects."""
     numpy = sys.modules.get("numpy")
     return bool(numpy and isinstance(value, numpy.ndarray) and value.dtype.hasobject)
 
 
 def has_mutable_cells(value: Any) -> bool:
-    """Whether a value is an array of objects that the program may also hold elsewhere."""
-    return is_object_array(value) and any(has_identity(one) for one in set(map(type, value.flat)))
+    """Return True if the value is a NumPy array that contains mutable Python objects."""
+    return is_object_array(value) and any(
+        has_identity(cell_type) for cell_type in set(map(type, value.flat))
+    )
 
 
 def _names_itself(function: FunctionType) -> bool:
     name = function.__name__
     return function.__globals__.get(name) is function and any(
-        name in one.co_names for one in codes(function.__code__)
+        name in code.co_names for code in codes(function.__code__)
     )
 
 
@@ -122,14 +127,15 @@ def _collection_bytes(value: Any) -> int:
 
 
 def _subclass_bytes(base: Any, value: object) -> int:
-    length: int = base.__len__(value)  # the subclass's own method is code of the program
+    length: int = base.__len__(value)  # An overridden `__len__` would run user code.
     return length * ELEMENT_BYTES
 
 
 def _array_bytes(value: Any) -> int:
     try:
-        if isinstance(size := getattr(value, "nbytes", None), int):
+        size = getattr(value, "nbytes", None)
+        if isinstance(size, int):
             return size
         return 8 * math.prod(getattr(value, "shape", None) or (len(value),))
-    except Exception:  # it only resembles an array
+    except Exception:  # The value is not a real array.
         return 0

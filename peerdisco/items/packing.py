@@ -1,8 +1,8 @@
-"""`Packer`: runs the pickler, and makes parcels of the values that it meets.
+"""The pickling logic that moves functions, classes and large values into shared parcels.
 
-`_persistent_id` decides about each object. If it wants a parcel, it pickles that at once, since the
-reference has the parcel's hash. So parcels nest as their values do; this is the only recursion.
-Next: `drafts.py`.
+The pickler calls `Packer._persistent_id` for each object. If the object should become a parcel, it
+is pickled immediately, because the reference must contain the parcel's hash. Parcels therefore nest
+in the same way as their values. `drafts.py` records the result of each pickler run.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from types import FunctionType
 from typing import Any
 
-from peerdisco.items.definitions import DefinitionCache, Surveyed
+from peerdisco.items.definitions import DefinitionCache, ScanResult
 from peerdisco.items.drafts import Aliases, Draft, Packed
 from peerdisco.items.graphs import WALKED_MIN, Graph
 from peerdisco.items.kinds import (
@@ -38,7 +38,7 @@ from peerdisco.items.parcels import (
     Role,
     Trailer,
 )
-from peerdisco.items.values import ComparingTime, Trials, ValueCache
+from peerdisco.items.values import ComparisonTimer, Trials, ValueCache
 from peerdisco.program.by_value import ByValue
 from peerdisco.program.pickling import LOCKS, CachedFunction, Contents, new_pickler
 from peerdisco.program.survey import has_data
@@ -49,24 +49,28 @@ FUNCTIONS = (FunctionType, CachedFunction)
 
 
 class Packer:
-    """Pickles calls and parcels; in one thread at a time. `Sharer` describes the arguments."""
+    """Pickles calls, moving large or repeated objects into separate pickles (parcels).
+
+    This class is not thread-safe. See `Sharer` for the constructor's arguments.
+    """
 
     def __init__(self, by_value: ByValue, *, copies: bool, warn: Callable[[str], object]) -> None:
-        self._by_value, self._copies = by_value, copies
-        self._comparing = ComparingTime(warn)
+        self._by_value = by_value
+        self._copies = copies
+        self._comparing = ComparisonTimer(warn)
         self._definitions = DefinitionCache(by_value.namespaces, self._comparing)
         self._values = ValueCache()
         self._trials = Trials(keeps_alive=not copies)
         self._kinds: BoundedDict[type, Kind] = BoundedDict(KINDS_MAX)
         self._copied: weakref.WeakValueDictionary[bytes, Parcel] = weakref.WeakValueDictionary()
         self._idle: tuple[Any, Contents] | None = None
-        """The pickler of calls, since making one takes longer than a small call."""
+        """A reusable pickler, because creating one takes longer than pickling a small call."""
         self._draft = Draft()
-        """The innermost draft that is being written."""
+        """The record of the innermost pickle that is being written."""
         self._open: list[int] = []
-        """The ids of the values whose parcels are being made, outermost first."""
+        """The ids of the values that are currently being pickled separately, outermost first."""
         self._graph: Graph | None = None
-        """The last holder that a call has met only after many of its members."""
+        """The most recent shared value that a call reached only through many of its parts."""
         self._program_instant = 0
 
     @property
@@ -79,90 +83,109 @@ class Packer:
         self._graph = None
 
     def next_call(self, program_instant: int) -> None:
-        """Begin a call that gets the program's functions and classes as of that instant."""
+        """Start a new call, which may reuse functions and classes from `program_instant`."""
         self._program_instant = program_instant
         self._values.next_call()
         self._trials.next_call()
 
     def write_call(self, call: object, draft: Draft) -> Draft:
-        """Pickle a call into an empty draft, and return that. It may have duplicates."""
-        idle, self._idle = self._idle, None
+        """Pickle a call into the empty `draft`, and return the draft.
+
+        The caller must check `has_duplicates` on the result.
+        """
+        idle = self._idle
+        self._idle = None
         if idle is None:
             contents = self._by_value.contents(of_data=True)
             idle = new_pickler(self, contents, self._persistent_id), contents
         pickler, contents = idle
         try:
             self._run(pickler, call, draft)
-        finally:  # it must keep nothing of the call alive
+        finally:  # The reusable pickler must not keep the call's objects alive.
             pickler.clear_memo()
             contents.generators.clear()
-        if draft.size < SHARED_BYTES_MIN:  # else its memo has become slow to clear
+        if draft.size < SHARED_BYTES_MIN:  # After a large pickle, the memo stays slow to clear.
             self._idle = idle
         if draft.has_duplicates:
             self._note_graph(draft)
         return draft
 
     def note_sent(self, draft: Draft) -> None:
-        """Let later calls share the values that they have in common with this pickle."""
-        if (size := draft.size + sum(map(len, draft.buffers))) >= SHARED_BYTES_MIN:
+        """Record the objects of a large pickle, so that they can be shared if they recur."""
+        size = draft.size + sum(map(len, draft.buffers))
+        if size >= SHARED_BYTES_MIN:
             self._trials.note(draft, size + self._values.new_bytes)
 
     def pack_definition(self, value: Any, *, is_argument: bool) -> Packed:
-        """Return the parcel of a function, a class or a module, pickling it only if it changed."""
+        """Pickle a function, class or module, reusing the previous pickle if it is unchanged."""
         is_copied = is_argument and has_state(value)
         since = self.instant if is_argument else self._program_instant
-        if (sent := self._definitions.find(value, since, with_state=is_copied)) is None:
-            packed, surveyed, _ = self._pack_self_contained(value, Role.DEFINITION)
-            sent = self._definitions.add(value, packed.parcel, surveyed)
+        sent = self._definitions.find(value, since, with_state=is_copied)
+        if sent is None:
+            packed, scan, _ = self._pack_self_contained(value, Role.DEFINITION)
+            sent = self._definitions.add(value, packed.parcel, scan)
         packed = Packed(value, Role.DEFINITION, sent.parcel)
         if is_argument and not sent.is_library and (is_copied or isinstance(value, type)):
             packed.role |= Role.ARGUMENT
         if is_copied:
             packed.state = sent.findings.objects
-        elif has_data(value):  # a process caches it, and must not confuse it with an equal one
+        # Workers cache this definition, and must not confuse it with an equal one.
+        elif has_data(value):
             packed.number = sent.serial
         return packed
 
     def pack_object(self, value: object) -> Packed:
-        """Return the parcel of an object as it is in this instant, however small."""
+        """Pickle an object separately in its current state, regardless of its size."""
         known = self._values.find(value)
         return known if known and known.members else self._pack_value(value, Role.COMPOSITE)
 
     def pack_whole(self, value: object, role: Role, required_modules: Sequence[str] = ()) -> Packed:
-        """Make one parcel of a value, its functions and classes, and the required modules."""
+        """Pickle a value together with its functions, classes and required modules."""
         return self._pack_self_contained(value, role, required_modules)[0]
 
     def pack_call(self, call: tuple[object, ...]) -> Packed:
-        """Make one parcel of a call; a function that has its own keeps that, with its members."""
+        """Pickle a whole call as one unit, so that closures and arguments can share objects.
+
+        A function that has already been pickled separately is still referenced, not copied.
+        """
         return self._pack_self_contained(call, Role.DEFINITION | Role.ARGUMENT, callee=call[0])[0]
 
     def write(self, part: Any) -> None:
-        """This object is the file of its picklers."""
+        """Receive output from a pickler, which uses this object as its file."""
         self._draft.write(part)
 
     def _note_graph(self, draft: Draft) -> None:
-        taken = (one for one in draft.reached if one is not draft.callee)  # that may be outdated
-        holder = max(taken, key=lambda one: one.parcel.size)
+        # The callee's parcel may be outdated.
+        taken = (packed for packed in draft.reached if packed is not draft.callee)
+        holder = max(taken, key=lambda packed: packed.parcel.size)
         is_known = self._graph is not None and self._graph.packed is holder
         if not is_known and sum(key in holder.members for key in draft.objects) >= WALKED_MIN:
             self._graph = Graph(holder)
 
     def _persistent_id(self, value: Any) -> Reference | Member | Alias | None:
-        """Return what stands for an object, or None to pickle it. Called for each, also numbers."""
+        """Return a reference that replaces an object, or None to pickle the object normally.
+
+        The pickler calls this for every object, including numbers, so it must be fast.
+        """
         cls = type(value)
         if cls in SCALARS or ((cls is str or cls is bytes) and len(value) < SHARED_BYTES_MIN):
             return None
-        draft, key = self._draft, id(value)
-        is_announced, draft.announced = value is draft.announced, None
+        draft = self._draft
+        key = id(value)
+        is_announced = value is draft.announced
+        draft.announced = None
         if cls is Packed:
             return draft.refer_to(value)
         aliases = draft.aliases
-        if aliases is not None and not is_announced and (alias := self._alias(value, aliases)):
-            draft.announced = value
-            return alias
+        if aliases is not None and not is_announced:
+            alias = self._alias(value, aliases)
+            if alias:
+                draft.announced = value
+                return alias
         kind = self._kinds.get(cls) or self._kinds.setdefault(cls, classify(cls))
-        if (found := draft.find(value)) is not None:
-            return found
+        reference = draft.find(value)
+        if reference is not None:
+            return reference
         if kind.role is Role.DEFINITION:
             if aliases is not None:
                 return None
@@ -172,15 +195,17 @@ class Packer:
             return None
         if cls in LOCKS and aliases is None:
             raise TypeError("cannot pickle a lock: it would not exclude the other processes")
-        if self._graph is not None and self._takes_graph(self._graph, value):
+        if self._graph is not None and self._try_reuse_graph(self._graph, value):
             return draft.find(value)
-        if (packed := self._parcel_for(value, kind)) is not None:
+        packed = self._parcel_for(value, kind)
+        if packed is not None:
             return draft.take(packed)
-        contained[key], draft.announced = value, cls
+        contained[key] = value
+        draft.announced = cls
         return None
 
-    def _takes_graph(self, graph: Graph, value: object) -> bool:
-        """Let a call's draft take a graph if the value leads to it, and return whether it did."""
+    def _try_reuse_graph(self, graph: Graph, value: object) -> bool:
+        """Reuse the pickle of a cyclic graph if `value` links to its root. Return True if so."""
         if self._open or not (graph.is_reached_from(value) and self._draft.may_take(graph.packed)):
             return False
         self._draft.take(graph.packed)
@@ -195,14 +220,16 @@ class Packer:
     def _refer_to_definition(self, value: object, *, is_class_of_object: bool) -> Reference:
         draft = self._draft
         is_argument = not is_class_of_object and value is not draft.callee
-        if (reference := draft.definitions.get((id(value), is_argument))) is None:
+        reference = draft.definitions.get((id(value), is_argument))
+        if reference is None:
             reference = draft.refer_to(self.pack_definition(value, is_argument=is_argument))
             draft.definitions[id(value), is_argument] = reference
         return reference
 
     def _parcel_for(self, value: Any, kind: Kind) -> Packed | None:
-        """Return the parcel that the current draft should leave a value to, if any."""
-        draft, role = self._draft, kind.role
+        """Return a separate pickle for a value that is worth sharing, otherwise None."""
+        draft = self._draft
+        role = kind.role
         if role is Role.SHARED:
             return Packed(value, role, value.parcel)
         if not draft.splits or id(value) in self._open:
@@ -229,7 +256,7 @@ class Packer:
         return packed.parcel.size >= (BLOB_BYTES_MIN if self._open else SHARED_BYTES_MIN)
 
     def _pack_value(self, value: object, role: Role, *, may_be_plain: bool = False) -> Packed:
-        """Make the parcel of a value that is no definition, in the cheapest form that fits it."""
+        """Pickle a data value separately, using the cheapest method that can handle it."""
         began = time.thread_time()
         packed = self._pack_plain(value, role) if may_be_plain else None
         if packed is None and role is Role.ARRAY:
@@ -243,7 +270,7 @@ class Packer:
         return packed
 
     def _pack_plain(self, value: object, role: Role) -> Packed | None:
-        """Pack built-in collections of numbers and texts; None for any other value."""
+        """Pickle a value of built-in data types quickly, or return None if it has other types."""
         draft = Draft()
         pickler = PlainPickler(draft)
         try:
@@ -254,67 +281,74 @@ class Packer:
         return self._finish(value, role, draft, Trailer())
 
     def _pack_array(self, value: object) -> Packed | None:
-        """Pack an array or a table in one piece; None if other values may share its cells."""
+        """Pickle an array or table in one piece, or return None if it holds mutable objects."""
         packed, _, draft = self._pack_self_contained(value, Role.ARRAY)
         return None if any(map(has_mutable_cells, draft.objects.values())) else packed
 
     def _pack_data(self, value: object) -> Packed | None:
-        """Pack a value without its definitions; None if a function's state may be part of it."""
-        with self._opened(value, self._by_value.contents(of_data=True)) as pickler:
+        """Pickle a value with references to its functions and classes instead of copies.
+
+        Returns None if the value contains a stateful function, which may share objects with it.
+        """
+        with self._open_pickler(value, self._by_value.contents(of_data=True)) as pickler:
             draft = self._write_parcel(pickler, {VALUE: value}, Draft())
         return None if draft.states else self._finish(value, Role.COMPOSITE, draft, Trailer())
 
     def _pack_self_contained(
         self, value: object, role: Role, required_modules: Sequence[str] = (), callee: object = None
-    ) -> tuple[Packed, Surveyed, Draft]:
-        """Pack a value with its functions and classes, and the versions of their variables."""
+    ) -> tuple[Packed, ScanResult, Draft]:
+        """Pickle a value with its functions, its classes and the versions of their globals."""
         named = {VALUE: value}
         if required_modules:
             named["required_modules"] = required_modules
-        by_value, is_definition = self._by_value, bool(role & Role.DEFINITION)
+        by_value = self._by_value
+        is_definition = bool(role & Role.DEFINITION)
         contents = by_value.contents()
         aliases: Aliases = {}
-        with by_value.active(), self._opened(value, contents) as pickler:
+        with by_value.active(), self._open_pickler(value, contents) as pickler:
 
             def write(root: object) -> Draft:
-                empty = Draft(aliases, role is not Role.ARRAY, callee)
+                empty = Draft(aliases, splits=role is not Role.ARRAY, callee=callee)
                 return self._write_parcel(pickler, root, empty)
 
             self._definitions.refresh_modules()
             draft, packages = by_value.dumped(named, contents, write)
-            surveyed = self._definitions.survey(
+            scan = self._definitions.survey(
                 value, draft, contents, packages, required_modules, is_definition=is_definition
             )
             # Versions are final only now, since they need the ids that the pickle gave to classes.
-            functions = (one for key, (_, one) in draft.memo.items() if aliases.get(key))
-            final: Aliases = {id(one): self._definitions.alias_of(one) for one in functions}
-            final |= surveyed.findings.aliases if is_definition else {}
+            functions = (function for key, (_, function) in draft.memo.items() if aliases.get(key))
+            final: Aliases = {
+                id(function): self._definitions.alias_of(function) for function in functions
+            }
+            final |= scan.findings.aliases if is_definition else {}
             if any(aliases.get(key) != alias for key, alias in final.items()):
                 aliases |= final
                 draft, _ = by_value.dumped(named, contents, write)
-        packed = self._finish(value, role, draft, surveyed.trailer)
-        packed.codes = surveyed.codes
+        packed = self._finish(value, role, draft, scan.trailer)
+        packed.codes = scan.codes
         if is_definition:
             self.note_sent(draft)
-        return packed, surveyed, draft
+        return packed, scan, draft
 
     @contextmanager
-    def _opened(self, value: object, contents: Contents) -> Iterator[Any]:
-        """Provide a pickler for the parcel of a value."""
+    def _open_pickler(self, value: object, contents: Contents) -> Iterator[Any]:
+        """Provide a new pickler, and mark `value` as being pickled until the block ends."""
         pickler = new_pickler(self, contents, self._persistent_id, self._is_in_band)
         self._open.append(id(value))
         try:
             yield pickler
         finally:
             self._open.pop()
-            contents.definitions.clear()  # the pickler's class holds it until it is collected
+            # The pickler's class would keep these objects alive until garbage collection.
+            contents.definitions.clear()
             contents.generators.clear()
 
     def _is_in_band(self, buffer: Any) -> bool:
         return self._draft.is_in_band(buffer)
 
     def _write_parcel(self, pickler: Any, root: object, draft: Draft) -> Draft:
-        """Pickle into an empty draft; return that, or its revision if it has duplicates."""
+        """Pickle `root` and return the draft, making a second attempt if objects are duplicated."""
         try:
             self._run(pickler, root, draft)
             if draft.has_duplicates:
@@ -327,7 +361,8 @@ class Packer:
         return draft
 
     def _run(self, pickler: Any, root: object, draft: Draft) -> None:
-        outer, self._draft = self._draft, draft
+        outer = self._draft
+        self._draft = draft
         try:
             pickler.dump(root)
         finally:

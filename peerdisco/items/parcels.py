@@ -1,12 +1,14 @@
-"""A *parcel*: a function, a class or a large value that is pickled once for all items that use it.
+"""The format of a *parcel*: an object that is pickled once for all the items that use it.
 
-    pickle    protocol 5; its persistent ids refer to further parcels, or `Member`s of them
-    buffers   the contents of large arrays, aligned, so that a worker can map them
-    trailer   CBOR
-    4 bytes   length of the trailer
+A parcel contains a function, a class or a large value, in this layout:
 
-It is named by the hash of these bytes. A small one is in the block of its items, a large one is a
-blob. Next: `packing.py`, which decides what becomes one.
+    pickle    protocol 5; its persistent IDs refer to other parcels, or to objects in them
+    buffers   the contents of large arrays, aligned so that a worker can memory-map them
+    trailer   metadata, encoded as CBOR
+    4 bytes   the length of the trailer
+
+A parcel's key is the hash of these bytes. A small parcel is stored in the block of its items, and a
+large parcel is stored as a blob. `packing.py` decides which objects become parcels.
 """
 
 from __future__ import annotations
@@ -24,64 +26,74 @@ from peerdisco.program.files import Package
 from peerdisco_common.codec import Message, decode, encode
 
 BLOB_BYTES_MIN = 256 << 10
-"""A smaller parcel is in each block that needs it, and is never taken out of another parcel."""
+"""The minimum size of a shared object that is stored as a blob.
+
+A smaller one is copied into each block that needs it, and is never split out of another parcel.
+"""
 
 KEY_BYTES = 16
 ALIGNMENT = 64
 """The alignment of buffers: enough for the vector instructions of any processor."""
 
 VALUE = "value"
-"""A parcel's pickle is a dictionary, which has the value under this key, and perhaps extras."""
+"""The key of the main value in the dictionary that a parcel's pickle contains."""
 
 Part = bytes | memoryview
 
 Reference = tuple[bytes, int, int]
-"""The parcel's key, its `Role`, and a number that tells apart equal objects."""
+"""A persistent ID for a parcel: its hash, its `Role`, and a number to tell equal objects apart."""
 
 Member = tuple[tuple[Reference, ...], int]
-"""An object within a parcel: the references that lead to it, and its index in the memo."""
+"""A persistent ID for an object inside a parcel: the path of references, and its memo index."""
 
 ROOT = -1
-"""The index that stands for a parcel's value itself."""
+"""The special memo index that refers to a parcel's top-level value."""
 
 Alias = list[Any]
-"""A persistent id that tells a process to use an object that it already has.
+"""A persistent ID that tells a worker process to reuse an object that it has already loaded.
 
-    [object, (label, name, version), ...]    also a variable of the program, as a default may be
-    [function, version]                      without state: a process has one
-    [function, (NO_LABEL, name, version)]    with state: a copy, unless the called function has it
+It has three forms:
+
+- `[object, (label, name, version), ...]`: the object is also a variable of the user's program, as a
+  default argument can be.
+- `[function, version]`: a stateless function, of which each process keeps one copy.
+- `[function, (NO_LABEL, name, version)]`: a stateful function, which is copied unless the called
+  function already refers to it.
 """
 
 Table = dict[bytes, bytes | str]
-"""Parcels by their keys: the bytes of a small one, and the URL of a blob."""
+"""Maps the hash of each shared object to its bytes, or to a blob URL if it is large."""
 
 _LENGTH = struct.Struct("<I")
 
 
 class Role(enum.IntFlag):
-    """What kind of value is in a parcel."""
+    """The kind of value in a separate pickle, which determines how workers load and cache it."""
 
     DEFINITION = 1
     """A function, a class or a module. A process loads it once."""
     ARRAY = 2
-    """An array, a table or a text, whose parts no other object refers to."""
+    """An array, table or string whose parts no other object refers to."""
     COMPOSITE = 4
-    """Any other object."""
+    """Any other object, such as a list or an instance, whose parts may be referenced elsewhere."""
     SHARED = 8
-    """The snapshot of `peerdisco.shared`; its pickle is no dictionary."""
+    """A value from `peerdisco.shared`. Its pickle is not wrapped in a dictionary."""
     ARGUMENT = 16
-    """With DEFINITION, marks a function or class that is an argument of the call.
+    """Combined with DEFINITION, marks a function or class that is passed as an argument.
 
-    The call gets its own copy of such a function; such a class's attributes take precedence.
+    Each call receives its own copy of such a function. For a class, the attributes sent with the
+    call take precedence.
     """
 
 
 class Trailer(Message, frozen=True, array_like=True):
-    """The end of a parcel. Its first three fields are those of `jobpack.Payload`.
+    """The metadata stored at the end of a separately pickled object (a parcel).
+
+    The first three fields have the same meaning as in `jobpack.Payload`.
 
     Attributes:
-        buffers: The offset and the size of each buffer.
-        versions, tied: The `Findings` about the program's variables; see `program/survey.py`.
+        buffers: The offset and size of each out-of-band buffer.
+        versions, tied: The result of scanning the user's variables. See `program/survey.py`.
     """
 
     modules: tuple[str, ...] = ()
@@ -98,11 +110,12 @@ class Trailer(Message, frozen=True, array_like=True):
 
 @dataclass(slots=True, eq=False, weakref_slot=True)
 class Parcel:
-    """A parcel that a client has made.
+    """An object that is pickled once, identified by its hash, and shared by many calls.
 
     Attributes:
-        parts: The parcel's bytes. Until it `is_copied`, some may be views of the program's memory.
-        needs: The parcels that it refers to.
+        parts: The serialized bytes. Until `is_copied` is set, some parts may be views of the user's
+            live objects.
+        needs: The other parcels that this parcel refers to.
     """
 
     key: bytes
@@ -119,7 +132,7 @@ class Parcel:
         trailer: Trailer,
         needs: Sequence[Parcel],
     ) -> Parcel:
-        """The parcel with this content, which is not copied."""
+        """Assemble a parcel from a pickle and its buffers, without copying large data."""
         parts = list(pickle)
         size = pickle_bytes = sum(map(len, parts))
         extents = []
@@ -136,30 +149,34 @@ class Parcel:
     def copied(self) -> Parcel:
         """Copy the bytes, so that the program can no longer change them, and return `self`."""
         if not self.is_copied:
-            self.parts, self.is_copied = [b"".join(self.parts)], True
+            self.parts = [b"".join(self.parts)]
+            self.is_copied = True
         return self
 
 
 @dataclass(slots=True, eq=False)
 class Loaded:
-    """A parcel or an item that is unpickled.
+    """An unpickled item or shared object, with the state needed to resolve references into it.
 
     Attributes:
-        named: The value, and extras that must stay alive.
-        inner: The parcels that it refers to.
-        memo: The memo of its unpickler, for `Member`s.
+        named: A dictionary with the value, and any other objects that must stay alive.
+        inner: The loaded parcels that the pickle refers to.
+        memo: The unpickler's memo, used to look up objects inside the value.
     """
 
     named: Any = None
     inner: dict[Reference, Loaded] = field(default_factory=dict)
     memo: Any = None
 
-    def object_for(self, given: Any, load: Callable[[Reference], Loaded]) -> Any:
-        """Resolve a `Reference` or a `Member` in this pickle, loading each parcel only once."""
-        (reference, *way), index = ((given,), ROOT) if len(given) == 3 else given
-        if (parcel := self.inner.get(reference)) is None:
+    def object_for(self, persistent_id: Any, load: Callable[[Reference], Loaded]) -> Any:
+        """Return the object for a persistent ID, loading each referenced pickle only once."""
+        if len(persistent_id) == 3:  # A `Reference` means the parcel's top-level value.
+            persistent_id = (persistent_id,), ROOT
+        (reference, *path), index = persistent_id
+        parcel = self.inner.get(reference)
+        if parcel is None:
             parcel = self.inner[reference] = load(reference)
-        for step in way:
+        for step in path:
             parcel = parcel.inner[step]
         if index == ROOT:
             return parcel.named[VALUE]
@@ -169,22 +186,22 @@ class Loaded:
 
 
 def key_of(parts: Iterable[Part]) -> bytes:
-    """The key of a parcel with these bytes."""
+    """Return the BLAKE3 content hash of the concatenated parts."""
     digest = blake3()
     for part in parts:
         digest.update(part)
     return digest.digest(KEY_BYTES)
 
 
-def with_needs(parcels: Iterable[Parcel]) -> Iterator[Parcel]:
-    """The given parcels and all that they refer to; some may come twice."""
+def with_dependencies(parcels: Iterable[Parcel]) -> Iterator[Parcel]:
+    """Yield the given parcels and all their transitive dependencies, possibly with repeats."""
     for parcel in parcels:
-        yield from with_needs(parcel.needs)
+        yield from with_dependencies(parcel.needs)
         yield parcel
 
 
 def trailer_of(content: Any) -> Trailer:
-    """Read the trailer from a parcel's bytes."""
+    """Decode the metadata trailer at the end of a serialized parcel."""
     end = len(content) - _LENGTH.size
     (length,) = _LENGTH.unpack_from(content, end)
     return decode(bytes(content[end - length : end]), Trailer)

@@ -1,4 +1,4 @@
-"""`shared`: a value that is pickled once, and loaded once in each process."""
+"""Support for `peerdisco.shared`: values that are pickled once and loaded once per process."""
 
 from __future__ import annotations
 
@@ -16,13 +16,26 @@ T = TypeVar("T")
 
 
 def shared(value: T) -> T:
-    """Take a snapshot of a large value that many calls read, and return a handle to it.
+    """Take a snapshot of a large, read-only value that many calls use.
 
-    Pass it as an argument, or keep it in a global: on the nodes it is the value itself. It is never
-    compared again, so later changes do not reach the calls. Each process loads it once for all its
-    calls, which must not change it; arrays of numbers are read-only.
+    Pass the returned handle as an argument, or store it in a global variable. On the workers, the
+    handle is replaced by the value itself. The value is pickled only once, so later changes to the
+    original do not reach the calls.
 
-    Raises what pickling the value raises.
+    Each worker process loads the value once for all its calls, so calls must not modify it. Numeric
+    NumPy arrays are read-only. If the value cannot be pickled, that error propagates.
+
+    Args:
+        value: The object to share.
+
+    Returns:
+        A handle for the value. The client cannot read the value through the handle.
+
+    Example:
+        >>> import peerdisco
+        >>> prices = peerdisco.shared({"tea": 3, "cake": 5})
+        >>> list(peerdisco.map(lambda name: prices[name], ["tea", "cake"]))
+        [3, 5]
     """
     return cast("T", value if isinstance(value, Shared) else Shared(value))
 
@@ -35,15 +48,17 @@ class Shared:
         definitions: list[object] = []
         buffers: list[memoryview] = []
 
-        def reference(one: object) -> int | None:
-            if not isinstance(one, DEFINITIONS) or has_data(one):
+        def reference(member: object) -> int | None:
+            if not isinstance(member, DEFINITIONS) or has_data(member):
                 return None
-            if numbers.setdefault(id(one), len(definitions)) == len(definitions):
-                definitions.append(one)
-            return numbers[id(one)]
+            if numbers.setdefault(id(member), len(definitions)) == len(definitions):
+                definitions.append(member)
+            return numbers[id(member)]
 
         file = io.BytesIO()
-        new_pickler(file, Contents(), reference, lambda one: buffers.append(one.raw())).dump(value)
+        new_pickler(file, Contents(), reference, lambda buffer: buffers.append(buffer.raw())).dump(
+            value
+        )
         self._snapshot = Snapshot(Parcel.of([file.getvalue()], buffers, Trailer(), ()).copied())
         self._definitions = tuple(definitions)
         self._kind = type(value).__name__
@@ -56,7 +71,7 @@ class Shared:
 
 
 class Snapshot:
-    """The parcel of a shared value."""
+    """The pickled bytes of a `peerdisco.shared` value on the client."""
 
     def __init__(self, parcel: Parcel) -> None:
         self.parcel = parcel
@@ -66,7 +81,7 @@ class Snapshot:
 
 
 class Mapped:
-    """The bytes of a `Snapshot` on a node, and what was loaded from them."""
+    """The pickled bytes of a `peerdisco.shared` value on a worker, and the cached value."""
 
     def __init__(self, content: Part) -> None:
         self.content = content
@@ -74,7 +89,7 @@ class Mapped:
 
 
 def _value(snapshot: Mapped, definitions: tuple[object, ...]) -> Any:
-    """Load a snapshot once, and again if it comes with other classes or functions."""
+    """Unpickle a shared value, reusing the cached value unless its classes or functions changed."""
     if snapshot.loaded is None or not all(map(operator.is_, snapshot.loaded[0], definitions)):
         view = memoryview(snapshot.content).toreadonly()
         trailer = trailer_of(view)
@@ -84,9 +99,9 @@ def _value(snapshot: Mapped, definitions: tuple[object, ...]) -> Any:
         unpickler.definitions = definitions
         snapshot.loaded = definitions, unpickler.load()
         array = getattr(sys.modules.get("numpy"), "ndarray", ())
-        for one in unpickler.memo.copy().values() if array else ():
-            if isinstance(one, array) and not one.dtype.hasobject:
-                one.flags.writeable = False  # strided arrays are copies, so writable
+        for member in unpickler.memo.copy().values() if array else ():
+            if isinstance(member, array) and not member.dtype.hasobject:
+                member.flags.writeable = False  # strided arrays are copies, so writable
     return snapshot.loaded[1]
 
 

@@ -1,9 +1,9 @@
-"""`Sharer`: pickles a call as it is now, with references to the parcels that calls share.
+"""Pickling of one call, with references to the objects that several calls share.
 
-An object counts as unchanged only within an *instant*, in which no code of the program runs.
+An object is assumed to be unchanged only within an *instant*, in which no user code runs.
 
-One run of the pickler is enough unless the call's values have objects in common that it cannot
-refer to on the way. `Sharer.pickled` lists these cases. Next: `packing.py`.
+One run of the pickler is usually enough. More runs are needed if the function and arguments overlap
+in certain ways, which `Sharer.pickled` lists. `packing.py` runs the pickler.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from peerdisco.program.survey import DEFINITIONS
 
 @dataclass(frozen=True, slots=True)
 class Pinned:
-    """A function or an initializer that was pickled in one instant, for any number of calls."""
+    """A function or initializer that is pickled once and then reused for many calls."""
 
     packed: Packed
     instant: int
@@ -30,14 +30,16 @@ class Pinned:
 
 
 class Sharer:
-    """Pickles the items of one map, or the calls of one Executor; in one thread at a time.
+    """Pickles the calls of one map or Executor, sending objects that they share only once.
+
+    This class is not thread-safe.
 
     Args:
-        copies: Whether parcels are copied, so that later changes by the program do not reach them.
-        warn: Gets advice for the program's user.
+        copies: Whether to copy large buffers, so that later mutation does not affect the calls.
+        warn: A callback that shows a warning to the user.
 
     Attributes:
-        is_used: Whether it has pickled anything in this instant.
+        is_used: Whether anything has been pickled since the last call of `next_instant`.
     """
 
     def __init__(
@@ -52,18 +54,20 @@ class Sharer:
         self.is_used = False
 
     def next_instant(self) -> None:
-        """The program may run from now on, so its objects will be compared again."""
+        """Record that user code may run now, so cached objects must be checked for changes."""
         self._packer.next_instant()
         self.is_used = False
 
     def pinned(self, value: object, required_modules: Sequence[str] | None = None) -> Pinned:
-        """Pickle a value now. Raises what pickling raises.
+        """Pickle a function or initializer now, for reuse in many calls.
 
-        With `required_modules` it is one pickle with all its functions, and with these modules.
+        If `required_modules` is given, the pickle includes all the value's functions and those
+        modules. Pickling errors propagate.
         """
         packer = self._packer
         packer.next_call(packer.instant)
-        self.is_used, self.by_value.recent_imports = True, {}
+        self.is_used = True
+        self.by_value.recent_imports = {}
         if required_modules is not None:
             packed = packer.pack_whole(value, Role.DEFINITION, required_modules)
         elif isinstance(value, DEFINITIONS):
@@ -75,23 +79,29 @@ class Sharer:
     def pickled(
         self, function: object, arguments: tuple[Any, ...], keywords: Mapping[str, Any] | None
     ) -> tuple[bytes, list[Parcel]]:
-        """The pickle of a call, and the parcels that it refers to. Raises what pickling raises.
+        """Pickle a call, and return its bytes and the shared objects that it refers to.
 
-        The function may be `Pinned`; the classes of objects are then as at that time, too.
+        If the function is `Pinned`, the arguments' classes are also sent as they were when it was
+        pinned. Pickling errors propagate.
         """
-        packer, self.is_used = self._packer, True
+        packer = self._packer
+        self.is_used = True
         pinned = function if type(function) is Pinned else None
         packer.next_call(pinned.instant if pinned else packer.instant)
         callee = pinned.packed if pinned else function
         draft = packer.write_call((callee, arguments, keywords), Draft(callee=callee))
 
         if pinned and pinned.instant != packer.instant and draft.has_part_of(pinned.packed):
-            # As in `map(graph.visit, graph.walk())`: the part is as it is now, so all must be.
+            # An argument is part of the function's object, as in `map(graph.visit, graph.walk())`.
+            # The argument must be current, so pickle the whole object again.
             callee = packer.pack_object(pinned.packed.value)
             draft = packer.write_call((callee, arguments, keywords), Draft(callee=callee))
-        if draft.has_duplicates and not draft.shares_state():  # as in `f(rows[0], rows)`
+        # An object came before its container, as in `f(rows[0], rows)`.
+        if draft.has_duplicates and not draft.shares_state():
             draft = packer.write_call((callee, arguments, keywords), draft.revised())
-        if draft.shares_state():  # as in `f(rows, lambda: rows)`, which no reference can express
+        # A closure shares an object with an argument, as in `f(rows, lambda: rows)`. No reference
+        # can express that, so pickle the call as one unit.
+        if draft.shares_state():
             draft = packer.write_call(packer.pack_call((callee, arguments, keywords)), Draft())
 
         packer.note_sent(draft)

@@ -1,4 +1,7 @@
-"""Which values have a parcel, and which are worth trying. This affects only how much is sent."""
+"""Caches and heuristics that decide which values are pickled once and shared between calls.
+
+These decisions affect only how many bytes are sent, never the result of a call.
+"""
 
 from __future__ import annotations
 
@@ -10,19 +13,20 @@ from peerdisco.items.kinds import SHARED_BYTES_MIN
 from peerdisco_common.bounded import BoundedDict
 
 KNOWN_MAX = 4096
-"""The most values that are recognised within an instant without being pickled again."""
+"""The maximum number of recurring values whose pickles are cached."""
 
 FAILED_TRIALS_MAX = 64
-"""The most values of one call that are pickled on trial and turn out to be small."""
+"""The maximum number of values per call that are test-pickled and prove too small to share."""
 
 TRIAL_DEPTH_MAX = 3
-"""The nesting of parcels at which trials stop, or each link of a chain would become a parcel."""
+"""The maximum nesting depth for test-pickling, so that a linked list is not split at every link."""
 
 SEEN_BYTES_MAX = 16 << 20
 """After this many pickled bytes, the objects of earlier calls are forgotten."""
 
-COMPARING_S_MIN, COMPARING_S_MAX = 0.002, 2.0
-"""Comparisons that each take at least the minimum cause a warning once they total the maximum."""
+COMPARING_S_MIN = 0.002
+COMPARING_S_MAX = 2.0
+"""The user is warned once change checks slower than the minimum add up to the maximum."""
 
 SLOW_COMPARING = (
     "peerdisco: seconds have gone into comparing {} with what was sent before. If it does not "
@@ -31,9 +35,9 @@ SLOW_COMPARING = (
 
 
 class ValueCache:
-    """The parcels of this instant's values.
+    """Caches the pickles of values by object id, for as long as no user code runs.
 
-    A value may be temporary, so it is kept beyond the next call only once it has recurred.
+    A value may be temporary, so it is kept beyond the next call only if it is used again.
     """
 
     def __init__(self) -> None:
@@ -41,18 +45,20 @@ class ValueCache:
         self._of_last_call: dict[int, Packed] = {}
         self._recurring: BoundedDict[int, Packed] = BoundedDict(KNOWN_MAX)
         self._sources: BoundedDict[bytes, int] = BoundedDict(KNOWN_MAX)
-        """The id of the value that each parcel was last made of, in any instant."""
+        """Maps each content hash to the id of the last value that produced it."""
 
     @property
     def new_bytes(self) -> int:
-        """The size of the parcels that were made for this call."""
-        return sum(one.parcel.size for one in self._of_this_call.values())
+        """The total size of the shared objects that were pickled for the current call."""
+        return sum(packed.parcel.size for packed in self._of_this_call.values())
 
     def next_call(self) -> None:
-        self._of_last_call, self._of_this_call = self._of_this_call, {}
+        self._of_last_call = self._of_this_call
+        self._of_this_call = {}
 
     def next_instant(self) -> None:
-        self._of_last_call, self._of_this_call = {}, {}
+        self._of_last_call = {}
+        self._of_this_call = {}
         self._recurring.clear()
 
     def find(self, value: object) -> Packed | None:
@@ -62,10 +68,11 @@ class ValueCache:
         return self._of_this_call.get(key) or self._recurring.use(key)
 
     def add(self, packed: Packed) -> bool:
-        """Keep a new parcel, and return whether an equal one was made before."""
+        """Cache a newly pickled value, and return True if the same bytes were seen before."""
         key = id(packed.value)
         self._of_this_call[key] = packed
-        if (earlier := self._sources.get(packed.parcel.key)) is not None:
+        earlier = self._sources.get(packed.parcel.key)
+        if earlier is not None:
             self._recurring.pop(earlier, None)
             self._recurring[key] = packed
         self._sources.put(packed.parcel.key, key)
@@ -73,12 +80,14 @@ class ValueCache:
 
 
 class Trials:
-    """Chooses the values to pickle on trial: those that an earlier large pickle also had.
+    """Chooses which objects to test-pickle, to find out whether they are worth sharing.
 
-    Only pickling tells how large an arbitrary object is.
+    The size of an arbitrary object is known only after pickling it. The candidates are objects that
+    also occurred in an earlier large pickle.
 
     Args:
-        keeps_alive: Whether it holds the objects. Otherwise a reused id causes a needless trial.
+        keeps_alive: Whether to keep references to the objects. Without references, a reused id can
+            cause an unnecessary trial.
     """
 
     def __init__(self, *, keeps_alive: bool) -> None:
@@ -91,15 +100,17 @@ class Trials:
         self._failures = 0
 
     def note(self, draft: Draft, size: int) -> None:
-        """Remember the objects of a large pickle, which took `size` bytes with its new parcels."""
+        """Record the objects of a large pickle as candidates. `size` is its total byte count."""
         self._seen_bytes += size
         if self._seen_bytes > SEEN_BYTES_MAX:
-            self._seen, self._tried, self._seen_bytes = {}, set(), 0
+            self._seen = {}
+            self._tried = set()
+            self._seen_bytes = 0
         contents = draft.contents()
         self._seen |= contents if self._keeps_alive else dict.fromkeys(contents)
 
     def is_due(self, value: object, depth: int) -> bool:
-        """Whether to try a value that is within `depth` parcels."""
+        """Return True if a value at nesting level `depth` should be test-pickled for sharing."""
         return (
             id(value) in self._seen
             and self._failures < FAILED_TRIALS_MAX
@@ -107,13 +118,14 @@ class Trials:
         )
 
     def record(self, packed: Packed, *, has_failed: bool) -> None:
-        """Learn from a trial.
+        """Update the sharing candidates after a value has been test-pickled.
 
-        The value's members are not tried until they are seen without it. Otherwise each node of a
-        graph would become another parcel of the whole graph.
+        The objects inside the value stop being candidates until they are seen on their own.
+        Otherwise, each node of a graph would become another copy of the whole graph.
         """
         key = id(packed.value)
-        self._failures += has_failed
+        if has_failed:
+            self._failures += 1
         if key not in self._tried:
             self._tried.add(key)
             for member, (path, _, _) in packed.members.items():
@@ -123,16 +135,18 @@ class Trials:
             self._seen.pop(key, None)
 
 
-class ComparingTime:
-    """Adds up the time spent on finding that nothing has changed, and warns of it once."""
+class ComparisonTimer:
+    """Measures the time spent checking unchanged objects, and warns once if it is excessive."""
 
     def __init__(self, warn: Callable[[str], object]) -> None:
         self._warn = warn
         self._total_s = 0.0
 
     def add(self, began: float, what: str) -> None:
-        """Count a comparison that began at this `time.thread_time()`."""
-        if (seconds := time.thread_time() - began) >= COMPARING_S_MIN:
-            before, self._total_s = self._total_s, self._total_s + seconds
+        """Add the time since `began`, a `time.thread_time()` value, to the total."""
+        seconds = time.thread_time() - began
+        if seconds >= COMPARING_S_MIN:
+            before = self._total_s
+            self._total_s += seconds
             if before < COMPARING_S_MAX <= self._total_s:
                 self._warn(SLOW_COMPARING.format(what))

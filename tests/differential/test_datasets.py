@@ -25,7 +25,7 @@ SMALL_LIMITS = {
     "plan.joins.BROADCAST_BYTES": 20,
     "plan.joins.ASKED_BROADCAST_BYTES": 20,
     "sql.engine.BATCH_ROWS": 7,
-    "execution.tasks.HELD_SHARE": 0,
+    "execution.tasks.SPOOL_FRACTION": 0,
 }
 """With these, a few rows are shuffled after all, come in several batches, and are spilled."""
 seeds = st.integers(0, 1 << 32 if MINUTES else 13)

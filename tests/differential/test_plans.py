@@ -49,7 +49,7 @@ def test_a_chain_is_right_without_any_one_rule(database, tmp_path_factory, seed)
     chain, link, options = drawn(seed, database, tmp_path_factory.mktemp("rules"))
     for left_out in rules.RULES if link else ():
         others = [rule for rule in rules.RULES if rule is not left_out]
-        action = {rules.keep_best_rows: "take", rules.count_cheaply: "count"}.get(left_out)
+        action = {rules.push_down_top_k: "take", rules.simplify_counts: "count"}.get(left_out)
         chain.program.append(f"without {left_out.__name__}")
         with reported(chain, seed), patch.object(rules, "RULES", others):
             act(chain, chain.sort(link) if action else link, action or "collect", None, options)
@@ -70,7 +70,12 @@ def test_a_chain_is_right_with_sides_at_the_limits(database, tmp_path_factory, s
         ]:
             limits = dict.fromkeys(["BROADCAST_BYTES", "ASKED_BROADCAST_BYTES"], limit)
             limits |= chain.random.choice(
-                [{}, {}, {"THINNING_BYTES": 40}, {"LARGE_BYTES": 0, "DOUBTFUL_TASK_BYTES": 60}]
+                [
+                    {},
+                    {},
+                    {"RUNTIME_FILTER_BYTES": 40},
+                    {"LARGE_BYTES": 0, "DOUBTFUL_TASK_BYTES": 60},
+                ]
             )
             chain.program.append(f"with {limits}")
             with patch.multiple(joins, **limits):

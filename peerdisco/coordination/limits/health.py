@@ -1,7 +1,7 @@
-"""`Health`: what all tasks together know about the servers that a function calls. Pure.
+"""Job-wide information about the health of the servers that a function calls.
 
-Tasks use it to pause the calls to one host, and to tell an outage from a few bad items
-(`worker/calls/suspects.py`).
+Tasks use it to pause calls to one host, and to distinguish an outage from a few bad items (see
+`worker/calls/suspects.py`).
 """
 
 from __future__ import annotations
@@ -13,22 +13,22 @@ SUSPECTS_MAX = 1000
 
 
 class Health:
-    """The recent successes and failures of one function.
+    """Combines all tasks' reports about the recent successes and failures of one function.
 
     Attributes:
-        server_message: The words of the most recent refusal.
+        server_message: The server's message in the most recent throttled response.
     """
 
     def __init__(self) -> None:
         self._success_began_at: float | None = None
         self._working_hosts: tuple[str, ...] = ()
         self._suspects: dict[tuple[int, int], str] = {}
-        """The host of each suspect since the last success, by attempt and number."""
+        """The host of each item that failed since the last success, by attempt and item number."""
         self.host_pauses = HostPauses()
         self.server_message = ""
 
     def note(self, attempt: int, request: CallRequest, now: float, *, has_succeeded: bool) -> None:
-        """Take a request, whose task `has_succeeded` with a call since its previous one."""
+        """Record a task's report. `has_succeeded` means it had a success since its last one."""
         if has_succeeded and request.success_age_s is not None:
             began_at = now - request.success_age_s
             if self._success_began_at is None or began_at > self._success_began_at:
@@ -46,7 +46,10 @@ class Health:
         return None if self._success_began_at is None else now - self._success_began_at
 
     def count_suspects(self) -> int:
-        """All items of one host count as one, provided that another host has worked."""
+        """Return the number of items that have failed since the last success.
+
+        Items with the same host count once, provided that a call to another host has succeeded.
+        """
         sources = {
             host if host and any(other != host for other in self._working_hosts) else item
             for item, host in self._suspects.items()

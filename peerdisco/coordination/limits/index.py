@@ -1,7 +1,7 @@
-"""`ResultIndex`: where the value of each remembered key is. Pure.
+"""A compact in-memory index from memoization keys to the locations of their results.
 
-An entry takes 28 bytes in one of many byte strings, a fifth of what a dictionary would need, and
-the garbage collector has no objects to walk through.
+Each entry takes 28 bytes in one of many byte arrays. That is a fifth of what a dictionary would
+need, and it gives the garbage collector no objects to traverse.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from peerdisco.spec.remembered import ENTRY, HEAD, KEY_BYTES
 
 STEP_ENTRIES = 10_000
 BUCKETS = 1 << 14
-"""More would miss the processor's caches while they are filled; fewer take long to search."""
+"""The number of hash buckets. More would cause CPU cache misses, and fewer would slow lookups."""
 _ENTRY = struct.Struct(f"<{KEY_BYTES}sIII")
 
 
 class Place(NamedTuple):
-    """A range of a run."""
+    """The location of a memoized result: a byte range in a result file (a run)."""
 
     run: str
     offset: int
@@ -27,10 +27,10 @@ class Place(NamedTuple):
 
 
 class ResultIndex:
-    """The keys of the runs that are listed.
+    """Maps memoization keys to byte ranges in the current result files (runs).
 
     Attributes:
-        sizes: The size of each run.
+        sizes: The size of each indexed file in bytes, keyed by its name.
     """
 
     def __init__(self) -> None:
@@ -40,15 +40,23 @@ class ResultIndex:
         self.sizes: dict[str, int] = {}
 
     def add(self, run: str, index: bytes, *, may_replace: bool) -> Iterator[None]:
-        """Add the keys of a run, in steps. With `may_replace`, known keys take no further room."""
-        self._added = number = self._added + 1
+        """Index the keys of a result file, yielding periodically so that other work can run.
+
+        With `may_replace`, an existing entry for a key is overwritten instead of duplicated.
+        """
+        self._added += 1
+        number = self._added
         self._runs[number] = run
-        buckets, pack, offset = self._buckets, _ENTRY.pack, HEAD.size + len(index)
-        for start in range(0, len(index), step := STEP_ENTRIES * ENTRY.size):
+        buckets = self._buckets
+        pack = _ENTRY.pack
+        offset = HEAD.size + len(index)
+        step = STEP_ENTRIES * ENTRY.size
+        for start in range(0, len(index), step):
             for key, value_bytes, argument_bytes in ENTRY.iter_unpack(index[start : start + step]):
                 bucket = buckets[(key[0] << 8 | key[1]) % BUCKETS]
-                if may_replace and (at := bucket.rfind(key)) >= 0:
-                    _ENTRY.pack_into(bucket, at, key, number, offset, value_bytes)
+                position = bucket.rfind(key) if may_replace else -1
+                if position >= 0:
+                    _ENTRY.pack_into(bucket, position, key, number, offset, value_bytes)
                 else:
                     bucket += pack(key, number, offset, value_bytes)
                 offset += value_bytes + argument_bytes
@@ -56,7 +64,7 @@ class ResultIndex:
         self.sizes[run] = offset
 
     def keep(self, runs: tuple[str, ...]) -> None:
-        """Forget all other runs."""
+        """Remove all result files from the index except for those in `runs`."""
         self.sizes = {run: self.sizes[run] for run in runs if run in self.sizes}
         self._runs = {number: run for number, run in self._runs.items() if run in self.sizes}
 

@@ -1,4 +1,4 @@
-"""`JobQueue`: makes jobs with the same `remember` name run one after the other.
+"""A cluster-wide queue that runs jobs with the same `remember` name one after another.
 
 One register lists the running jobs that remember results, in the order in which they joined. A job
 waits only for earlier ones, so jobs with several names cannot wait for each other. A job that a
@@ -26,13 +26,13 @@ from peerdisco_common.codec import Message, decode, encode
 
 REGISTER = "remember/queue"
 JOBS_MAX = 500
-"""Further jobs wait for a place in the queue."""
+"""The capacity of the queue. Additional jobs wait until there is room."""
 POLL_S = 0.5
 CONFLICT_PAUSE_S = 0.1
 
 
 class QueuedJob(Message, frozen=True, array_like=True):
-    """A job, its `remember` names, and the job whose task has submitted it, if that is known."""
+    """A queue entry: a job, its `remember` names, and its parent job if a task submitted it."""
 
     job: str
     names: tuple[str, ...]
@@ -40,13 +40,16 @@ class QueuedJob(Message, frozen=True, array_like=True):
 
 
 class QueuedJobs(Message, frozen=True, array_like=True):
-    """The value of the register."""
+    """The stored queue of running jobs that memoize results, oldest first."""
 
     jobs: tuple[QueuedJob, ...] = ()
 
 
 class JobQueue:
-    """One job's view of the queue. `show` is told what the job is waiting for."""
+    """Makes a job wait for earlier jobs that use the same `remember` name.
+
+    `show` is called with a message that explains what the job is waiting for.
+    """
 
     def __init__(
         self, job: str, ports: Ports, config: CoordinationConfig, show: Callable[[str], None]
@@ -58,15 +61,15 @@ class JobQueue:
         self._records = JobRecords(ports.registers, config.wire)
 
     async def wait(self, spec: JobSpec, locks: ExitStack) -> list[str]:
-        """Wait for the job's turn. Return the running jobs for which it was unsafe to wait."""
+        """Wait for the job's turn, and return any running jobs skipped to avoid a deadlock."""
         steps = [limits for limits in spec.calls.values() if limits.remember]
-        own = QueuedJob(self._job, tuple(limits.remember for limits in steps), steps[0].parent)
+        entry = QueuedJob(self._job, tuple(limits.remember for limits in steps), steps[0].parent)
         awaited = sorted({limits.remember for limits in steps if limits.waits})
         overtaken = []
-        for earlier in await self._join(own):
+        for earlier in await self._join(entry):
             shared = [name for name in awaited if name in earlier.names]
             while shared and await self._is_running(earlier.job):
-                if spec.options.is_nested and not (own.parent and own.parent == earlier.parent):
+                if spec.options.is_nested and not (entry.parent and entry.parent == earlier.parent):
                     overtaken.append(earlier.job)
                     break
                 self._show(
@@ -80,12 +83,12 @@ class JobQueue:
         return overtaken
 
     async def _lock(self, names: Sequence[str], owner: str, locks: ExitStack) -> None:
-        """Wait for the embedded nodes of other programs. Sorted names prevent deadlocks."""
+        """Lock the result stores against other programs, in sorted order to avoid deadlocks."""
         for name in names:
             shelf = self._ports.shelf(name, owner)
             has_waited = False
             while holder := shelf.try_lock(self._job, locks):
-                if has_waited:  # else it may be this program's previous job, which is just ending
+                if has_waited:  # At first, the holder may be our own previous job, just ending.
                     self._show(
                         f"waiting for {holder}, which also has remember={name!r}, to reuse its "
                         "results. To begin now, stop it, or pass wait_for_remembered=False"
@@ -93,19 +96,22 @@ class JobQueue:
                 has_waited = True
                 await asyncio.sleep(POLL_S)
 
-    async def _join(self, own: QueuedJob) -> Sequence[QueuedJob]:
-        """Return the earlier jobs. After a failover, the job keeps its place."""
+    async def _join(self, entry: QueuedJob) -> Sequence[QueuedJob]:
+        """Add the job to the queue, and return the jobs ahead of it.
+
+        After a failover, the job is already in the queue and keeps its position.
+        """
         registers = self._ports.registers
         while True:
             try:
-                found = await registers.read(REGISTER)
-                jobs = decode(found.value, QueuedJobs).jobs if found else ()
-                if own in jobs:
-                    return jobs[: jobs.index(own)]
+                register = await registers.read(REGISTER)
+                jobs = decode(register.value, QueuedJobs).jobs if register else ()
+                if entry in jobs:
+                    return jobs[: jobs.index(entry)]
                 active = await self._without_ended(jobs)
                 if len(active) < JOBS_MAX:
-                    version = found.version if found else 0
-                    value = encode(QueuedJobs((*active, own)))
+                    version = register.version if register else 0
+                    value = encode(QueuedJobs((*active, entry)))
                     if await registers.compare_and_set(REGISTER, version, value):
                         return active
                     await asyncio.sleep(self._ports.rng.uniform(0, CONFLICT_PAUSE_S))

@@ -1,7 +1,7 @@
-"""`Provenance`: compares a job's libraries and files with those of the stored results. Pure.
+"""Detection of library and file changes since a function's results were memoized.
 
 The key of an argument such as an array depends on its library's internals, so after an upgrade the
-same argument may look new. Tasks report their versions, since the client's may be different.
+same argument may look new. Tasks report their library versions, because the client's may differ.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from peerdisco.spec.remembered import (
 )
 
 SEPARATOR = " or "
-"""Joins the versions of one library, if the nodes of a job have several."""
+"""The separator between the versions of a library, if a job's nodes have different versions."""
 
 
 class Provenance:
-    """The notes of one name, for one job.
+    """Compares a job's library versions and files with those recorded for memoized results.
 
     Attributes:
-        written: The notes as this job has found or written them.
+        written: The stored metadata, as this job last read or wrote it.
     """
 
     def __init__(self, limits: CallLimits, warn: Callable[[str], None]) -> None:
@@ -39,16 +39,16 @@ class Provenance:
         self._predates_notes = False
         self.written: dict[str, str] = {}
 
-    def load(self, found: Listing) -> None:
-        """Take what was stored before the job."""
-        self.written = dict(found.notes)
-        if not found.runs:
+    def load(self, listing: Listing) -> None:
+        """Load the metadata that earlier jobs stored, and warn about files that have changed."""
+        self.written = dict(listing.notes)
+        if not listing.runs:
             return
-        self._old_versions = decode_note(found.notes.get(VERSIONS_NOTE))
-        self._predates_notes = FUNCTION_NOTE not in found.notes
+        self._old_versions = decode_note(listing.notes.get(VERSIONS_NOTE))
+        self._predates_notes = FUNCTION_NOTE not in listing.notes
         if self._predates_notes or self._limits.accepts_old:
             return
-        self._description = found.notes[FUNCTION_NOTE]
+        self._description = listing.notes[FUNCTION_NOTE]
         old = decode_note(self._description)
         for key, digest in decode_note(self._limits.description).items():
             if key.startswith(FILE) and old.get(key, digest) != digest:
@@ -58,7 +58,11 @@ class Provenance:
                 )
 
     def check(self, request: CallRequest, *, pays: bool) -> str:
-        """Warn of changes, and say why the task must not call for unknown keys; empty if it may."""
+        """Warn about changed files and libraries, and return an error if calls must not start.
+
+        `pays` is True if the task is about to call the function for keys without a stored result.
+        The result is an empty string if the task may proceed.
+        """
         name = self._limits.remember
         for file in request.changed_files:
             self._warn_of_file(file, f"use peerdisco.Remembered({name!r}).forget(...)")
@@ -89,11 +93,13 @@ class Provenance:
         return ""
 
     def unwritten(self) -> dict[str, str]:
-        """The notes that must be stored before further results."""
-        own = {library: SEPARATOR.join(sorted(seen)) for library, seen in self._versions.items()}
+        """Return the changed metadata that must be stored before any more results are."""
+        versions = {
+            library: SEPARATOR.join(sorted(seen)) for library, seen in self._versions.items()
+        }
         notes = {
             FUNCTION_NOTE: self._description or "{}",
-            VERSIONS_NOTE: encode_note(self._old_versions | own),
+            VERSIONS_NOTE: encode_note(self._old_versions | versions),
         }
         return {key: text for key, text in notes.items() if text != self.written.get(key, "{}")}
 

@@ -1,7 +1,17 @@
-"""`RememberedResults`: what a job knows of the results under one name, and who is asking for more.
+"""The coordinator's store of memoized results, which also prevents duplicate calls.
 
-All results pass through the coordinator, so a job writes one run a second however many tasks it
-has, and knows which task may call for a key. Small runs are merged, sixteen of a size at a time.
+Results are kept in immutable files called *runs*. All results pass through the coordinator, so a
+job writes about one run per second, however many tasks it has. Small runs of similar size are
+merged, sixteen at a time.
+
+Before a task calls the function, it *claims* the item's key. If two tasks have the same item:
+
+    task A asks for key k    CALL     A now holds k, and calls the function
+    task B asks for key k    WAIT
+    task A sends the result           the result is written to a run
+    task B asks for key k    KNOWN    B receives the stored result
+
+If task A is lost instead, its claims are released, and task B receives CALL.
 """
 
 from __future__ import annotations
@@ -25,32 +35,36 @@ from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht import Denied
 
 GATHER_S = 0.02
-"""How long results wait for those of other tasks."""
+"""The number of seconds to wait so that results from several tasks are written together."""
 CONFLICTS_MAX = 8
 MERGED_RUNS = 16
 MERGED_BYTES_MAX = 1 << 20
-"""A larger run is not merged any more."""
-PAGE_BYTES, PAGES_MAX = 1 << 20, 128
-"""Values are read in pages, the unit in which blobs are verified, and the last ones are kept."""
+"""Result files of this size or larger are not merged any further."""
+PAGE_BYTES = 1 << 20
+PAGES_MAX = 128
+"""The page size and capacity of the read cache. A page is also the unit of blob checksums."""
 
 
 class Unusable(Exception):
-    """What is stored under the name is not for this function; the message is for users."""
+    """Raised if the stored results cannot be used for this function. Users see the message."""
 
 
 @dataclass(slots=True)
 class _Submission:
-    """The results of one request and, once they are stored, all that their run contains."""
+    """The results from one request and, once they are stored, all results written with them."""
 
     results: Sequence[Result]
     written: dict[bytes, Result] | None = None
 
 
 class RememberedResults:
-    """The results under one name. Coroutines raise Unusable, and as the shelf does.
+    """Looks up and stores the memoized results under one `remember` name, for one job.
+
+    Its methods raise Unusable if the stored results do not belong to the function. Storage errors
+    propagate.
 
     Attributes:
-        is_loaded: Set once all results from before the job are known.
+        is_loaded: An event that is set once the results of earlier jobs have been indexed.
     """
 
     def __init__(self, shelf: Shelf, limits: CallLimits, warn: Callable[[str], None]) -> None:
@@ -71,10 +85,18 @@ class RememberedResults:
     def claim(
         self, task: Hashable, request: CallRequest, *, may_call: bool
     ) -> tuple[bytes, list[Place]]:
-        """Decide on the keys of a request; return the claims, and where the known values are."""
+        """Decide for each requested key whether the task calls, waits or uses a stored result.
+
+        Returns one `Claim` byte per key, and the locations of the stored results.
+        """
         self.release(task)
-        holders, claims, places, size = self._holders, bytearray(), list[Place](), 0
-        held = self._held[task] = [k for k in request.held if holders.setdefault(k, task) == task]
+        holders = self._holders
+        claims = bytearray()
+        places = list[Place]()
+        size = 0
+        held = self._held[task] = [
+            key for key in request.held if holders.setdefault(key, task) == task
+        ]
         for key in request.keys:
             place = self._index.find(key)
             if place is None and may_call and holders.setdefault(key, task) == task:
@@ -86,53 +108,60 @@ class RememberedResults:
                 places.append(place)
                 size += place.size
                 claims.append(Claim.KNOWN)
-        if problem := self._provenance.check(request, pays=Claim.CALL in claims):
+        problem = self._provenance.check(request, pays=Claim.CALL in claims)
+        if problem:
             raise Unusable(problem)
         return bytes(claims), places
 
     def release(self, task: Hashable) -> None:
-        """Let others call for the keys of a task."""
+        """Release a task's claimed keys, so that other tasks may compute their results."""
         for key in self._held.pop(task, ()):
             self._holders.pop(key, None)
 
     async def values(self, places: Sequence[Place]) -> tuple[bytes, ...]:
-        found = {place: await self._read(*place) for place in sorted(places)}
-        return tuple(map(found.__getitem__, places))
+        by_place = {place: await self._read(*place) for place in sorted(places)}
+        return tuple(map(by_place.__getitem__, places))
 
     async def store(self, results: Sequence[Result]) -> tuple[tuple[bytes, bytes], ...]:
-        """Return when these keys can be found, with those that already had another value."""
+        """Store results, and return the key and stored value of any that lost to another value."""
         submission = _Submission(results)
         self._unwritten.append(submission)
         await asyncio.sleep(GATHER_S)
         async with self._changing:
             if submission.written is None:
-                gathered, self._unwritten = [*self._unwritten, submission], []
-                written = await self._write({r.key: r for one in gathered for r in one.results})
-                for one in gathered:
-                    one.written = written
+                gathered = [*self._unwritten, submission]
+                self._unwritten = []
+                written = await self._write(
+                    {result.key: result for pending in gathered for result in pending.results}
+                )
+                for pending in gathered:
+                    pending.written = written
         assert submission.written is not None
         superseded = []
         for result in results:
             is_written = submission.written.get(result.key) is result
             place = None if is_written else self._index.find(result.key)
-            if place is not None and (value := await self._read(*place)) != result.value:
-                superseded.append((result.key, value))
+            if place is not None:
+                value = await self._read(*place)
+                if value != result.value:
+                    superseded.append((result.key, value))
         return tuple(superseded)
 
     async def _write(self, results: dict[bytes, Result]) -> dict[bytes, Result]:
         """Store and return those results whose keys have no value yet."""
         for _ in range(CONFLICTS_MAX):
-            new = {key: one for key, one in results.items() if self._index.find(key) is None}
+            new = {key: result for key, result in results.items() if self._index.find(key) is None}
             run = remembered.run_of(new.values())
             if not new or await self._add(await self._shelf.put(run), run, new_keys=new):
                 return new
         raise TimeoutError("other jobs keep storing the same results")
 
     async def refresh(self) -> None:
-        """Learn what other jobs have stored, and merge small runs."""
+        """Index the results that other jobs have stored, and merge small result files."""
         async with self._changing:
-            missing, self._missing = self._missing, {}
-            await self._list()  # a run that another job has merged is not lost
+            missing = self._missing
+            self._missing = {}
+            await self._reload_listing()  # a run that another job has merged is not lost
             if not self.is_loaded.is_set():
                 self._provenance.load(self._listing)
                 if self._listing.runs:
@@ -146,9 +175,8 @@ class RememberedResults:
         for name, size in self._index.sizes.items():
             if size < MERGED_BYTES_MAX:
                 tiers[int(math.log(size, MERGED_RUNS))].append((name, size))
-        if due := next(
-            (one[:MERGED_RUNS] for one in tiers.values() if len(one) >= MERGED_RUNS), ()
-        ):
+        due = next((tier[:MERGED_RUNS] for tier in tiers.values() if len(tier) >= MERGED_RUNS), ())
+        if due:
             run = remembered.merged([await self._fetch(name, 0, size) for name, size in due])
             name = await self._shelf.put(run)
             async with self._changing:
@@ -161,44 +189,48 @@ class RememberedResults:
         instead_of: Collection[str] = (),
         new_keys: Collection[bytes] = (),
     ) -> bool:
-        """List a run. Return False if another coordinator's change has made it obsolete."""
+        """Commit a result file, or return False if a concurrent change has made it obsolete."""
         checked = self._listing
         for _ in range(CONFLICTS_MAX):
             if not all(map(self._index.sizes.__contains__, instead_of)):
                 return False  # another job has merged them, or the user has deleted them
             if self._listing.code != self._limits.code:
-                await self._list()
+                await self._reload_listing()
                 await self._shelf.mark(self._limits.code)
-                await self._list()
+                await self._reload_listing()
             await self._write_notes()
             if self._listing is not checked and any(map(self._index.find, new_keys)):
                 return False
-            if (listing := await self._shelf.add(self._listing, name, instead_of)) is not None:
+            listing = await self._shelf.add(self._listing, name, instead_of)
+            if listing is not None:
                 await self._index_run(name, run[: remembered.records_offset(run)])
                 self._listing = listing
                 self._index.keep(listing.runs)
                 return True
-            await self._list()
+            await self._reload_listing()
         raise TimeoutError("other jobs keep changing it")
 
     async def _write_notes(self) -> None:
-        if notes := self._provenance.unwritten():
+        notes = self._provenance.unwritten()
+        if notes:
             for key, text in notes.items():
                 await self._shelf.note(key, text)
                 self._provenance.written[key] = text
-            await self._list()
+            await self._reload_listing()
 
-    async def _list(self) -> None:
-        if (found := await self._shelf.list(self._listing)) is self._listing:
+    async def _reload_listing(self) -> None:
+        listing = await self._shelf.list(self._listing)
+        if listing is self._listing:
             return
-        if problem := remembered.objection(found, self._limits):
+        problem = remembered.objection(listing, self._limits)
+        if problem:
             raise Unusable(problem)
-        await each([one for one in found.runs if one not in self._index.sizes], self._load)
-        if self._limits.accepts_old and found.runs:
+        await each([run for run in listing.runs if run not in self._index.sizes], self._load)
+        if self._limits.accepts_old and listing.runs:
             await self._shelf.mark(self._limits.code)
         self._limits = replace(self._limits, accepts_old=False)
-        self._listing = found
-        self._index.keep(found.runs)
+        self._listing = listing
+        self._index.keep(listing.runs)
 
     async def _load(self, run: str) -> None:
         try:
@@ -216,7 +248,8 @@ class RememberedResults:
     async def _read(self, run: str, offset: int, size: int) -> bytes:
         parts = []
         for start in range(offset - offset % PAGE_BYTES, offset + size, PAGE_BYTES):
-            if (page := self._pages.use((run, start))) is None:
+            page = self._pages.use((run, start))
+            if page is None:
                 page = self._pages[run, start] = await self._fetch(run, start, PAGE_BYTES)
             parts.append(page[max(0, offset - start) : offset + size - start])
         return b"".join(parts)

@@ -1,7 +1,8 @@
-"""`CallService`: responds to the tasks of one job that make calls with limits.
+"""The coordinator service that answers tasks' requests for permission to make calls.
 
-It joins a `Gate` for each function with the `RememberedResults` of each name. Of all this the log
-has only the numbers to show, and a bound on the calls granted, which is committed ahead of them.
+It combines a call limiter (`Gate`) for each function with the memoized results of each `remember`
+name. The replicated log contains only the statistics for display, and an upper bound on the granted
+calls. That bound is committed before the calls are granted, so `max_calls` survives a failover.
 """
 
 from __future__ import annotations
@@ -35,22 +36,24 @@ from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht import Denied, OverQuota
 
 COUNT_S = 1.0
-RESERVE_SHARE = 0.005
-"""The log runs ahead of the grants by this share of `max_calls`, which a takeover loses."""
+RESERVE_FRACTION = 0.005
+"""The fraction of `max_calls` that is reserved in the log in advance, and lost in a failover."""
 LOAD_WAIT_S = 1.0
 WARN_AFTER_S = 10.0
 OWN_KEYS_MAX = 50_000
-"""An item that repeats an older one than these is shown as remembered, not as equal."""
+"""The number of recent keys tracked to report an item as a duplicate instead of as remembered."""
 
 
 class Leadership(NamedTuple):
-    """What the service needs of its coordinator; the first two raise if that is deposed.
+    """The coordinator operations that the call service uses.
+
+    `commit` and `confirm` raise an exception if the coordinator has lost its leadership.
 
     Attributes:
-        commit: Returns when all that the core has recorded is committed.
-        confirm: Returns if there was no later coordinator when it was called.
-        wake: Has the core take a turn.
-        fail: Ends the job.
+        commit: Waits until all recorded events are committed to the log.
+        confirm: Verifies that no newer coordinator existed when it was called.
+        wake: Triggers a round of scheduling.
+        fail: Ends the job with an error.
     """
 
     commit: Callable[[], Awaitable[None]]
@@ -60,37 +63,42 @@ class Leadership(NamedTuple):
 
 
 class CallService:
-    """Keeps the limits of a job's calls, for as long as one coordinator leads it."""
+    """Enforces a job's call limits and memoizes its results, during one coordinator's term."""
 
     def __init__(
         self, core: CoordinatorCore, ports: Ports, leader: Leadership, *, is_successor: bool
     ) -> None:
         assert core.spec is not None
-        self._core, self._ports, self._leader = core, ports, leader
+        self._core = core
+        self._ports = ports
+        self._leader = leader
         self._clock = asyncio.get_running_loop().time
         self._gates: dict[int, Gate] = {}
         self._results: dict[str, RememberedResults] = {}
         for step, limits in core.spec.calls.items():
             counted = core.calls.get(step, CallCounts(step))
             self._gates[step] = Gate(limits, counted, self._clock(), is_successor=is_successor)
-            if name := limits.remember:
+            name = limits.remember
+            if name:
                 shelf = ports.shelf(name, core.spec.owner)
                 self._results[name] = RememberedResults(shelf, limits, self._warn)
         self._committed: dict[int, int] = {}
-        """For each function, the calls that the log is known to count as spent."""
+        """For each function, the number of calls that the committed log counts as spent."""
         self._confirmed_at = -math.inf
         self._stored_at = self._clock()
         self._own_keys: BoundedDict[tuple[int, bytes], None] = BoundedDict(OWN_KEYS_MAX)
         self._warned: dict[str, None] = {}
 
     async def run(self, job: str, config: CoordinationConfig) -> None:
-        """Keep the numbers and the results up to date, until the job has ended."""
+        """Wait for the job's turn, then refresh its statistics and stored results until it ends."""
         core = self._core
         assert core.spec is not None
         with ExitStack() as locks:
-            if self._results and not core.attempts:  # else it got its turn before a failover
+            # If tasks are running, the job already got its turn before a failover.
+            if self._results and not core.attempts:
                 queue = JobQueue(job, self._ports, config, self._show_wait)
-                if overtaken := await queue.wait(core.spec, locks):
+                overtaken = await queue.wait(core.spec, locks)
+                if overtaken:
                     self._warn(
                         f"{SERVER_WARNING}this job and of {overtaken[0]} may be paid twice: both "
                         "have the same remember=, and a job that a task has submitted waits only "
@@ -105,9 +113,10 @@ class CallService:
         self._leader.wake()
 
     async def exchange(self, attempt: int, request: CallRequest) -> CallGrant | None:
-        """Respond to a task; None if it is to ask again, since storage has failed."""
+        """Answer a task's request, or return None if the task should retry it later."""
         began = self._clock()
-        if (gate := self._gates.get(request.step)) is None:
+        gate = self._gates.get(request.step)
+        if gate is None:
             return None
         try:
             grant, made_at = await self._respond(gate, attempt, request)
@@ -116,7 +125,7 @@ class CallService:
             return None
         counted = self._core.calls.get(request.step)
         if request.host_pauses and not (counted and counted.has_paused_hosts):
-            self._count(gate)  # before further batches are cut
+            self._count(gate)  # Record the pause before the scheduler forms more batches.
         if request.warning:
             self._warn(
                 f"{SERVER_WARNING}{gate.limits.function}: {request.warning}", request.server_message
@@ -131,7 +140,8 @@ class CallService:
         self, gate: Gate, attempt: int, request: CallRequest
     ) -> tuple[CallGrant | None, float]:
         superseded: tuple[tuple[bytes, bytes], ...] = ()
-        if (results := self._results.get(gate.limits.remember)) is not None:
+        results = self._results.get(gate.limits.remember)
+        if results is not None:
             await set_within(results.is_loaded, LOAD_WAIT_S)
             if not results.is_loaded.is_set():
                 return None, 0.0
@@ -152,7 +162,8 @@ class CallService:
             grant = gate.grant(attempt, request, request.waiting, now)
             await self._reserve(gate)
             return grant, now
-        task, is_open = (request.step, attempt), now >= gate.opens_at
+        task = (request.step, attempt)
+        is_open = now >= gate.opens_at
         claims, places = results.claim(task, request, may_call=is_open)
         grant = gate.grant(attempt, request, claims.count(Claim.CALL), now)
         await self._reserve(gate)
@@ -165,15 +176,18 @@ class CallService:
         return replace(grant, claims=claims, values=await results.values(places)), now
 
     async def _reserve(self, gate: Gate) -> None:
-        """Return when the log has the job, and counts all calls granted so far as spent."""
-        step, most = gate.limits.step, gate.limits.max_calls
-        if step not in self._committed or (most and gate.spent > self._committed[step]):
-            spent = self._count(gate, min(most, gate.spent + int(RESERVE_SHARE * most)))
+        """Wait until the committed log counts all the calls granted so far as spent."""
+        step = gate.limits.step
+        max_calls = gate.limits.max_calls
+        if step not in self._committed or (max_calls and gate.spent > self._committed[step]):
+            spent = self._count(
+                gate, min(max_calls, gate.spent + int(RESERVE_FRACTION * max_calls))
+            )
             await self._leader.commit()
             self._committed[step] = max(spent, self._committed.get(step, 0))
 
     def _count(self, gate: Gate, spent: int = 0) -> int:
-        """Record a function's numbers, and return the calls that count as spent in the log."""
+        """Write a function's call statistics to the log, and return the logged spent count."""
         known = self._core.calls.get(gate.limits.step)
         counts = gate.counts(max(spent, known.spent if known else 0), self._clock())
         if counts != known:
@@ -183,25 +197,27 @@ class CallService:
 
     def _close_ended(self, gate: Gate) -> None:
         for attempt in gate.close_ended(self._core.attempts, self._clock()):
-            if (results := self._results.get(gate.limits.remember)) is not None:
+            results = self._results.get(gate.limits.remember)
+            if results is not None:
                 results.release((gate.limits.step, attempt))
 
     def _check_end(self, gate: Gate, attempt: int, grant: CallGrant) -> None:
-        """End a job that can make no more calls, once all that it has paid for is safe."""
-        limits, name = gate.limits, gate.limits.function
+        """Fail a job that can make no more calls, once its finished results are stored."""
+        limits = gate.limits
+        name = gate.limits.function
         if gate.throttle.is_hopeless:
             self._fail(
                 f"the server has refused every call of {name} for {HOPELESS_S / 60:.0f} minutes, "
                 "so check whether it is down, or your quota is used up. "
                 + gate.health.server_message
             )
-        own = gate.accounts.get(attempt)
-        if not (grant.is_spent and own and own.request.is_stuck and own.demand):
+        requester = gate.accounts.get(attempt)
+        if not (grant.is_spent and requester and requester.request.is_stuck and requester.demand):
             return
-        accounts = [pair for one in self._gates.values() for pair in one.accounts.items()]
-        stuck = dict.fromkeys(number for number, one in accounts if one.request.is_stuck)
-        for number, one in accounts:
-            is_busy = one.request.in_flight or one.request.held or one.has_permits
+        accounts = [pair for other in self._gates.values() for pair in other.accounts.items()]
+        stuck = dict.fromkeys(number for number, account in accounts if account.request.is_stuck)
+        for number, account in accounts:
+            is_busy = account.request.in_flight or account.request.held or account.has_permits
             if is_busy or number not in stuck:
                 return
         tally = gate.tally
@@ -238,7 +254,8 @@ class CallService:
         if text not in self._warned:
             self._warned[text] = None
             step = next(iter(self._gates))
-            counts, warning = self._core.calls.get(step, CallCounts(step)), f"{text}: {error}"
+            counts = self._core.calls.get(step, CallCounts(step))
+            warning = f"{text}: {error}"
             self._core.count_calls(counts, self._ports.wall_time(), warning if error else text)
             self._leader.wake()
 

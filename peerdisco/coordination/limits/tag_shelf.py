@@ -1,4 +1,4 @@
-"""`TagShelf`: the runs of remembered results as the blobs of a tag."""
+"""Storage of memoized result files as the blobs of a tag."""
 
 from __future__ import annotations
 
@@ -13,10 +13,14 @@ from peerdisco_dht.blobs.pins import TAG_OWNER
 
 
 class TagShelf:
-    """A `Shelf` whose tag belongs to `owner`, unless it exists. A run's name is its URL."""
+    """A result store that keeps each file of memoized results as a blob in a tag.
+
+    A file's name is its blob URL. If the tag does not exist, it is created for `owner`.
+    """
 
     def __init__(self, storage: Storage, name: str, owner: str) -> None:
-        self._storage, self._tags = storage, storage.tags
+        self._storage = storage
+        self._tags = storage.tags
         self._name = name
         self._caller = Caller(name=owner)
 
@@ -26,17 +30,17 @@ class TagShelf:
 
     async def list(self, known: Listing) -> Listing:
         try:
-            found = await self._tags.get(self._name, brief=True)
-            if found.version == known.version:
+            tag = await self._tags.get(self._name, brief=True)
+            if tag.version == known.version:
                 return known
-            if len(found.urls) < found.entries:
-                found = await self._tags.get(self._name)
+            if len(tag.urls) < tag.entries:
+                tag = await self._tags.get(self._name)
         except NoSuchTag:
             return Listing()
-        runs = tuple(urls[0] for urls in found.urls if urls)
+        runs = tuple(urls[0] for urls in tag.urls if urls)
         is_ours = all(run.startswith(BLOB) for run in runs)
-        notes = {key: found.attrs[key] for key in NOTES if key in found.attrs}
-        return Listing(runs, found.attrs.get(CODE, "") if is_ours else "", found.version, notes)
+        notes = {key: tag.attrs[key] for key in NOTES if key in tag.attrs}
+        return Listing(runs, tag.attrs.get(CODE, "") if is_ours else "", tag.version, notes)
 
     async def mark(self, code: str) -> None:
         await self._storage.admit(self._name, self._caller.name)
@@ -50,15 +54,18 @@ class TagShelf:
         return blob_url((await self._storage.blobs.put_bytes(run, owner=TAG_OWNER)).id)
 
     async def add(self, known: Listing, run: str, instead_of: Collection[str]) -> Listing | None:
-        runs = (run, *(one for one in known.runs if one not in instead_of))
-        name, version, caller = self._name, known.version, self._caller
+        runs = (run, *(other for other in known.runs if other not in instead_of))
+        name = self._name
+        version = known.version
+        caller = self._caller
         try:
-            if instead_of:  # the other runs stay named, and need no new pins
+            if instead_of:  # The tag still refers to the other runs, so they need no new pins.
                 await self._storage.blobs.pin([blob_id(run)], owner=TAG_OWNER)
-                entries = [self._entry(one) for one in runs]
+                entries = [self._entry(url) for url in runs]
                 changed = await self._tags.rewrite(name, entries, version, caller=caller)
             else:
-                await self._storage.admit(name, caller.name, entries := [self._entry(run)])
+                entries = [self._entry(run)]
+                await self._storage.admit(name, caller.name, entries)
                 changed = await self._tags.append(
                     name, entries, if_version=version, caller=caller, is_internal=True
                 )

@@ -1,6 +1,7 @@
-"""Runs the job packs of programs with 0.4.0, so that nodes can be upgraded before their clients.
+"""Support for jobs from 0.4.0 clients, so that nodes can be upgraded before clients.
 
-Such packs name classes and functions in modules that have moved. These names lead to the new ones.
+The pickles in those jobs refer to modules that have since moved. This package registers the old
+module names, and forwards each lookup to the current implementation.
 """
 
 import sys
@@ -30,6 +31,6 @@ class _Moved(ModuleType):
 
 
 def add_moved_modules() -> None:
-    """Let pickles import the modules of 0.4.0."""
+    """Register the module names of version 0.4.0, so that its pickles can be loaded."""
     for name in _MOVED:
         sys.modules.setdefault(f"{_PACKAGE}.{name}", _Moved(f"{_PACKAGE}.{name}"))

@@ -1,6 +1,6 @@
-"""Reads CSV for the jobs of programs with 0.4.0, which name these functions in their packs.
+"""The CSV reader for jobs from 0.4.0 clients, whose pickles refer to these functions.
 
-Such a program has chosen each column's parser itself, and knows of no widening.
+Such a client chooses a fixed parser for each column, and types are never widened.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from peerdisco.dataflow.row_watcher import at_lines
 from peerdisco.dataflow.texts.csv_rows import TableParser, opened_table
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataset.sources.csv.spellings import COMMA, MISSING, POINT, Spelling
-from peerdisco.dataset.tables.rows import in_tables
+from peerdisco.dataset.tables.rows import convert_in_chunks
 from peerdisco.dataset.tables.schemas import FILLER
 
 _NUMBER = r"[-+]?((\d+|[1-9]\d{{0,2}}([{1}' \xa0\u202f]\d{{3}})+)([{0}]\d*)?|[{0}]\d+)(e[-+]?\d+)?"
@@ -42,18 +42,23 @@ def csv_tables(
     spellings: Mapping[str, Spelling],
     **dialect: Any,
 ) -> Iterator[pa.RecordBatch]:
-    """Yield these columns, or all. Raises BadRow."""
+    """Yield Arrow batches with the requested CSV columns, or all columns if `columns` is None.
+
+    Raises BadRow if a value does not fit the type of its column.
+    """
     parser, header = opened_table(TableParser, fd, url, **dialect)
     names = {name: name or "unnamed" for name in spellings if name in (header or ())}
-    names = {name: own for name, own in names.items() if columns is None or own in columns}
-    fields = [(own, spellings[name].kind) for name, own in names.items()]
-    schema, file = pa.schema(fields or [(FILLER, pa.null())]), origin_of(url)[0]
+    names = {name: column for name, column in names.items() if columns is None or column in columns}
+    fields = [(column, spellings[name].kind) for name, column in names.items()]
+    schema = pa.schema(fields or [(FILLER, pa.null())])
+    file = origin_of(url)[0]
 
     def rows() -> Iterator[dict[str, Any]]:
         for record in parser.records(header or []):
             try:
                 yield {
-                    own: _value(name, record[name], spellings[name]) for name, own in names.items()
+                    column: _value(name, record[name], spellings[name])
+                    for name, column in names.items()
                 }
             except BadRow as error:
                 if parser.watcher is None:
@@ -61,15 +66,16 @@ def csv_tables(
                 parser.watcher.set_aside(error, record, file=file, line=parser.line())
 
     with at_lines(url, lambda _=0: 0):
-        for table in in_tables(rows(), lambda some: pa.Table.from_pylist(some, schema)):
+        for table in convert_in_chunks(rows(), lambda batch: pa.Table.from_pylist(batch, schema)):
             yield from table.to_batches()
 
 
 def _value(name: str, text: str, spelling: Spelling) -> Any:
     if spelling.parse is str:
         return text or None
+    text = text.strip()
     try:
-        return None if (text := text.strip()) in MISSING else spelling.parse(text)
+        return None if text in MISSING else spelling.parse(text)
     except ValueError:
         raise BadRow(
             f"{text!r:.100} does not fit the column {name!r}, which is read as {spelling.name}: "
@@ -86,9 +92,11 @@ def _integer(text: str) -> int:
 
 
 def _number(name: str, make: Callable[[str], Any], text: str) -> Any:
-    if not _NUMBERS[name].fullmatch(text := text.replace("\N{MINUS SIGN}", "-")):
+    text = text.replace("\N{MINUS SIGN}", "-")
+    if not _NUMBERS[name].fullmatch(text):
         raise ValueError(text)
-    thousands, point = name[1], name[-2]
+    thousands = name[1]
+    point = name[-2]
     return make(re.sub(f"[{thousands}' \xa0\u202f]", "", text).replace(point, "."))
 
 
@@ -111,15 +119,15 @@ def _iso_date(text: str) -> date:
 
 
 def _iso_moment(has_zone: bool, text: str) -> datetime:
-    moment = datetime.fromisoformat(text if _ISO.match(text) else "")
-    if (moment.tzinfo is not None) != has_zone or re.search(r"[.,]\d{6}0*[1-9]", text):
+    timestamp = datetime.fromisoformat(text if _ISO.match(text) else "")
+    if (timestamp.tzinfo is not None) != has_zone or re.search(r"[.,]\d{6}0*[1-9]", text):
         raise ValueError(text)
-    return moment.astimezone(UTC) if has_zone else moment
+    return timestamp.astimezone(UTC) if has_zone else timestamp
 
 
 def _by_pattern(pattern: str, has_time: bool, text: str) -> date:
-    moment = datetime.strptime(text, pattern)  # noqa: DTZ007 - the pattern decides
-    return moment if has_time else moment.date()
+    timestamp = datetime.strptime(text, pattern)  # noqa: DTZ007 - the pattern decides
+    return timestamp if has_time else timestamp.date()
 
 
 def _cast(parse: Callable[[str], Any], kind: pa.DataType, text: str) -> Any:
@@ -127,8 +135,8 @@ def _cast(parse: Callable[[str], Any], kind: pa.DataType, text: str) -> Any:
 
 
 PARSERS = {
-    one.__name__: one
-    for one in (
+    parser.__name__: parser
+    for parser in (
         *(_integer, _number, _guessed_float, _boolean, _nothing),
         *(_iso_date, _iso_moment, _by_pattern, _cast),
     )

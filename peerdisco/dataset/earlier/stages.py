@@ -1,4 +1,7 @@
-"""The stages of 0.4.0 as programs of today. Their broadcasts and sorts were jobs of their own."""
+"""Adapters that run the dataset stages of 0.4.0 clients on the current executor.
+
+In 0.4.0, each broadcast and each sort ran as a separate job.
+"""
 
 from __future__ import annotations
 
@@ -16,20 +19,20 @@ from peerdisco.dataset.earlier.csv import PARSERS
 from peerdisco.dataset.execution.evaluation import Evaluation
 from peerdisco.dataset.execution.sending import Sender, as_part
 from peerdisco.dataset.execution.session import Session
-from peerdisco.dataset.execution.spool import Spools, deserialized
-from peerdisco.dataset.execution.tasks import HELD_SHARE, DatasetTask
+from peerdisco.dataset.execution.spool import Spools, deserialize_table
+from peerdisco.dataset.execution.tasks import SPOOL_FRACTION, DatasetTask
 from peerdisco.dataset.plan.exchanges import Exchange, Result
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Settle
 from peerdisco.dataset.plan.sql_steps import KEY, Step
 from peerdisco.dataset.sources import decoding
-from peerdisco.dataset.tables.rows import unpickled
+from peerdisco.dataset.tables.rows import unpickle_rows
 
 
 @dataclass(frozen=True)
 class Broadcast(Step):
-    """A table that is sent with the job, as a stream of Arrow."""
+    """A plan step that holds a table sent with the job, serialized as an Arrow IPC stream."""
 
     schema: pa.Schema
     data: bytes
@@ -37,12 +40,12 @@ class Broadcast(Step):
 
 @dataclass(frozen=True, eq=False)
 class DatasetStage:
-    """The `process` of a stage.
+    """The task function of a dataset stage that a 0.4.0 client has submitted.
 
     Attributes:
-        nodes: Its own nodes, with the exchanges that end here.
-        outputs: The exchanges that begin here, or the node of the result.
-        shuffled: If a shuffle follows, the exchanges that end there; else None.
+        nodes: The stage's operators, including its incoming exchanges.
+        outputs: The stage's outgoing exchanges, or the operator that produces the result.
+        shuffled: The exchanges that end in the next stage if it is a shuffle, otherwise None.
     """
 
     graph: Sequence[Operator]
@@ -54,38 +57,44 @@ class DatasetStage:
     session: Callable[[int], Session]
 
     def __call__(self, interface: Any, _state: None, _label: int, records: Any) -> None:
-        session, program = self.session(interface.memory_bytes), self._program()
+        session = self.session(interface.memory_bytes)
+        program = self._program()
         finish = as_part if self.is_written else lambda table: table
         is_last = isinstance(program.operators[-1].step, Result)
         sender = Sender(program, interface, session, finish if is_last else None)
-        with closing(Spools(int(interface.buffer_bytes * HELD_SHARE))) as spools:
+        with closing(Spools(int(interface.buffer_bytes * SPOOL_FRACTION))) as spools:
             task = DatasetTask(program, records, sender, spools)
             task.run((0, 1), partial(_WithTables, program.graph, session))
 
     def _program(self) -> Program:
-        made: dict[Operator, Operator] = {}
+        converted: dict[Operator, Operator] = {}
         for node in self.graph:
             step = node.step
             if isinstance(step, Exchange) and node not in self.nodes:
                 step = replace(step, arrival=1 if node in (self.shuffled or ()) else 2)
-            made[node] = replace(node, step=step, inputs=tuple(made[one] for one in node.inputs))
-        operators = [made[node] for node in self.nodes if not isinstance(node.step, Exchange)]
-        for node in map(made.__getitem__, self.outputs):
+            converted[node] = replace(
+                node, step=step, inputs=tuple(converted[child] for child in node.inputs)
+            )
+        operators = [converted[node] for node in self.nodes if not isinstance(node.step, Exchange)]
+        for node in map(converted.__getitem__, self.outputs):
             is_sent = isinstance(node.step, Exchange)
             operators.append(node if is_sent else Operator(Result("result", None), (node,)))
-        inputs = {name: made[node] for name, node in self.inputs.items()}
-        return Program(0, list(made.values()), inputs, operators, (), self.shuffled is not None)
+        inputs = {name: converted[node] for name, node in self.inputs.items()}
+        return Program(
+            0, list(converted.values()), inputs, operators, (), self.shuffled is not None
+        )
 
 
 class _WithTables(Evaluation):
     def _broadcast(self, node: Operator) -> pa.Table | None:
-        if not isinstance(step := node.step, Broadcast):
+        step = node.step
+        if not isinstance(step, Broadcast):
             return None
-        return self._session.of_contributions(str(id(step)), partial(deserialized, step.data))
+        return self._session.get_or_compute(str(id(step)), partial(deserialize_table, step.data))
 
 
 def _objects(entries: Iterator[pa.RecordBatch]) -> Iterator[Any]:
-    return unpickled(decoding.tables(entries))
+    return unpickle_rows(decoding.tables(entries))
 
 
 def _by_sort_key(batch: pa.RecordBatch, _params: object) -> Iterator[Columns]:
@@ -93,8 +102,8 @@ def _by_sort_key(batch: pa.RecordBatch, _params: object) -> Iterator[Columns]:
 
 
 def _without_sort_key(records: Any, _params: object) -> Iterator[Columns]:
-    for one in records.tables():
-        yield uncopied(as_part(one.table.drop_columns(KEY)), (), "")
+    for part in records.tables():
+        yield uncopied(as_part(part.table.drop_columns(KEY)), (), "")
 
 
 CHANGED: Mapping[str, object] = {
@@ -109,4 +118,4 @@ CHANGED: Mapping[str, object] = {
     "without_sort_key": _without_sort_key,
     **PARSERS,
 }
-"""What the names in packs stand for, unless they have only moved."""
+"""Replacements for the 0.4.0 classes and functions that have changed, keyed by old name."""

@@ -1,1 +1,1 @@
-"""Runs the stages of a query: as a job, and in each task."""
+"""Query execution: submitting the job on the client, and running its tasks on workers."""

@@ -1,4 +1,7 @@
-"""Runs a `map`, `flat_map` or `filter` whose calls have limits; `worker/calls/` makes them."""
+"""Execution of `map`, `flat_map` and `filter` steps with call limits, such as a rate limit.
+
+This module connects a dataset task to `worker/calls/`, which schedules the calls.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.dataflow.snapshot_records import copied
-from peerdisco.dataset.plan.python_steps import Reject, RowFunction, listed_rows
+from peerdisco.dataset.plan.python_steps import Reject, RowFunction, check_flat_map_result
 from peerdisco.dataset.sql.engine import BATCH_ROWS
 from peerdisco.functions import bad_records
 from peerdisco.spec.running_task import RUNNING
@@ -23,9 +26,9 @@ from peerdisco.worker.failure import RETRIED, add_note, blame_record, is_transie
 from peerdisco.worker.inputs.position import Place
 
 RETRIES = 5
-"""How often a call is retried after a transient error, if the job's `retries` do not say."""
+"""The number of retries after a transient error, unless the job sets `retries`."""
 PAUSES_S = (1.0, 3.0, 9.0, 27.0, 81.0)
-"""Before these retries, which take the place of the task's; the last one repeats."""
+"""The delay before each retry of a call, in seconds. The last delay repeats."""
 OUTAGE = (
     "Other calls fail too, so this looks like an outage, an expired key or a used-up quota, "
     "and max_bad_records does not skip the row. Fix the cause, and run the query again with "
@@ -34,13 +37,16 @@ OUTAGE = (
 
 
 class LimitedCalls:
-    """Stands for a `RowFunction` in one task.
+    """Applies a row function within one task, subject to the function's call limits.
+
+    It offers the same methods as `RowFunction`, so the evaluator can use either class.
 
     Args:
-        wanted: How many rows a limit after it takes; 0 without one.
-        place: Says where in its file the row is that was read last.
-        pin: Has errors name that place, though later rows were read; None ends that.
-        ending: Lasts as long as the task.
+        wanted: The number of rows that a following `limit` needs, or 0 if there is none.
+        place: Returns the file position of the most recently read row.
+        pin: Sets the position that errors report, or resets it when called with None. This is
+            needed because rows are read ahead.
+        ending: An exit stack that is closed when the task ends.
     """
 
     def __init__(
@@ -51,38 +57,45 @@ class LimitedCalls:
         pin: Callable[[Place | None], None],
         ending: ExitStack,
     ) -> None:
-        self._step, self._wanted = step, wanted
-        self._place, self._pin, self._ending = place, pin, ending
+        self._step = step
+        self._wanted = wanted
+        self._place = place
+        self._pin = pin
+        self._ending = ending
 
     def apply(self, rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
-        for row, value, is_good in self._outcomes(rows, reject):
+        for row, value, succeeded in self._outcomes(rows, reject):
             if self._step.method == "filter":
-                yield from [row] * (is_good and bool(value))
-            elif is_good:
-                yield from [value] if self._step.method == "map" else listed_rows(value)
+                if succeeded and value:
+                    yield row
+            elif succeeded:
+                yield from [value] if self._step.method == "map" else check_flat_map_result(value)
 
     def of_tables(
         self, tables: Iterable[Any], rows_of: Callable[[Any], Iterator[Any]], reject: Reject
     ) -> Iterator[pa.Table]:
-        """Filter tables. The calls for one overlap with those for the next."""
-        read: deque[pa.Table] = deque()
+        """Filter tables with the user's function, overlapping the calls for adjacent tables."""
+        pending: deque[pa.Table] = deque()
 
         def rows() -> Iterator[Any]:
             for table in filter(len, tables):
-                read.append(table)
+                pending.append(table)
                 yield from rows_of(table)
 
-        verdicts = (is_good and bool(value) for _, value, is_good in self._outcomes(rows(), reject))
+        verdicts = (
+            succeeded and bool(value) for _, value, succeeded in self._outcomes(rows(), reject)
+        )
         for first in verdicts:
-            count = min(len(read[0]), 1 if self._wanted else BATCH_ROWS)
-            yield read[0][:count].filter(list(chain([first], islice(verdicts, count - 1))))
-            read[0] = read[0][count:]
-            if not len(read[0]):
-                read.popleft()
+            count = min(len(pending[0]), 1 if self._wanted else BATCH_ROWS)
+            yield pending[0][:count].filter(list(chain([first], islice(verdicts, count - 1))))
+            pending[0] = pending[0][count:]
+            if not len(pending[0]):
+                pending.popleft()
 
     def _outcomes(self, rows: Iterable[Any], reject: Reject) -> Iterator[tuple[Any, Any, bool]]:
-        """Yield each row with its value, and whether it has one."""
-        facts, step = RUNNING.facts, self._step
+        """Call the function on each row, and yield `(row, result, succeeded)` tuples."""
+        facts = RUNNING.facts
+        step = self._step
         assert facts is not None
         limits = facts.calls[step.number]
         callee = Callee(
@@ -105,7 +118,7 @@ class LimitedCalls:
             self._pin(place)
             try:
                 value = call.result()
-            except BadBatch as error:  # no row is to blame
+            except BadBatch as error:  # This is a bug in the function, not a bad record.
                 raise ValueError(str(error)) from None
             except Exception as error:
                 if call.is_bad_record is not None:
@@ -122,5 +135,6 @@ class LimitedCalls:
 
     def _calls(self, rows: Iterable[Any]) -> Iterator[Call]:
         for row in rows:
-            own = copied(row)  # the step before may change it while later rows are read
-            yield Call(partial(copied, (own,)), (own, self._place()))
+            # The previous step may mutate the row while later rows are being read.
+            snapshot = copied(row)
+            yield Call(partial(copied, (snapshot,)), (snapshot, self._place()))

@@ -1,7 +1,8 @@
-"""`Evaluation`: the rows of the operators of one task, pulled from its outputs.
+"""Evaluation of the query operators of one task.
 
-Adjacent SQL becomes one statement, adjacent functions pass objects one by one, and only what is
-read twice or has arrived mixed is held.
+Evaluation is pull-based: reading a task's output reads the operators before it. Adjacent SQL steps
+are fused into one statement, and adjacent Python functions pass rows one at a time. Rows are
+buffered only if several operators read them, or if they arrive from an exchange.
 """
 
 from __future__ import annotations
@@ -15,13 +16,18 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from peerdisco.dataset.execution.drawing import drawn
+from peerdisco.dataset.execution.inference import (
+    Bindings,
+    apply_inferred_schema,
+    infer_json_types,
+    infer_table_types,
+)
 from peerdisco.dataset.execution.keys import count_keys
-from peerdisco.dataset.execution.learning import Bindings, noting, noting_shapes, settled
+from peerdisco.dataset.execution.sampling import sample_source
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
 from peerdisco.dataset.execution.spool import Spools
-from peerdisco.dataset.plan.binding import Binding, bound
+from peerdisco.dataset.plan.binding import Binding, bind
 from peerdisco.dataset.plan.exchanges import Exchange, SmallSide
 from peerdisco.dataset.plan.programs import Operator
 from peerdisco.dataset.plan.python_steps import (
@@ -30,12 +36,18 @@ from peerdisco.dataset.plan.python_steps import (
     Read,
     RowFunction,
     Tabulate,
-    without_misfits,
+    convert_valid_rows,
 )
-from peerdisco.dataset.plan.sql_steps import SqlStep, Window, over
+from peerdisco.dataset.plan.sql_steps import SqlStep, Window, substitute_inputs
 from peerdisco.dataset.sql.engine import Query, Stream
-from peerdisco.dataset.tables.rows import PICKLES, beginning, pickled, rows_of, unpickled
-from peerdisco.dataset.tables.schemas import UNKNOWN, conformed, empty, narrowed, unified
+from peerdisco.dataset.tables.rows import PICKLES, iter_rows, pickle_rows, take_bytes, unpickle_rows
+from peerdisco.dataset.tables.schemas import (
+    UNKNOWN,
+    conformed,
+    empty_table,
+    narrow_schema,
+    unify_schemas,
+)
 from peerdisco.functions.bad_records import are_allowed, set_aside
 from peerdisco.functions.findings import findings
 from peerdisco.functions.task import values_with
@@ -45,20 +57,23 @@ from peerdisco.worker.inputs.reduce_input import ReduceInput
 if TYPE_CHECKING:
     from peerdisco.dataset.execution.calling import LimitedCalls
 
-TRIAL_BYTES, KEPT_SHARE_MAX = 32 << 20, 0.5
-"""Before a shuffle, a task chooses the best rows only if of its first ones at most half stay."""
+TRIAL_BYTES = 32 << 20
+KEPT_FRACTION_MAX = 0.5
+"""A task skips its per-group top-k if more than this fraction of its first rows would remain."""
 
 
 class Evaluation:
-    """Computes what a task sends. Its iterators raise BadQuery, and what functions raise.
+    """Computes the output tables of one task lazily.
+
+    The returned iterators raise BadQuery, and any exception from a user's function.
 
     Args:
-        running: The operators that get rows in this task; all others have none.
-        sent: The exchanges whose rows will be asked for.
-        entries: What the reader of the task's source gives.
-        places: Knows where in their file these are.
-        spools: They have the tables that have arrived, by their exchanges.
-        ending: Is closed when the task ends.
+        running: The operators that receive rows in this task.
+        sent: The outgoing exchanges, whose rows the caller will request.
+        entries: The records from the reader of the task's source.
+        places: Tracks the file position of those records, for error messages.
+        spools: Buffers with the tables that have arrived, keyed by exchange.
+        ending: An exit stack that is closed when the task ends.
     """
 
     def __init__(
@@ -72,31 +87,38 @@ class Evaluation:
         spools: Spools,
         ending: ExitStack,
     ) -> None:
-        self._session, self._spools, self._ending = session, spools, ending
-        self._entries, self._places = entries, places
+        self._session = session
+        self._spools = spools
+        self._ending = ending
+        self._entries = entries
+        self._places = places
         self._bindings = Bindings(session.engine, graph, values_with, findings)
         self._running = set(running)
-        self._readers = Counter(one for node in (*running, *sent) for one in node.inputs)
+        self._readers = Counter(child for node in (*running, *sent) for child in node.inputs)
         self._held: set[Operator] = set()
         self._views = count()
         self._row = 0
-        """The row of the source's last table that functions are at."""
+        """The index of the row being processed, within the source's current table."""
         self._fields: dict[Operator, dict[str, pa.Field]] = defaultdict(dict)
 
     def sent(self, exchange: Operator) -> Iterator[pa.Table]:
-        """The tables of an exchange that begins here."""
+        """Yield the tables that this task sends to an outgoing exchange."""
         (node,) = exchange.inputs
-        for table in pickled(self._read(node)) if node.gives_rows else self._read(node):
+        for table in pickle_rows(self._read(node)) if node.gives_rows else self._read(node):
             has_columns = node.is_typed and table.schema != PICKLES
             yield (
-                conformed(table, narrowed(table.schema, exchange.wanted)) if has_columns else table
+                conformed(table, narrow_schema(table.schema, exchange.wanted))
+                if has_columns
+                else table
             )
 
     def without_rows(self, exchange: Operator) -> pa.Table:
-        """The table that stands for an exchange of which this task has no rows."""
+        """Return the empty table to send when this task has no rows for an exchange."""
         (node,) = exchange.inputs
-        is_known = node.is_typed and not node.is_learning
-        return empty(narrowed(self._schema(node), exchange.wanted) if is_known else unified([]))
+        is_known = node.is_typed and not node.is_inferring
+        return empty_table(
+            narrow_schema(self._schema(node), exchange.wanted) if is_known else unify_schemas([])
+        )
 
     def _schema(self, node: Operator) -> pa.Schema:
         return self._binding(node).schema
@@ -107,73 +129,90 @@ class Evaluation:
         return binding
 
     def _read(self, node: Operator) -> Iterable[Any]:
-        """The rows or the tables of a node, for one of its readers."""
-        if (table := self._broadcast(node)) is not None:
+        """Return an operator's output, buffering it if several operators read it."""
+        table = self._broadcast(node)
+        if table is not None:
             return [table]
         if node not in self._running:
             return ()
         if isinstance(node.step, Exchange):
-            return self._exchanged(node)
+            return self._read_exchange(node)
         if self._readers[node] == 1:
-            return self._computed(node)
+            return self._compute(node)
         if node not in self._held:
             self._held.add(node)
-            for table in pickled(self._computed(node)) if node.gives_rows else self._computed(node):
+            for table in (
+                pickle_rows(self._compute(node)) if node.gives_rows else self._compute(node)
+            ):
                 self._spools.add(node, table)
-        return unpickled(self._spools.read(node)) if node.gives_rows else self._spools.read(node)
+        return (
+            unpickle_rows(self._spools.read(node)) if node.gives_rows else self._spools.read(node)
+        )
 
     def _broadcast(self, node: Operator) -> pa.Table | None:
-        """All rows of a small side, if it is broadcast."""
-        if not (isinstance(step := node.step, SmallSide) and is_broadcast(step.limits)):
+        """Return the whole table if `node` is the broadcast side of a join, otherwise None."""
+        step = node.step
+        if not (isinstance(step, SmallSide) and is_broadcast(step.limits)):
             return None
         schema = self._schema(node)
 
         def joined() -> pa.Table:
             tables = (conformed(table, schema) for table in contributed_tables(step.limits))
-            return pa.concat_tables([empty(schema), *tables])
+            return pa.concat_tables([empty_table(schema), *tables])
 
-        return self._session.of_contributions(step.name, joined)
+        return self._session.get_or_compute(step.name, joined)
 
-    def _exchanged(self, node: Operator) -> Iterable[Any]:
-        """What has arrived, and what bypasses the exchange within this task."""
+    def _read_exchange(self, node: Operator) -> Iterable[Any]:
+        """Return an exchange's rows, both received from other tasks and computed locally."""
         arrived = self._spools.read(node)
         if not node.is_typed:
-            return unpickled(arrived) if node.gives_rows else arrived
+            return unpickle_rows(arrived) if node.gives_rows else arrived
         tables = chain(arrived, self._read(node.inputs[0]))
-        return chain.from_iterable(map(partial(settled, schema=self._schema(node)), tables))
+        return chain.from_iterable(
+            map(partial(apply_inferred_schema, schema=self._schema(node)), tables)
+        )
 
-    def _computed(self, node: Operator) -> Iterable[Any]:
-        step, reject = node.step, partial(self._reject, node)
+    def _compute(self, node: Operator) -> Iterable[Any]:
+        step = node.step
+        reject = partial(self._reject, node)
         if isinstance(step, Read):
-            read = self._decoded(step)
-            return map(partial(self._as_read, node, step), read) if node.is_typed else read
-        given = node.inputs[0]
+            read = self._decode(step)
+            return (
+                map(partial(self._cast_source_table, node, step), read) if node.is_typed else read
+            )
+        child = node.inputs[0]
         match step:
             case Window(best=int()):
-                return self._best_rows(node, step)
+                return self._top_k_per_group(node, step)
             case SqlStep():
-                return self._by_types(node) if node.is_learning else self._run(self._query(node))
+                return (
+                    self._aggregate_during_inference(node)
+                    if node.is_inferring
+                    else self._run(self._query(node))
+                )
             case RowFunction() if not node.gives_rows:
                 kept = self._calls(node).of_tables(
-                    self._read(given), self._converter(given), reject
+                    self._read(child), self._converter(child), reject
                 )
-                return (conformed(table, narrowed(table.schema, node.wanted)) for table in kept)
+                return (
+                    conformed(table, narrow_schema(table.schema, node.wanted)) for table in kept
+                )
             case RowFunction():
-                return self._calls(node).apply(self._rows(given), reject)
+                return self._calls(node).apply(self._rows(child), reject)
             case BatchFunction():
-                return step.apply(self._read(given), reject)
+                return step.apply(self._read(child), reject)
             case Tabulate(is_irregular=True):
-                return noting_shapes(node, self._read(given))
+                return infer_json_types(node, self._read(child))
             case Tabulate():
-                if given.gives_rows:
+                if child.gives_rows:
                     tables = step.of_rows(
-                        self._read(given), node.wanted, reject, self._before(given)
+                        self._read(child), node.wanted, reject, self._input_fields(child)
                     )
                 else:
-                    tables = step.of_tables(self._read(given), node.wanted, reject)
-                return noting(node, tables) if node.is_learning else tables
+                    tables = step.of_tables(self._read(child), node.wanted, reject)
+                return infer_table_types(node, tables) if node.is_inferring else tables
             case Limit():
-                read = self._read(given)
+                read = self._read(child)
                 return step.of_rows(read) if node.gives_rows else step.of_tables(read)
         tables = chain.from_iterable(map(self._read, node.inputs))
         return map(partial(conformed, schema=self._schema(node)), tables)
@@ -183,21 +222,22 @@ class Evaluation:
         assert isinstance(step, RowFunction)
         if not step.number:
             return step
-        from peerdisco.dataset.execution.calling import LimitedCalls  # it needs asyncio
+        from peerdisco.dataset.execution.calling import LimitedCalls  # Importing asyncio is slow.
 
-        is_whole, places = self._follows_source(node), self._places
+        follows_source = self._follows_source(node)
+        places = self._places
         return LimitedCalls(
             step,
-            self._limit_after(node),
-            lambda: places.place_at(self._row if is_whole else None),
-            places.pin,
-            self._ending,
+            wanted=self._limit_after(node),
+            place=lambda: places.place_at(self._row if follows_source else None),
+            pin=places.pin,
+            ending=self._ending,
         )
 
     def _limit_after(self, node: Operator) -> int:
-        """The count of a limit that alone gets a node's rows; else 0."""
+        """Return the row count of a `limit` that is the node's only consumer, or 0 if none is."""
         while self._readers[node] == 1:
-            reader = next((one for one in self._running if node in one.inputs), None)
+            reader = next((other for other in self._running if node in other.inputs), None)
             if reader is None or not isinstance(reader.step, RowFunction | Tabulate | Limit):
                 break
             if isinstance(reader.step, Limit):
@@ -205,11 +245,11 @@ class Evaluation:
             node = reader
         return 0
 
-    def _decoded(self, step: Read) -> Iterable[Any]:
+    def _decode(self, step: Read) -> Iterable[Any]:
         decoded = step.decode(iter(self._entries))
-        return drawn(step, decoded, self._places.numbering) if step.draws else decoded
+        return sample_source(step, decoded, self._places.numbering) if step.draws else decoded
 
-    def _as_read(self, node: Operator, step: Read, table: pa.Table) -> pa.Table:
+    def _cast_source_table(self, node: Operator, step: Read, table: pa.Table) -> pa.Table:
         schema = self._schema(node)
         if not (step.declared and step.schema):
             return conformed(table, schema)
@@ -218,18 +258,18 @@ class Evaluation:
             self._row = number
             self._reject(node, error, row)
 
-        def convert(some: pa.Table) -> pa.Table:
-            return conformed(some, checked)
+        def convert(rows: pa.Table) -> pa.Table:
+            return conformed(rows, checked)
 
-        # A bad record is bad whichever columns a query reads.
-        names = [n for n in step.declared if are_allowed() and n not in schema.names]
+        # Check unused columns too, so that every query finds the same bad records.
+        names = [name for name in step.declared if are_allowed() and name not in schema.names]
         checked = pa.schema([*schema, *map(step.schema.field, names)])
-        others = pa.schema(one for one in schema if one.name not in step.declared)
-        conformed(table, others)  # no row is to blame if the files disagree
-        return without_misfits(table, convert, schema, reject)
+        others = pa.schema(field for field in schema if field.name not in step.declared)
+        conformed(table, others)  # A conflict between files is an error, not a bad record.
+        return convert_valid_rows(table, convert, schema, reject)
 
-    def _before(self, node: Operator) -> Iterable[pa.Field]:
-        """The columns that the functions which end in a node get, as far as they have come."""
+    def _input_fields(self, node: Operator) -> Iterable[pa.Field]:
+        """Return the input columns seen so far by the chain of functions that ends in `node`."""
         while node.gives_rows and node.inputs:
             node = node.inputs[0]
         if node.is_typed and not node.gives_rows:
@@ -241,37 +281,38 @@ class Evaluation:
             return self._read(node)
         if isinstance(node.step, RowFunction) and self._readers[node] == 1:  # a filter
             return self._calls(node).apply(self._rows(node.inputs[0]), partial(self._reject, node))
-        tables = self._read(node) if node.is_typed else self._noting_fields(node)
+        tables = self._read(node) if node.is_typed else self._read_and_record_fields(node)
         return chain.from_iterable(map(self._converter(node), tables))
 
-    def _noting_fields(self, node: Operator) -> Iterator[pa.Table]:
+    def _read_and_record_fields(self, node: Operator) -> Iterator[pa.Table]:
         for table in self._read(node):
             self._fields[node].update((field.name, field) for field in table.schema)
             yield table
 
     def _converter(self, node: Operator) -> Callable[[pa.Table], Iterator[Any]]:
-        return self._numbered if isinstance(node.step, Read) else rows_of
+        return self._rows_with_position if isinstance(node.step, Read) else iter_rows
 
-    def _numbered(self, table: pa.Table) -> Iterator[Any]:
-        for self._row, row in enumerate(rows_of(table)):
+    def _rows_with_position(self, table: pa.Table) -> Iterator[Any]:
+        for self._row, row in enumerate(iter_rows(table)):
             yield row
 
     def _run(self, query: Query) -> Iterator[pa.Table]:
         yield from self._session.engine.run(query)
-        # DuckDB skips one side of a join if the other is empty. But its functions and readers must
-        # run all the same, since they count, set records aside and learn types.
+        # DuckDB skips one side of a join if the other is empty. Drain that side anyway, because its
+        # steps update counters, report bad records and infer types.
         for stream in query.streams.values():
             deque(stream.tables, 0)
 
     def _query(self, node: Operator) -> Query:
-        """The statement of a node, with those of its inputs that nothing else reads."""
+        """Build an operator's SQL query, inlining the inputs that no other operator reads."""
         binding = self._binding(node)
         inputs = list(map(self._subquery, node.inputs, binding.inputs))
         # DuckDB holds the second side in memory, and cannot know the sizes of streams.
         is_mirrored = binding.mirrored and inputs[0].size < inputs[1].size
         statement = binding.mirrored if is_mirrored else binding.statement
-        text = over(statement, [one.as_input for one in inputs])
-        return Query(binding.schema, text, {k: v for one in inputs for k, v in one.streams.items()})
+        text = substitute_inputs(statement, [query.as_input for query in inputs])
+        streams = {name: stream for query in inputs for name, stream in query.streams.items()}
+        return Query(binding.schema, text, streams)
 
     def _subquery(self, node: Operator, schema: pa.Schema) -> Query:
         is_computed = node in self._running and node not in self._spools.sizes
@@ -282,63 +323,85 @@ class Evaluation:
             binding = self._binding(node)
             if binding.is_fusible and binding.schema.equals(schema):
                 return self._query(node)
-        name, stream = f"t{next(self._views)}", Stream(schema, iter(self._for_sql(node, schema)))
-        if (table := self._broadcast(node)) is not None:
+        name = f"t{next(self._views)}"
+        stream = Stream(schema, iter(self._for_sql(node, schema)))
+        table = self._broadcast(node)
+        if table is not None:
             stream = stream._replace(size=table.nbytes)
         elif node in self._spools.sizes:
             stream = stream._replace(size=self._spools.sizes[node])
         return Query(schema, f"FROM {name}", {name: stream})
 
     def _for_sql(self, node: Operator, schema: pa.Schema) -> Iterable[pa.Table]:
-        """The tables of a node; those of a source stay encoded, if only SQL reads them."""
-        step, is_only_reader = node.step, node in self._running and self._readers[node] == 1
+        """Return an operator's tables as input for DuckDB.
+
+        If only SQL reads a source, its tables keep their dictionary encoding.
+        """
+        step = node.step
+        is_only_reader = node in self._running and self._readers[node] == 1
         is_as_stored = isinstance(step, Read) and node.is_typed and not step.declared
         if is_only_reader and is_as_stored and self._schema(node).equals(schema):
             assert isinstance(step, Read)
-            return self._decoded(step)
+            return self._decode(step)
         return self._read(node)
 
-    def _best_rows(self, node: Operator, step: Window) -> Iterator[pa.Table]:
-        """Keep the best rows of each group; or all, if the first show that a sort would not pay."""
-        binding, tables = self._binding(node), iter(self._read(node.inputs[0]))
-        first, _ = beginning(tables, TRIAL_BYTES)
-        best, rows, tables = step.best or 0, sum(map(len, first)), chain(first, tables)
-        if step.keys and best * count_keys(first, step.keys) > KEPT_SHARE_MAX * rows:
+    def _top_k_per_group(self, node: Operator, step: Window) -> Iterator[pa.Table]:
+        """Keep the top-k rows of each group, to reduce the data that is shuffled.
+
+        If the first rows suggest that few would be dropped, pass all rows through instead.
+        """
+        binding = self._binding(node)
+        tables = iter(self._read(node.inputs[0]))
+        first, _ = take_bytes(tables, TRIAL_BYTES)
+        best = step.best or 0
+        rows = sum(map(len, first))
+        tables = chain(first, tables)
+        if step.keys and best * count_keys(first, step.keys) > KEPT_FRACTION_MAX * rows:
             yield from map(partial(conformed, schema=binding.schema), tables)
         else:
-            yield from self._statement(binding, tables)
+            yield from self._run_statement(binding, tables)
 
-    def _statement(self, binding: Binding, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
+    def _run_statement(self, binding: Binding, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
         streams = {"t": Stream(binding.inputs[0], tables)}
-        return self._run(Query(binding.schema, over(binding.statement, ["t"]), streams))
+        return self._run(
+            Query(binding.schema, substitute_inputs(binding.statement, ["t"]), streams)
+        )
 
-    def _by_types(self, node: Operator) -> Iterator[pa.Table]:
-        """Aggregate rows whose types are still being learnt, and begin anew when these widen."""
+    def _aggregate_during_inference(self, node: Operator) -> Iterator[pa.Table]:
+        """Partially aggregate rows whose types are still being inferred.
+
+        A new aggregation starts whenever a table widens the schema.
+        """
         schema = seen = pa.schema([])
 
         def widened(table: pa.Table) -> pa.Schema:
             nonlocal schema, seen
             if table.schema != seen:
-                schema, seen = unified([schema, table.schema]), table.schema
+                schema = unify_schemas([schema, table.schema])
+                seen = table.schema
             return schema
 
         for known, tables in groupby(self._read(node.inputs[0]), widened):
-            given = {node.inputs[0]: known.append(pa.field(UNKNOWN, pa.null()))}
-            binding = bound(node, self._session.engine, given.get)
+            schemas = {node.inputs[0]: known.append(pa.field(UNKNOWN, pa.null()))}
+            binding = bind(node, self._session.engine, schemas.get)
             assert binding is not None
-            yield from self._statement(binding, tables)
+            yield from self._run_statement(binding, tables)
 
     def _follows_source(self, node: Operator) -> bool:
-        """Whether a node gets the rows of the source one by one, as they are read."""
+        """Return True if the operator receives the source's rows one by one, as they are read."""
         while isinstance(node.step, RowFunction) and self._readers[node.inputs[0]] == 1:
             node = node.inputs[0]
-        return isinstance(step := node.step, Read) and (step.gives_rows or not step.draws)
+        step = node.step
+        return isinstance(step, Read) and (step.gives_rows or not step.draws)
 
     def _reject(self, node: Operator, error: Exception, record: Any) -> None:
-        """Set a record aside, or raise; with its line or row, unless a step has read ahead."""
+        """Report a bad record, or raise `error` if the job cannot skip it.
+
+        The report includes the record's position, unless an earlier step has read ahead.
+        """
         self._places.point_at(self._row if self._follows_source(node) else None)
         rows = len(record) if isinstance(record, pa.Table) else 1
-        record = next(rows_of(record[:1])) if isinstance(record, pa.Table) else record
+        record = next(iter_rows(record[:1])) if isinstance(record, pa.Table) else record
         try:
             set_aside(error, record, count=rows)
         except Exception:

@@ -1,4 +1,4 @@
-"""`Layout`: how the rows of a write that is partitioned, or that keeps parts, become its parts."""
+"""Splitting of output rows into partition folders, with the schema of the target table."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from peerdisco.dataset.tables.evolution import Evolution, fit_rows
 from peerdisco.dataset.tables.schemas import (
     UNKNOWN,
     conformed,
-    empty,
-    field_of,
-    lowered,
-    unified,
-    visible,
+    empty_table,
+    find_field,
+    lowercase_names,
+    unify_schemas,
+    visible_schema,
 )
 from peerdisco.errors import BadQuery
 from peerdisco.functions.task import Task
 
 FOLDER_BYTES_MAX = 255
-"""The longest name that file systems take."""
-_KINDS = (
+"""The maximum length of a folder name on common file systems, in bytes."""
+_PARTITION_TYPE_CHECKS = (
     *(types.is_string, types.is_integer, types.is_boolean),
     *(types.is_date32, types.is_timestamp, types.is_decimal128),
 )
@@ -36,56 +36,75 @@ _KINDS = (
 
 @dataclass(frozen=True)
 class Layout:
-    """The partition columns of a write, and the note of its target if the rows must fit that."""
+    """Describes how a write arranges its rows in part files.
+
+    Attributes:
+        partition_by: The columns whose values become folder names.
+        target: The serialized schema and partition columns of an existing table that the rows must
+            fit. It is empty if there is no such table.
+    """
 
     partition_by: tuple[str, ...]
     target: bytes = b""
     rules: Evolution | None = None
-    """None for the default rules, so that nodes of 0.5.0 can load the job of a plain append."""
+    """The schema evolution rules. The default is None so that 0.5.0 nodes can load the job."""
 
     @property
     def evolution(self) -> Evolution:
         return self.rules or Evolution()
 
     def note(self, schema: pa.Schema, *, has_rows: bool) -> bytes:
-        """The note of the parts for rows of a schema. Raises BadQuery."""
-        own = _as_stored(visible(schema), lowered(self.partition_by))
+        """Return the serialized table schema and partition columns to store in each part file.
+
+        Raises BadQuery if `schema` does not fit the target or cannot be partitioned.
+        """
+        stored = _as_stored(visible_schema(schema), lowercase_names(self.partition_by))
         if self.target:
             table, keys = noted(self.target)
-            evolved = table if UNKNOWN in schema.names else self.evolution.apply(table, own)
+            evolved = table if UNKNOWN in schema.names else self.evolution.apply(table, stored)
             return self.target if evolved == table else note_of(evolved, keys)
-        fields = [field_of(own, name) for name in self.partition_by]
-        if len(fields) == len(own):
+        fields = [find_field(stored, name) for name in self.partition_by]
+        if len(fields) == len(stored):
             if UNKNOWN not in schema.names:
                 raise BadQuery("partition_by names all columns, and a file needs one of its own")
-            own = own.append(pa.field("_", pa.null()))
-        for one in fields:
-            if not any(check(one.type) for check in _KINDS) and (has_rows or one.type != pa.null()):
+            stored = stored.append(pa.field("_", pa.null()))
+        for field in fields:
+            if not any(check(field.type) for check in _PARTITION_TYPE_CHECKS) and (
+                has_rows or field.type != pa.null()
+            ):
                 raise BadQuery(
-                    f"cannot partition by {one.name!r}, which is {one.type}: with with_columns, "
-                    "make it a text, an integer, a boolean, a date, a timestamp or a decimal"
+                    f"cannot partition by {field.name!r}, which is {field.type}: with "
+                    "with_columns, make it a text, an integer, a boolean, a date, a timestamp or "
+                    "a decimal"
                 )
-        return note_of(own, [one.name for one in fields])
+        return note_of(stored, [field.name for field in fields])
 
     def parts(self, table: pa.Table) -> Iterator[tuple[str, bytes, pa.Table]]:
-        """Cut a table into runs of one partition: each one's folder, note and other columns."""
+        """Split a table into runs of adjacent rows that belong to the same partition.
+
+        Yields the folder, the file metadata and the non-partition columns of each run.
+        """
         note = self.note(table.schema, has_rows=bool(len(table)))
         schema, keys = noted(note)
         table = fit_rows(table, schema, self.evolution) if self.target else conformed(table, schema)
-        others, ends = table.drop_columns(list(keys)), {0, len(table)}
+        others = table.drop_columns(list(keys))
+        ends = {0, len(table)}
         for key in keys:
             ends.update(compute.run_end_encode(table[key].combine_chunks()).run_ends.to_pylist())
         for start, end in pairwise(sorted(ends)) if len(table) else [(0, 0)]:
             values = (table[key][start] if end else pa.scalar(None) for key in keys)
             folder = "".join(f"{_folder(*pair)}/" for pair in zip(keys, values, strict=True))
-            # A slice would hold all the table's memory, and count as that.
+            # Copy the rows, because a slice would keep the whole table in memory.
             is_whole = end - start == len(table)
             yield folder, note, others if is_whole else others.take(pa.arange(start, end))
 
 
 @lru_cache(1)
 def _as_stored(schema: pa.Schema, keys: frozenset[str]) -> pa.Schema:
-    """A schema with the types that `read` will give: Parquet has no seconds, for example."""
+    """Return the schema as it will be after a round trip through Parquet.
+
+    For example, Parquet cannot store timestamps with a unit of seconds.
+    """
 
     def as_stored(field: pa.Field) -> pa.Field:
         if field.name.lower() in keys or not (
@@ -93,9 +112,9 @@ def _as_stored(schema: pa.Schema, keys: frozenset[str]) -> pa.Schema:
         ):
             return field
         file = pa.BufferOutputStream()
-        with suppress(ValueError, pa.ArrowException):  # the writer explains it
-            parquet.write_table(for_parquet(empty(pa.schema([field]))), file)
-            return unified([parquet.read_schema(pa.BufferReader(file.getvalue()))]).field(0)
+        with suppress(ValueError, pa.ArrowException):  # The writer reports this error later.
+            parquet.write_table(for_parquet(empty_table(pa.schema([field]))), file)
+            return unify_schemas([parquet.read_schema(pa.BufferReader(file.getvalue()))]).field(0)
         return field
 
     return pa.schema(map(as_stored, schema))

@@ -1,4 +1,4 @@
-"""The keys of an exchange in the form in which they are hashed: alike, whatever their types."""
+"""Hashing of shuffle keys, such that equal values hash equally even if their types differ."""
 
 from __future__ import annotations
 
@@ -13,49 +13,57 @@ from peerdisco.dataflow.columns.hashing import partitions_of
 from peerdisco.dataflow.columns.nesting import is_extension
 from peerdisco.dataflow.keys import default_partition
 from peerdisco.dataset.plan.sql_steps import EVERY, KEY, Keys
-from peerdisco.dataset.sql.types import fed
-from peerdisco.dataset.tables.schemas import field_of, lowered
+from peerdisco.dataset.sql.types import to_duckdb_array
+from peerdisco.dataset.tables.schemas import find_field, lowercase_names
 
 
-def keyed(table: pa.Table, names: Keys | None) -> tuple[pa.Table, list[str]]:
-    """A table with the columns by which it is partitioned, and their names."""
+def add_shuffle_keys(table: pa.Table, names: Keys | None) -> tuple[pa.Table, list[str]]:
+    """Prepare a table for hash partitioning, and return it with the names of its key columns.
+
+    For each key of a nested type, a column with the key's hash is added and used instead.
+    """
     keys: list[str] = []
     for key in table.column_names if names == EVERY else names or ():
-        if key.lower() not in lowered(table.column_names):  # the next stage judges that
+        # The next stage reports a missing column.
+        if key.lower() not in lowercase_names(table.column_names):
             table = table.append_column(key, pa.nulls(len(table)))
-        name = field_of(table.schema, key).name
-        if pa.types.is_nested(kind := table[name].type) or is_extension(kind):
-            values = chain.from_iterable(fed(one).to_pylist() for one in table[name].chunks)
+        name = find_field(table.schema, key).name
+        data_type = table[name].type
+        if pa.types.is_nested(data_type) or is_extension(data_type):
+            values = chain.from_iterable(
+                to_duckdb_array(chunk).to_pylist() for chunk in table[name].chunks
+            )
             hashes = pa.array(map(_hash, values), pa.int64())
-            table = table.append_column(name := f"{KEY} {len(keys)}", hashes)
+            name = f"{KEY} {len(keys)}"
+            table = table.append_column(name, hashes)
         keys.append(name)
     return table, keys
 
 
-def without_null_keys(table: pa.Table, keys: list[str]) -> pa.Table:
-    """Drop the rows that join nothing."""
+def drop_null_keys(table: pa.Table, keys: list[str]) -> pa.Table:
+    """Drop the rows that have a null key, since they cannot match in a join."""
     for name in keys:
         if table[name].null_count:
             table = table.filter(table[name].is_valid())
     return table
 
 
-def hashes_of(table: pa.Table, names: Keys | None) -> Any:
-    """For each row 32 bits that are equal if the keys are, in an array of numpy."""
-    return partitions_of(*keyed(table, names), 1 << 32)
+def hash_keys(table: pa.Table, names: Keys | None) -> Any:
+    """Return a NumPy array with a 32-bit hash of each row's key columns."""
+    return partitions_of(*add_shuffle_keys(table, names), 1 << 32)
 
 
 def count_keys(tables: Iterable[pa.Table], names: Keys) -> int:
-    """About how many different keys some tables have."""
-    hashes = (hashes_of(table, names) for table in filter(len, tables))
+    """Return the approximate number of distinct keys in the tables."""
+    hashes = (hash_keys(table, names) for table in filter(len, tables))
     return len(pa.chunked_array(map(pa.array, hashes), pa.uint32()).unique())
 
 
 def _hash(value: Any) -> int | None:
-    """Hash a list or a struct, which Arrow cannot, alike whatever its type is widened to."""
+    """Hash a possibly nested value, such that widening its type does not change the hash."""
     if isinstance(value, dict):
         return sum(filter(None, map(_hash, value.values())))
     value = tuple(map(_hash, value)) if isinstance(value, list | tuple) else value
-    if isinstance(value, int | Decimal):  # as SQL compares it with a float
+    if isinstance(value, int | Decimal):  # In SQL, 1 equals 1.0.
         value = float(value)
     return None if value is None else default_partition(value, 1 << 31)

@@ -1,4 +1,4 @@
-"""Gives the functions of a query whose calls have limits their numbers and their `CallLimits`."""
+"""Client-side preparation of the call limits, such as rate limits, of a query's functions."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from peerdisco.client.call_limits import with_code
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.resolve import Peer, connect
-from peerdisco.dataset.plan.nodes import Node, rewritten
+from peerdisco.dataset.plan.nodes import Node, rewrite_plan
 from peerdisco.dataset.plan.python_steps import Limit, Read, RowFunction, Tabulate, Union
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import Project, Sort
@@ -21,41 +21,54 @@ from peerdisco.spec.call_limits import CallLimits
 from peerdisco_common.urls import TAG
 
 
-def with_limits(
+def assign_call_limits(
     query: Node, peer: Peer, cluster: Cluster, spent: Mapping[int, int], files: object, target: str
 ) -> tuple[Node, dict[int, CallLimits]]:
-    """Number these steps from 1; one that the query has twice shares its limits. Raises BadJob.
+    """Number the steps that have call limits, and return the new query and the limits by number.
 
-    `spent` has the calls that earlier jobs have made, and `files` are the job's required ones.
+    Numbers start at 1. A step that occurs twice in the query shares one set of limits. `spent`
+    contains the number of calls that earlier jobs made for each step, and `files` are the job's
+    required files.
+
+    Raises BadJob if a `remember` name is used by two functions, or is the output tag.
     """
     numbers: dict[int, int] = {}
     limits: dict[int, CallLimits] = {}
 
     def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
-        if (own := node.limits) is None or not isinstance(step := node.step, RowFunction):
+        declared = node.limits
+        step = node.step
+        if declared is None or not isinstance(step, RowFunction):
             return node.over(*inputs)
-        if (number := numbers.setdefault(id(step), len(numbers) + 1)) not in limits:
-            own = with_code(own, step.function, connect(peer), files) if own.remember else own
-            rows = round(_rows(node.inputs[0], cluster))
-            limits[number] = replace(own, step=number, spent=spent.get(number, 0), rows=rows)
+        number = numbers.setdefault(id(step), len(numbers) + 1)
+        if number not in limits:
+            declared = (
+                with_code(declared, step.function, connect(peer), files)
+                if declared.remember
+                else declared
+            )
+            rows = round(_estimate_rows(node.inputs[0], cluster))
+            limits[number] = replace(declared, step=number, spent=spent.get(number, 0), rows=rows)
         numbered = dataclasses.replace(step, number=number)
         return dataclasses.replace(node, step=numbered, inputs=inputs)
 
-    query, codes = rewritten(query, rewrite), dict[str, str]()
-    for one in limits.values():
-        if one.remember and codes.setdefault(one.remember, one.code) != one.code:
-            raise BadJob(f"two functions have remember={one.remember!r}: give each its own name")
-        if one.remember and target == TAG + one.remember:
+    query = rewrite_plan(query, rewrite)
+    codes = dict[str, str]()
+    for limit in limits.values():
+        if limit.remember and codes.setdefault(limit.remember, limit.code) != limit.code:
+            raise BadJob(f"two functions have remember={limit.remember!r}: give each its own name")
+        if limit.remember and target == TAG + limit.remember:
             raise BadJob(f"writing {target} would replace the remembered results: name another tag")
     return query, limits
 
 
-def _rows(node: Node, cluster: Cluster) -> float:
-    """About how many rows a node gives; 0 if that depends on their values."""
-    rows = partial(_rows, cluster=cluster)
-    match step := node.step:
+def _estimate_rows(node: Node, cluster: Cluster) -> float:
+    """Estimate the number of rows that a node produces, or return 0 if it depends on the data."""
+    rows = partial(_estimate_rows, cluster=cluster)
+    step = node.step
+    match step:
         case Read() if node.source:
-            return node.source.rows(cluster) * math.prod(one.share for one in step.draws)
+            return node.source.rows(cluster) * math.prod(draw.share for draw in step.draws)
         case Limit(count=count) | Sort(count=int(count)):
             return min(count, rows(node.inputs[0]) or count)
         case Union():

@@ -1,7 +1,7 @@
-"""What a node's template imports for datasets. It also opens the engine, which its forks inherit.
+"""Warm-up of the template process from which a node forks its dataset workers.
 
-That saves each job 130 ms of imports on each node, and each process 50 ms. It is safe because the
-engine has no thread and no file yet.
+Importing this module loads the dataset code and opens DuckDB. That saves about 130 ms per job on
+each node, and 50 ms per process. Forking is safe because DuckDB has no threads or open files yet.
 """
 
 from importlib import import_module
@@ -12,11 +12,12 @@ from peerdisco.dataset.execution.session import unused_engine
 from peerdisco.dataset.sql.engine import Query, Stream
 
 MODULES = ("execution.tasks", "sources.reading")
-"""With what they import, these are all that the pickles of a query name."""
+"""Importing these modules loads every module that a pickled query refers to."""
 
 for _name in MODULES:
     import_module(f"peerdisco.dataset.{_name}")
 
-_table = pa.table({"x": [1]})  # with its first array of a list, Arrow imports pandas if it can
+# Building the first array from a list makes Arrow import pandas, if it is installed.
+_table = pa.table({"x": [1]})
 _streams = {"t": Stream(_table.schema, [_table])}
 list(unused_engine().run(Query(_table.schema, "SELECT x FROM t WHERE x > 0 GROUP BY x", _streams)))

@@ -1,4 +1,8 @@
-"""The ranges of a sort: tasks contribute samples of their keys, and the next stage cuts by all."""
+"""Range partitioning for a distributed sort.
+
+Each task publishes a sample of its sort keys. The next stage computes range boundaries from all the
+samples, and sends each row to the task that sorts its range.
+"""
 
 from __future__ import annotations
 
@@ -11,40 +15,50 @@ from pyarrow import compute
 
 from peerdisco.dataflow.columns.hashing import grouped
 from peerdisco.dataflow.columns.ranges import table_labels
-from peerdisco.dataset.execution.spool import deserialized, serialized
+from peerdisco.dataset.execution.spool import deserialize_table, serialize_table
 from peerdisco.dataset.plan.exchanges import Ranges
 from peerdisco.dataset.plan.sql_steps import KEY
 from peerdisco.functions.contributions import contribute, contributions, total
 
-SAMPLE_KEYS, SAMPLE_BYTES, KEY_BYTES = 512, 256 << 10, 8 << 10
-"""The most that a task samples, and how much of each key counts."""
-RANGE_BYTES, RANGES_MIN = 4 << 20, 16
-"""The size of a range, and their least number, as far as the job has partitions."""
+SAMPLE_KEYS = 512
+SAMPLE_BYTES = 256 << 10
+KEY_BYTES = 8 << 10
+"""Limits on a task's sample: the number of keys, their total size, and the size of each key."""
+RANGE_BYTES = 4 << 20
+RANGES_MIN = 16
+"""The target size and the minimum number of ranges, if the job has enough partitions."""
 GATHERED_BYTES = 16 << 20
-"""Rows are cut when they have this size, so that the pieces are not tiny."""
+"""Tables are concatenated to this size before they are split, to avoid tiny pieces."""
 WEIGHT = "weight"
 
 
-def sampling(step: Ranges, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """Pass on tables with rows, and contribute keys at equal distances that weigh as all do."""
+def sample_sort_keys(step: Ranges, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
+    """Pass non-empty tables through, and publish an evenly spaced sample of their sort keys.
+
+    Each sampled key is weighted by the number of bytes that it represents.
+    """
     keys: list[bytes] = []
-    distance, rows, size = 1, 0, 0
+    stride = 1
+    rows = 0
+    size = 0
     for table in tables:
-        most = min(SAMPLE_KEYS, SAMPLE_BYTES / min(KEY_BYTES, table[KEY].nbytes / len(table)))
-        while (rows + len(table)) // distance > most:
-            keys, distance = keys[::2], 2 * distance
-        picked = table[KEY].take(np.arange(-rows % distance, len(table), distance))
+        keys_max = min(SAMPLE_KEYS, SAMPLE_BYTES / min(KEY_BYTES, table[KEY].nbytes / len(table)))
+        while (rows + len(table)) // stride > keys_max:
+            keys = keys[::2]
+            stride = 2 * stride
+        picked = table[KEY].take(np.arange(-rows % stride, len(table), stride))
         keys += compute.binary_slice(picked, 0, KEY_BYTES).to_pylist()
-        rows, size = rows + len(table), size + table.nbytes
+        rows += len(table)
+        size += table.nbytes
         yield table
     if keys:
         sample = pa.table({KEY: keys, WEIGHT: [size / len(keys)] * len(keys)})
-        contribute(step.name, size, serialized(sample))
+        contribute(step.name, size, serialize_table(sample))
 
 
-def bounds_of(step: Ranges, partitions: int) -> pa.Table:
-    """The keys between which all sampled tasks have about equally many bytes."""
-    samples = list(map(deserialized, contributions(step.name)))
+def compute_boundaries(step: Ranges, partitions: int) -> pa.Table:
+    """Return the sort keys that divide the data into ranges of approximately equal size."""
+    samples = list(map(deserialize_table, contributions(step.name)))
     if not samples:
         return pa.table({KEY: pa.array([], pa.binary())})
     sample = pa.concat_tables(samples).sort_by([(KEY, "ascending"), (WEIGHT, "ascending")])
@@ -55,9 +69,11 @@ def bounds_of(step: Ranges, partitions: int) -> pa.Table:
     )
 
 
-def cut(tables: Iterable[pa.Table], bounds: pa.Table) -> Iterator[tuple[int, pa.Table]]:
-    """Yield pieces of tables with the number of their range."""
-    for table in _gathered(tables):
+def split_into_ranges(
+    tables: Iterable[pa.Table], bounds: pa.Table
+) -> Iterator[tuple[int, pa.Table]]:
+    """Split tables at the range boundaries, and yield `(range number, rows)` pairs."""
+    for table in _coalesce(tables):
         if not len(table):
             yield 0, table
             continue
@@ -68,12 +84,15 @@ def cut(tables: Iterable[pa.Table], bounds: pa.Table) -> Iterator[tuple[int, pa.
                 yield label, ordered[start:end]
 
 
-def _gathered(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    held, size = [], 0
+def _coalesce(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
+    pending = []
+    size = 0
     for table in tables:
-        held.append(table)
-        if (size := size + table.nbytes) >= GATHERED_BYTES:
-            yield pa.concat_tables(held)
-            held, size = [], 0
-    if held:
-        yield pa.concat_tables(held)
+        pending.append(table)
+        size += table.nbytes
+        if size >= GATHERED_BYTES:
+            yield pa.concat_tables(pending)
+            pending = []
+            size = 0
+    if pending:
+        yield pa.concat_tables(pending)

@@ -1,4 +1,7 @@
-"""`Run`: plans the query of an action, and runs its stages as one job. Next: `tasks.py`."""
+"""Client-side execution of a dataset action: plan the query and submit it as one job.
+
+`tasks.py` contains the code that the job's tasks run.
+"""
 
 from __future__ import annotations
 
@@ -24,28 +27,28 @@ from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting import stages as pipelines
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset.execution.folders import Layout
-from peerdisco.dataset.execution.learning import Bindings
-from peerdisco.dataset.execution.limits import with_limits
+from peerdisco.dataset.execution.inference import Bindings
+from peerdisco.dataset.execution.limits import assign_call_limits
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.tasks import Process
 from peerdisco.dataset.plan.describing import Description
 from peerdisco.dataset.plan.exchanges import Exchange, Sharing
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, rewritten, walk
-from peerdisco.dataset.plan.order import limited_early
+from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
+from peerdisco.dataset.plan.order import push_limit_before_calls
 from peerdisco.dataset.plan.partitions import skip_folders
 from peerdisco.dataset.plan.programs import NO_ROWS
 from peerdisco.dataset.plan.python_steps import Read, RowFunction
-from peerdisco.dataset.plan.rules import optimized
+from peerdisco.dataset.plan.rules import optimize
 from peerdisco.dataset.plan.sql_steps import Group
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage, lower
 from peerdisco.dataset.sources import decoding
-from peerdisco.dataset.sources.files import files_of
+from peerdisco.dataset.sources.files import list_files
 from peerdisco.dataset.sources.listing import Lister, Listing, table_id
 from peerdisco.dataset.sources.source import Source
-from peerdisco.dataset.sources.statistics import of_size
+from peerdisco.dataset.sources.statistics import statistics_from_size
 from peerdisco.dataset.sql.engine import planning_engine
-from peerdisco.dataset.tables.schemas import lowered
+from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.functions.readers import arrow_reader
 from peerdisco.messages import StageInput
 from peerdisco.program.per_process import per_process
@@ -60,23 +63,23 @@ OPTIONS = (
     *("cpus", "gpus", "memory", "labels", "max_cores", "priority", "backups"),
     *("retries", "retry_on", "timeout", "max_bad_records", "max_failed_inputs"),
 )
-"""The options of actions; a job's others are the query's to set."""
+"""The job options that a user may pass to an action. The planner sets all other options."""
 GROUP_TASKS_PER_SLOT = 2
-"""The tasks of a stage that calls a function for each group, so that uneven ones even out."""
+"""The number of `map_groups` tasks per worker slot. Extra tasks balance uneven groups."""
 SUBJECT_CHARACTERS_MAX = 60
 NO_INPUT = ("raw://nothing",)
-"""Gives a stage a task that reads no file."""
+"""A placeholder input, which creates a task that reads no file."""
 
 
 class Result(NamedTuple):
-    """What the job of a query has stored."""
+    """A finished query: its job, the URLs of its stored rows, and their schema."""
 
     job: Job
     urls: ResultUrls
     schema: pa.Schema
 
     def source(self) -> Source:
-        """The source that reads these rows again."""
+        """Return a source from which another query can read the stored rows."""
         last = self.job.status().stages[-1]
         return Source(
             f"the result of {self.job.name}",
@@ -85,59 +88,73 @@ class Result(NamedTuple):
             arrow_reader,
             self.schema,
             is_files=False,
-            statistics=of_size(last.bytes_out, last.records_out),
+            statistics=statistics_from_size(last.bytes_out, last.records_out),
         )
 
 
-def planned(query: Node, cluster: Cluster, *, allows_shares: bool = False) -> PhysicalPlan:
-    """Rewrite a query and lower it. Raises BadQuery.
+def plan_query(
+    query: Node, cluster: Cluster, *, has_failure_fraction: bool = False
+) -> PhysicalPlan:
+    """Optimize a logical plan and convert it to job stages.
 
-    If it `allows_shares` of its inputs or records to fail, reading fewer would allow fewer.
+    Set `has_failure_fraction` if `max_bad_records` or `max_failed_inputs` is a fraction. This
+    disables the optimizations that read less data, because they would change the number of failures
+    allowed. Raises BadQuery if the query is invalid.
     """
-    rewritten_plan = optimized(_with_statistics(query, cluster), keeps_reading=allows_shares)
-    if not allows_shares:
-        rewritten_plan = skip_folders(rewritten_plan, lambda one: files_of(cluster, one.inputs))
-    return lower(rewritten_plan, may_thin=not allows_shares)
+    rewritten_plan = optimize(_with_statistics(query, cluster), keeps_reading=has_failure_fraction)
+    if not has_failure_fraction:
+        rewritten_plan = skip_folders(
+            rewritten_plan, lambda source: list_files(cluster, source.inputs)
+        )
+    return lower(rewritten_plan, allows_runtime_filters=not has_failure_fraction)
 
 
-def explained(query: Node, cluster: Cluster) -> str:
-    """Describe the stages of a query. Raises BadQuery."""
-    return str(Description(planned(limited_early(query), cluster)))
+def explain_query(query: Node, cluster: Cluster) -> str:
+    """Plan a query and return a readable description of its stages."""
+    return str(Description(plan_query(push_limit_before_calls(query), cluster)))
 
 
 def _with_statistics(query: Node, cluster: Cluster) -> Node:
-    """Look at the sources of a query with joins, and at the columns that its steps read."""
+    """Attach size and column statistics to the sources of a query that contains joins."""
     nodes = walk(query)
     if not any(isinstance(node.step, Join) for node in nodes):
         return query
     sides = ((node.step, side) for node in nodes for side in range(len(node.inputs)))
-    compared = lowered(name for step, side in sides for name in step.reads(side))
-    return with_sources(query, lambda source: source.measured(cluster, compared))
+    compared = lowercase_names(name for step, side in sides for name in step.reads(side))
+    return map_sources(query, lambda source: source.with_statistics(cluster, compared))
 
 
-def with_sources(query: Node, change: Callable[[Source], Source]) -> Node:
-    """Replace each source of a query."""
+def map_sources(query: Node, change: Callable[[Source], Source]) -> Node:
+    """Return a copy of the query with `change` applied to each source."""
 
     def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
         if node.source is None:
             return node.over(*inputs)
         return replace(node, source=change(node.source))
 
-    return rewritten(query, rewrite)
+    return rewrite_plan(query, rewrite)
 
 
-def with_listings(query: Node, cluster: Cluster, target: str | None) -> tuple[Node, list[Listing]]:
-    """Fix the parts that a query reads of one table, or of all tables; also return their lists."""
+def pin_listings(query: Node, cluster: Cluster, target: str | None) -> tuple[Node, list[Listing]]:
+    """Fix the list of files that a query reads from the table `target`.
+
+    If `target` is None, this applies to all tables. Returns the new query and the file listings.
+    """
     lister = Lister(cluster, target)
-    query = with_sources(query, lambda source: source.listed(cluster, lister))
+    query = map_sources(query, lambda source: source.with_fixed_files(cluster, lister))
     listings = dict.fromkeys(
         listing for node in walk(query) if node.source for listing in node.source.listings
     )
-    return query, [one for one in listings if target is None or one.table == table_id(target)]
+    return query, [
+        listing for listing in listings if target is None or listing.table == table_id(target)
+    ]
 
 
 class Run:
-    """The options of one action. Raises TypeError for an unknown one."""
+    """Submits the jobs of one dataset action, using the options that the user passed.
+
+    The constructor raises TypeError for an unknown option.
+    """
 
     def __init__(self, peer: Peer, options: Mapping[str, Any]) -> None:
         for name in options.keys() - set(OPTIONS):
@@ -150,38 +167,49 @@ class Run:
         self._is_inline = "runner" in self._options
         self.cluster = LazyCluster(self._peer)
         self._limits: dict[int, CallLimits] = {}
-        self._before: Any = self._options.get("resume")
-        """The job whose calls count against the `max_calls` of the next one."""
-        if isinstance(packages := self._options.get("packages"), list | tuple | set):
-            self._options["packages"] = [*packages, *_lacking(packages)]
+        self._previous_job: Any = self._options.get("resume")
+        """The previous job, whose calls count towards the `max_calls` limit of the next job."""
+        packages = self._options.get("packages")
+        if isinstance(packages, list | tuple | set):
+            self._options["packages"] = [*packages, *_missing_libraries(packages)]
 
     def result(self, query: Node, layout: Layout | None = None, **output: Any) -> Result:
-        """Run a query, perhaps to an `output`. Raises as `Job.result` does, and BadQuery."""
+        """Run a query and wait for its result.
+
+        `output` contains the job's output options, if the rows are written to a target. Raises
+        BadQuery, or any exception that `Job.result` raises.
+        """
         limits = (self._options.get(name) for name in ("max_bad_records", "max_failed_inputs"))
-        allows_shares = any(isinstance(one, Real) and 0 < float(one) < 1 for one in limits)
-        query = with_sources(query, lambda source: source.listed(self.cluster))
+        has_failure_fraction = any(
+            isinstance(limit, Real) and 0 < float(limit) < 1 for limit in limits
+        )
+        query = map_sources(query, lambda source: source.with_fixed_files(self.cluster))
         query = self._with_limits(query, output.get("output", ""))
-        plan = planned(query, self.cluster, allows_shares=allows_shares)
+        plan = plan_query(query, self.cluster, has_failure_fraction=has_failure_fraction)
         job = Job(self._name, self._peer)
         arguments = self._arguments(plan, output.get("output", ""), layout) | output
         job._submit_job(collect_arguments(job, arguments))  # noqa: SLF001 - for internal options
-        self._before = None if self._is_inline else job
+        self._previous_job = None if self._is_inline else job
         job.result(show=self._show)
         if not self._is_inline:
             show_warnings(job.cluster.events(job.name))
-        notes, found = partial(values_of_job, job), partial(findings_of, job)
-        schema = Bindings(planning_engine(), [plan.root], notes, found).schema(plan.root)
+        notes = partial(values_of_job, job)
+        schema_updates = partial(findings_of, job)
+        schema = Bindings(planning_engine(), [plan.root], notes, schema_updates).schema(plan.root)
         return Result(job, job.results()[1], schema)
 
     def _with_limits(self, query: Node, target: str) -> Node:
         if not any(node.limits for node in walk(query)):
             return query
-        if not self._options.get("max_bad_records"):  # else later rows stand in for bad ones
-            query = limited_early(query)
-        before = getattr(self._before, "name", self._before)
+        # Otherwise, extra rows may be needed to replace bad records.
+        if not self._options.get("max_bad_records"):
+            query = push_limit_before_calls(query)
+        before = getattr(self._previous_job, "name", self._previous_job)
         spent = spent_by(self.cluster, before) if isinstance(before, str) else {}
         files = files_sent(self._options.get("required_files"), self._options.get("env"))
-        query, self._limits = with_limits(query, self._peer, self.cluster, spent, files, target)
+        query, self._limits = assign_call_limits(
+            query, self._peer, self.cluster, spent, files, target
+        )
         return query
 
     def _arguments(self, plan: PhysicalPlan, target: str, layout: Layout | None) -> dict[str, Any]:
@@ -189,51 +217,57 @@ class Run:
         arguments = {
             **self._options,
             "pipeline": list(self._pipeline(plan, inputs, target, layout)),
-            "inputs": {name: one.inputs for name, one in inputs.items()},
-            "encoding": {name: one.encoding or None for name, one in inputs.items()},
+            "inputs": {name: source.inputs for name, source in inputs.items()},
+            "encoding": {name: source.encoding or None for name, source in inputs.items()},
         }
-        if all(one.stored is None for one in inputs.values()):
+        if all(source.stored is None for source in inputs.values()):
             arguments["split_size"] = None
         return arguments
 
     def _pipeline(
         self, plan: PhysicalPlan, inputs: Mapping[str, Source], target: str, layout: Layout | None
     ) -> Iterator[tuple[str, pipelines.Stage]]:
-        description, session = Description(plan), per_process(Session)
+        description = Description(plan)
+        session = per_process(Session)
         for name, stage in zip(description.names, plan.stages, strict=True):
-            is_first, is_last = stage is plan.stages[0], stage is plan.stages[-1]
+            is_first = stage is plan.stages[0]
+            is_last = stage is plan.stages[-1]
             spec = {
-                "inputs": tuple(_listed(stage, inputs)),
+                "inputs": tuple(_stage_inputs(stage, inputs)),
                 "decisions": tuple(description.decisions(stage)),
                 "tasks_min": self._tasks_min(stage),
                 "beside": tuple(sorted(stage.beside)),
                 "divides": _may_divide(stage),
                 "subject": _subject(plan, target) if is_first else "",
-                "calls": tuple(self._limits[one] for one in _limited_steps(stage)),
+                "calls": tuple(self._limits[number] for number in _limited_steps(stage)),
             }
-            made = pipelines.Stage(
+            job_stage = pipelines.Stage(
                 name,
                 process=Process(
                     stage.program, is_last, bool(target), session, layout if is_last else None
                 ),
-                input_chain={key: one.reader for key, one in inputs.items()} if is_first else (),
+                input_chain={key: source.reader for key, source in inputs.items()}
+                if is_first
+                else (),
                 combine=True,
                 description="\n".join(description.lines(stage)),
                 **(stage.resources or {}),
                 _spec=spec,
             )
-            yield "split" if is_first or stage.is_shuffled is False else "group_label", made
+            yield "split" if is_first or stage.is_shuffled is False else "group_label", job_stage
 
     def _inputs(self, plan: PhysicalPlan) -> Iterator[tuple[str, Source]]:
-        """The named inputs of the job, each with the reader for its wanted columns."""
+        """Yield the name and source of each job input, set to read only the required columns."""
         nothing = Source("nothing", NO_INPUT, Read(decoding.as_read, True))
-        for name in dict.fromkeys(one.name for stage in plan.stages for one in stage.inputs):
-            if (node := plan.reads.get(name)) is None or (source := node.source) is None:
+        for name in dict.fromkeys(entry.name for stage in plan.stages for entry in stage.inputs):
+            node = plan.reads.get(name)
+            if node is None or node.source is None:
                 yield name, nothing
                 continue
+            source = node.source
             wanted = node.wanted
             if wanted is not None and self._options.get("max_bad_records"):
-                wanted = lowered([*wanted, *source.read.declared])
+                wanted = lowercase_names([*wanted, *source.read.declared])
             if source.inputs:
                 yield name, replace(source, reader=source.reader_for(wanted))
             if source.may_lack_tasks(self.cluster):
@@ -247,7 +281,7 @@ class Run:
 
 
 def _subject(plan: PhysicalPlan, target: str) -> str:
-    """What tells a query from others of the same name in a list of jobs."""
+    """Return a short label for job listings that names the query's target or sources."""
     names = (node.source.name for node in plan.reads.values() if node.source)
     # The last part of a path, with its folder if that part is a pattern.
     paths = (name.rstrip("/").split("/") for name in names)
@@ -259,19 +293,21 @@ def _subject(plan: PhysicalPlan, target: str) -> str:
     )
 
 
-def _listed(stage: Stage, inputs: Mapping[str, Source]) -> Iterator[StageInput]:
-    for one in stage.inputs:
-        for name in filter(inputs.__contains__, (one.name, one.name + NO_ROWS)):
-            yield StageInput(name, one.within, one.beyond, one.pool)
+def _stage_inputs(stage: Stage, inputs: Mapping[str, Source]) -> Iterator[StageInput]:
+    for entry in stage.inputs:
+        for name in filter(inputs.__contains__, (entry.name, entry.name + NO_ROWS)):
+            yield StageInput(name, entry.within, entry.beyond, entry.pool)
 
 
 def _limited_steps(stage: Stage) -> Iterable[int]:
     steps = (node.step for node in stage.program.operators)
-    return dict.fromkeys(one.number for one in steps if isinstance(one, RowFunction) and one.number)
+    return dict.fromkeys(
+        step.number for step in steps if isinstance(step, RowFunction) and step.number
+    )
 
 
 def _may_divide(stage: Stage) -> bool:
-    """Whether several tasks can share a heavy partition of a stage."""
+    """Return True if a skewed partition of this stage can be split among several tasks."""
     steps = (node.step for node in stage.program.inputs.values())
     return any(
         isinstance(step, Exchange)
@@ -280,8 +316,9 @@ def _may_divide(stage: Stage) -> bool:
     )
 
 
-def _lacking(packages: Iterable[object]) -> Iterator[str]:
-    named = {re.split(r"[^\w-]", str(one).strip().lower())[0] for one in packages}
+def _missing_libraries(packages: Iterable[object]) -> Iterator[str]:
+    named = {re.split(r"[^\w-]", str(package).strip().lower())[0] for package in packages}
     for name in LIBRARIES:
-        if name not in named:  # DuckDB must read the SQL that this one has printed
+        # Pin DuckDB, because workers must parse the SQL that the client's version generates.
+        if name not in named:
             yield f"{name}=={import_module(name).__version__}" if name == "duckdb" else name

@@ -1,4 +1,4 @@
-"""`Sender`: writes the tables of exchanges to a task's labels, and the result to its output."""
+"""The output side of a dataset task: sending tables to the next stage or to the result."""
 
 from __future__ import annotations
 
@@ -13,19 +13,28 @@ from peerdisco.dataflow.columns.frames import NULLABLE
 from peerdisco.dataflow.columns.tables import as_table
 from peerdisco.dataset.execution import ranges
 from peerdisco.dataset.execution.folders import Layout
-from peerdisco.dataset.execution.keys import keyed, without_null_keys
+from peerdisco.dataset.execution.keys import add_shuffle_keys, drop_null_keys
 from peerdisco.dataset.execution.session import Session
-from peerdisco.dataset.execution.small_sides import KeyFilter, contributing, is_broadcast, thins
+from peerdisco.dataset.execution.small_sides import (
+    KeyFilter,
+    contribute_small_side,
+    has_runtime_filter,
+    is_broadcast,
+)
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Ranges, SmallSide
 from peerdisco.dataset.plan.programs import Program
-from peerdisco.dataset.tables.schemas import conformed, visible
+from peerdisco.dataset.tables.schemas import conformed, visible_schema
 from peerdisco.functions.task import Task
 
 Tables = Iterable[pa.Table]
 
 
 class Sender:
-    """The outputs of one task; `finish` makes a result of a table, and is None before the end."""
+    """Partitions and writes the output tables of one task.
+
+    In the last stage, `finish` converts each table to its final form. In earlier stages, `finish`
+    is None.
+    """
 
     def __init__(
         self,
@@ -35,34 +44,39 @@ class Sender:
         finish: Callable[[pa.Table], pa.Table] | None,
         layout: Layout | None = None,
     ) -> None:
-        self._program, self._interface, self._session = program, interface, session
-        self._finish, self._layout = finish, layout
+        self._program = program
+        self._interface = interface
+        self._session = session
+        self._finish = finish
+        self._layout = layout
 
     def send(self, step: Exchange, tables: Tables, without_rows: Callable[[], pa.Table]) -> None:
-        """Send the rows that this task has made for an exchange."""
+        """Send the rows that this task has computed to an exchange."""
         tables = filter(len, tables)
-        if isinstance(step, SmallSide):  # the large side has the join run
-            self.carry(step, contributing(step, tables))
+        # No empty table is needed: the large side triggers the join.
+        if isinstance(step, SmallSide):
+            self.carry(step, contribute_small_side(step, tables))
             return
         if isinstance(step, Ranges):
-            tables = ranges.sampling(step, tables)
-        if not self.carry(step, tables):  # so that some task runs the steps after it
+            tables = ranges.sample_sort_keys(step, tables)
+        # Send an empty table, so that some task runs the following steps.
+        if not self.carry(step, tables):
             self.carry(step, [without_rows()])
 
     def carry(self, step: Exchange, tables: Tables) -> bool:
-        """Pass tables on to the next stage; return whether there were any."""
+        """Forward tables to the next stage, and return True if there was at least one table."""
         is_measured = isinstance(step, LargeSide) and step.measured < self._program.number
         is_partitioned = self._program.shuffles and step.arrival == self._program.number + 1
         if isinstance(step, LargeSide) and is_measured:
             if is_broadcast(step.limits):
                 is_partitioned = False
-            elif thins(step.limits):
-                keys = self._session.of_contributions(step.name, partial(KeyFilter, step))
-                tables = keys.thinned(tables)
+            elif has_runtime_filter(step.limits):
+                keys = self._session.get_or_compute(step.name, partial(KeyFilter, step))
+                tables = keys.apply(tables)
         pieces: Iterable[tuple[int | None, pa.Table]]
         if isinstance(step, Ranges) and is_partitioned:
-            find = partial(ranges.bounds_of, step, self._interface.partitions)
-            pieces = ranges.cut(tables, self._session.of_contributions(step.name, find))
+            find = partial(ranges.compute_boundaries, step, self._interface.partitions)
+            pieces = ranges.split_into_ranges(tables, self._session.get_or_compute(step.name, find))
         else:
             label = self._label(step, is_partitioned)
             pieces = ((label, table) for table in tables)
@@ -73,7 +87,7 @@ class Sender:
         return has_any
 
     def _label(self, step: Exchange, is_partitioned: bool) -> int | None:
-        """The label of all rows; None if their keys choose it."""
+        """Return the output partition for all rows, or None to partition them by key."""
         is_partitioned |= step.keeps_order and self._program.shuffles
         if is_partitioned and (step.keys is not None or step.keeps_order):
             return None if step.keys else 0
@@ -88,13 +102,13 @@ class Sender:
         elif label is not None:
             self._interface.output(label).add(uncopied(as_table(table), (), step.name, step.name))
         else:
-            table, keys = keyed(table, step.keys)
-            table = without_null_keys(table, keys) if step.drops_nulls else table
+            table, keys = add_shuffle_keys(table, step.keys)
+            table = drop_null_keys(table, keys) if step.drops_nulls else table
             columns = uncopied(as_table(table), keys, step.name, step.name)
             self._interface.partitioned_output(sparse=True).add(columns)
 
     def _in_folders(self, table: pa.Table) -> Tables:
-        """Yield the rows for each folder of the output, having entered that."""
+        """Yield the rows of each partition folder, after switching the output to that folder."""
         if self._layout is None:
             yield table
             return
@@ -104,19 +118,20 @@ class Sender:
 
 
 def as_result(table: pa.Table) -> pa.Table:
-    """The table that all readers of a query's result get."""
-    return conformed(table, visible(table.schema))
+    """Remove the internal columns from a table before it is stored as a query result."""
+    return conformed(table, visible_schema(table.schema))
 
 
 def as_part(table: pa.Table) -> pa.Table:
-    """The table for a part of an output.
+    """Prepare a table to be written as a part file of the output.
 
-    Integers are marked as nullable in all parts: if only some had nulls, all were rewritten.
+    Integer columns are always marked as nullable. Otherwise, if only some parts contained nulls,
+    their schemas would differ and all parts would have to be rewritten.
     """
     assert Task.unasked is not None
     Task.unasked.exact_formats.add("csv")
     schema = pa.schema(
-        one.with_metadata({NULLABLE: b""}) if pa.types.is_integer(one.type) else one
-        for one in visible(table.schema)
+        field.with_metadata({NULLABLE: b""}) if pa.types.is_integer(field.type) else field
+        for field in visible_schema(table.schema)
     )
     return pa.Table.from_arrays(conformed(table, schema).columns, schema=schema)

@@ -1,4 +1,4 @@
-"""`Session`: what a process keeps for all its tasks of a stage, as a `per_process`."""
+"""State that a worker process shares between its dataset tasks."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ T = TypeVar("T")
 
 @lru_cache(1)
 def unused_engine() -> Engine:
-    """The engine that the next `Session` takes; see `preloading.py`."""
+    """Return the DuckDB engine that the next `Session` will use, opening it if necessary."""
     return Engine()
 
 
 class Session:
-    """An engine, and what was made of the contributions of earlier stages."""
+    """A worker process's DuckDB engine, and its cache of values such as broadcast tables."""
 
     engine: Engine
 
@@ -35,11 +35,16 @@ class Session:
             self.engine.limit(sql_bytes(memory_bytes), os.path.abspath("spill"))
         return self
 
-    def of_contributions(self, name: str, make: Callable[[], T]) -> T:
-        """Make a value once, and again only if a task of an earlier stage contributes otherwise."""
-        if (version := contributions_version()) != self._version:
-            self._version, self._made = version, {}
+    def get_or_compute(self, name: str, make: Callable[[], T]) -> T:
+        """Return a cached value that is derived from data published by earlier stages.
+
+        `make` computes the value. It is called again only if a rerun task has changed that data.
+        """
+        version = contributions_version()
+        if version != self._version:
+            self._version = version
+            self._made = {}
         if name not in self._made:
             self._made[name] = make()
-        made: T = self._made[name]
-        return made
+        value: T = self._made[name]
+        return value

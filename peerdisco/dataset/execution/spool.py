@@ -1,4 +1,4 @@
-"""`Spools`: tables that a task reads later or twice, in memory up to a limit and then in a file."""
+"""Buffers for tables that a task reads later or twice, which spill to disk when full."""
 
 from __future__ import annotations
 
@@ -10,30 +10,31 @@ from typing import IO
 import pyarrow as pa
 
 TABLE_BYTES = 1 << 12
-"""The memory that a table takes beside its values."""
+"""The estimated memory overhead of a table, in addition to its data."""
 
 _WRITING = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
 _READING = pa.ipc.IpcReadOptions(use_threads=False)
 
 
-def serialized(table: pa.Table) -> bytes:
-    """A table as a compressed stream of Arrow."""
+def serialize_table(table: pa.Table) -> bytes:
+    """Serialize a table as a compressed Arrow IPC stream."""
     written = io.BytesIO()
     with pa.ipc.new_stream(written, table.schema, options=_WRITING) as stream:
         stream.write_table(table)
     return written.getvalue()
 
 
-def deserialized(data: bytes) -> pa.Table:
-    """The table that `serialized` has written."""
+def deserialize_table(data: bytes) -> pa.Table:
+    """Read a table from a serialized Arrow IPC stream."""
     return pa.ipc.open_stream(data, options=_READING).read_all()
 
 
 class Spools:
-    """Sequences of tables by a key, which share one limit.
+    """Keyed buffers of tables that share one memory limit and spill to a temporary file.
 
     Attributes:
-        sizes: The bytes of each sequence that was added to, even if it has no rows.
+        sizes: The size of each buffer in bytes. A buffer that received only empty tables is listed
+            with size 0.
     """
 
     def __init__(self, bytes_max: int) -> None:
@@ -52,16 +53,16 @@ class Spools:
     def _spill(self, table: pa.Table) -> range:
         self._file = self._file or tempfile.TemporaryFile(dir=".")  # noqa: SIM115 - see `close`
         start = self._file.seek(0, io.SEEK_END)
-        return range(start, start + self._file.write(serialized(table)))
+        return range(start, start + self._file.write(serialize_table(table)))
 
     def read(self, key: Hashable) -> Iterator[pa.Table]:
-        for one in self._tables.get(key, ()):
-            if isinstance(one, range):
+        for entry in self._tables.get(key, ()):
+            if isinstance(entry, range):
                 assert self._file is not None
-                self._file.seek(one.start)
-                yield deserialized(self._file.read(len(one)))
+                self._file.seek(entry.start)
+                yield deserialize_table(self._file.read(len(entry)))
             else:
-                yield one
+                yield entry
 
     def close(self) -> None:
         self._tables.clear()

@@ -1,1 +1,1 @@
-"""From the user's steps to the stages of a job, on the client."""
+"""The query planner, which turns a dataset's steps into job stages on the client."""

@@ -1,7 +1,7 @@
-"""Binding: the schema of a node from those of its inputs, and for SQL its statement.
+"""Binding: computing a plan node's output schema and SQL statement from its input schemas.
 
-The client binds what it can, so that mistakes show at the call. Tasks bind the rest by the same
-rules, once an earlier stage has learnt the types.
+The client binds every node whose input types are known, so that mistakes are reported by the method
+call that caused them. Tasks bind the remaining nodes after schema inference.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.hints import about_dates_in_strings, about_missing_column
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, has_unseen, walk
+from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, walk
 from peerdisco.dataset.plan.python_steps import Limit, Read, Settle, Tabulate
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
@@ -30,32 +30,36 @@ from peerdisco.dataset.plan.sql_steps import (
     Project,
     SqlStep,
     Step,
-    columns_of,
+    output_columns,
 )
 from peerdisco.dataset.sql.engine import Engine, planning_engine, quoted
 from peerdisco.dataset.sql.types import AS_TEXT, result_type
-from peerdisco.dataset.sql.uses import check_uses, computable, is_function
+from peerdisco.dataset.sql.uses import check_uses, computable_schema, is_function
 from peerdisco.dataset.tables.schemas import (
     FILLER,
     HIDDEN,
     UNKNOWN,
     WAS_ENUM,
-    lowered,
-    names_of,
-    narrowed,
-    unified,
+    lowercase_names,
+    narrow_schema,
+    unify_schemas,
+    visible_names,
 )
 from peerdisco.errors import BadQuery
 
 SchemaOf = Callable[[Any], pa.Schema | None]
-"""Returns the schema of a node, if that is known."""
+"""A callback that returns a node's schema, or None if the schema is unknown."""
 
 
 class Binding(NamedTuple):
-    """The schema of a node; for SQL also its statement, and the schemas that this reads.
+    """The resolved schema and SQL of a plan node.
 
-    It `is_fusible` if the statement gives its columns as DuckDB would get them from a table. A join
-    that is symmetric also has the `mirrored` statement.
+    Attributes:
+        schema: The output schema.
+        statement: The SQL statement, or an empty string if the step is not SQL.
+        inputs: The schemas that the statement reads.
+        is_fusible: Whether the next step can inline the statement without any change of types.
+        mirrored: For a symmetric join, the statement with the two sides swapped.
     """
 
     schema: pa.Schema
@@ -65,29 +69,37 @@ class Binding(NamedTuple):
     mirrored: str = ""
 
 
-def node_of(step: Step, *inputs: Node, **fields: Any) -> Node:
-    """A node with its schema, if that can be known yet. Raises BadQuery."""
-    node = Node(step, inputs, depth=1 + max((one.depth for one in inputs), default=0), **fields)
-    binding = bound_early(node)
+def build_node(step: Step, *inputs: Node, **fields: Any) -> Node:
+    """Create a plan node, and compute its schema if the input types are known.
+
+    Raises BadQuery if the step is invalid for those types.
+    """
+    node = Node(step, inputs, depth=1 + max((child.depth for child in inputs), default=0), **fields)
+    binding = bind_on_client(node)
     return replace(node, schema=binding and binding.schema)
 
 
-def bound_early(node: Node) -> Binding | None:
-    """Bind a node before its job runs; None also if it needs the type of an unseen column."""
+def bind_on_client(node: Node) -> Binding | None:
+    """Compute a node's schema and SQL before the job runs.
+
+    Returns None if an input schema is unknown, or if the step needs the type of a CSV column that
+    had no values in the sample.
+    """
     engine = planning_engine()
 
     @cache
-    def with_nulls(one: Node) -> pa.Schema | None:
-        unseen = one.step.unseen if isinstance(one.step, Read) else ()
-        binding = bound(one, engine, with_nulls)
+    def with_nulls(current: Node) -> pa.Schema | None:
+        unseen = current.step.unseen if isinstance(current.step, Read) else ()
+        binding = bind(current, engine, with_nulls)
         return binding and pa.schema(
-            f.with_type(pa.null()) if f.name in unseen else f for f in binding.schema
+            field.with_type(pa.null()) if field.name in unseen else field
+            for field in binding.schema
         )
 
     try:
-        return bound(node, engine, attrgetter("schema"))
+        return bind(node, engine, attrgetter("schema"))
     except BadQuery as error:
-        if not has_unseen(node):
+        if not has_unsampled_column(node):
             raise
         try:
             with_nulls(node)
@@ -96,58 +108,75 @@ def bound_early(node: Node) -> Binding | None:
     return None
 
 
-def bound(node: Node, engine: Engine, schema_of: SchemaOf) -> Binding | None:
-    """Bind a node; None if a schema that it depends on is unknown. Raises BadQuery."""
+def bind(node: Node, engine: Engine, schema_of: SchemaOf) -> Binding | None:
+    """Compute a node's schema and SQL, or return None if an input schema is unknown.
+
+    Raises BadQuery if the step is invalid for its inputs.
+    """
     step = node.step
     if isinstance(step, Read | Tabulate):
-        return None if step.schema is None else Binding(narrowed(step.schema, node.wanted))
-    if not node.is_typed or None in (schemas := list(map(schema_of, node.inputs))):
+        return None if step.schema is None else Binding(narrow_schema(step.schema, node.wanted))
+    if not node.is_typed:
+        return None
+    schemas = list(map(schema_of, node.inputs))
+    if None in schemas:
         return None
     if not isinstance(step, SqlStep):
-        return Binding(unified(narrowed(schema, node.wanted) for schema in schemas))
-    given = tuple(_with_asked(step, side, schema) for side, schema in enumerate(schemas))
+        return Binding(unify_schemas(narrow_schema(schema, node.wanted) for schema in schemas))
+    inputs = tuple(
+        _add_referenced_columns(step, side, schema) for side, schema in enumerate(schemas)
+    )
     if isinstance(step, Aggregate) and step.division:
-        # Its types follow from the rows, and not from the parts that it merges.
+        # The result types depend on the original rows, not on the partial aggregates.
         partial = node.inputs[0]
         partial = partial.inputs[0] if isinstance(partial.step, Exchange) else partial
-        rows = _with_asked(step, 0, schema_of(partial.inputs[0]))
-        return _bound_sql(node, step, engine, given, (rows,))
-    return _bound_sql(node, step, engine, given, given)
+        rows = _add_referenced_columns(step, 0, schema_of(partial.inputs[0]))
+        return _bind_sql(node, step, engine, inputs, (rows,))
+    return _bind_sql(node, step, engine, inputs, inputs)
 
 
-def _bound_sql(
+def _bind_sql(
     node: Node,
     step: SqlStep,
     engine: Engine,
-    given: tuple[pa.Schema, ...],
+    received: tuple[pa.Schema, ...],
     written_for: tuple[pa.Schema, ...],
 ) -> Binding:
-    """Bind SQL that is `given` some schemas, and whose expressions are `written_for` others."""
+    """Compute the schema and statement of a SQL step.
+
+    `received` are the schemas that the step reads at run time, and `written_for` are the schemas
+    that the user's expressions refer to. They differ only after a partial aggregation.
+    """
     inputs, typed = (
-        tuple(computable(schema, step.uses(side)) for side, schema in enumerate(schemas))
-        for schemas in (given, written_for)
+        tuple(computable_schema(schema, step.uses(side)) for side, schema in enumerate(schemas))
+        for schemas in (received, written_for)
     )
     try:
         _check_columns(step, typed)
         statement = step.statement(engine, *typed)
-        columns = columns_of(engine, statement, *typed)
+        columns = output_columns(engine, statement, *typed)
         if isinstance(step, Aggregate) and step.division:
-            statement = step.merging(engine, *typed)
+            statement = step.merge_statement(engine, *typed)
         named = step.named(*written_for)
-        results = {one.name: _result(step, one, kind, named) for one, kind in columns}
-        made = [one for one, _ in results.values()]
-        check_uses(step.uses(0), [*made, *typed[0]])  # a result may use those before it
-        schema = narrowed(unified([pa.schema(made)]), node.wanted)
+        results = {
+            field.name: _bind_output_column(step, field, sql_type, named)
+            for field, sql_type in columns
+        }
+        outputs = [field for field, _ in results.values()]
+        # An output column may refer to earlier ones.
+        check_uses(step.uses(0), [*outputs, *typed[0]])
+        schema = narrow_schema(unify_schemas([pa.schema(outputs)]), node.wanted)
         if isinstance(step, PartialAggregate):
-            _check_parts(step, node.inputs[0], made)
+            _check_parts(step, node.inputs[0], outputs)
     except BadQuery as error:
-        words = [*_explained(str(error), step, typed), *_learnt_from_few(node)]
+        words = [*_explain_error(str(error), step, typed), *_inference_hint(node)]
         raise BadQuery(f"{step}: {' '.join(words)}") from None
     selected = (
         f"{'NULL' if name == FILLER else results[name][1]} AS {quoted(name)}"
         for name in schema.names
     )
-    outer, mirrored = f"SELECT {', '.join(selected)} FROM ", ""
+    outer = f"SELECT {', '.join(selected)} FROM "
+    mirrored = ""
     if isinstance(step, Join) and step.is_symmetric:
         mirrored = f"{outer}({step.statement(engine, *typed, is_mirrored=True)})"
     return Binding(schema, f"{outer}({statement})", inputs, typed == written_for, mirrored)
@@ -156,72 +185,87 @@ def _bound_sql(
 def _check_columns(step: SqlStep, inputs: tuple[pa.Schema, ...]) -> None:
     for side, schema in enumerate(inputs):
         check_uses(step.uses(side), schema)
-        known = set(lowered(schema.names))
+        known = set(lowercase_names(schema.names))
         missing = [key for key in step.shuffle_keys(side) or () if key.lower() not in known]
         names = iter(step.results if isinstance(step, Project | Aggregate) else ())
-        for one in step.expressions:
-            missing += (use.column for use in one.uses if use.column.lower() not in known)
-            known.add(next(names, "").lower())  # a result may use those before it
+        for expression in step.expressions:
+            missing += (use.column for use in expression.uses if use.column.lower() not in known)
+            known.add(next(names, "").lower())  # An output column may refer to earlier ones.
         for name in filter(is_function, missing):
             raise BadQuery(f'column "{name}" not found')
 
 
-def _check_parts(step: PartialAggregate, given: Node, parts: list[pa.Field]) -> None:
-    """Refuse the least of dictionaries whose keys are in the order in which they were learnt."""
-    is_learnt = given.is_learning or isinstance(given.step, Settle)
-    if is_learnt and step.whole.division and step.whole.division.is_plain:
-        kinds = (k for one in parts[len(step.whole.keys) :] for k in types_within(one.type))
-        if any(map(pa.types.is_struct, kinds)):
+def _check_parts(step: PartialAggregate, child: Node, parts: list[pa.Field]) -> None:
+    """Reject `min` and `max` of inferred structs, whose field order can differ between tasks."""
+    is_inferred = child.is_inferring or isinstance(child.step, Settle)
+    if is_inferred and step.whole.division and step.whole.division.is_plain:
+        part_types = (
+            inner for part in parts[len(step.whole.keys) :] for inner in types_within(part.type)
+        )
+        if any(map(pa.types.is_struct, part_types)):
             raise BadQuery("to compare dictionaries, order their keys in schema=")
 
 
-def _with_asked(step: Step, side: int, schema: pa.Schema) -> pa.Schema:
-    """Give a schema of which nothing is known the columns that a step reads."""
+def _add_referenced_columns(step: Step, side: int, schema: pa.Schema) -> pa.Schema:
+    """If a schema's columns are unknown, add the columns that the step reads, with type null."""
     for name in step.reads(side) if UNKNOWN in schema.names else ():
-        if name.lower() not in lowered([*schema.names, *EVERY]):
+        if name.lower() not in lowercase_names([*schema.names, *EVERY]):
             schema = schema.append(pa.field(name, pa.null()))
     return schema
 
 
-def _result(
-    step: SqlStep, made: pa.Field, sql_type: DuckDBPyType, inputs: Sequence[pa.Schema]
+def _bind_output_column(
+    step: SqlStep, output: pa.Field, sql_type: DuckDBPyType, inputs: Sequence[pa.Schema]
 ) -> tuple[pa.Field, str]:
-    """A column and its SQL, with the same type whether or not the next step runs in this task."""
-    name, origin, kind = quoted(made.name), step.origin(made.name), str(sql_type)
-    used, fields = lowered(origin.columns), [one for schema in inputs for one in schema]
-    sources = [one for one in fields if one.name.lower() in used]
+    """Return the Arrow field of an output column, and the SQL that casts the column to it.
+
+    The cast makes the type the same whether or not the next step runs in the same task.
+    """
+    name = quoted(output.name)
+    origin = step.origin(output.name)
+    type_name = str(sql_type)
+    used = lowercase_names(origin.columns)
+    fields = [field for schema in inputs for field in schema]
+    sources = [field for field in fields if field.name.lower() in used]
     if origin.is_column and sources:
-        return sources[0].with_name(made.name), name
-    if kind.endswith("HUGEINT"):  # as sums of integers are
+        return sources[0].with_name(output.name), name
+    if type_name.endswith("HUGEINT"):  # DuckDB uses this type for sums of integers.
         if isinstance(step, PartialAggregate):
-            return made, f"{name}::DECIMAL(38, 0)"
-        return made.with_type(pa.int64()), f"{name}::BIGINT"
+            return output, f"{name}::DECIMAL(38, 0)"
+        return output.with_type(pa.int64()), f"{name}::BIGINT"
     # An expression may reach any column that the step reads, through an earlier result.
-    reached = lowered(name for side in range(len(inputs)) for name in step.reads(side))
-    read = [k for one in fields if one.name.lower() in reached for k in types_within(one.type)]
+    reached = lowercase_names(name for side in range(len(inputs)) for name in step.reads(side))
+    input_types = [
+        inner
+        for field in fields
+        if field.name.lower() in reached
+        for inner in types_within(field.type)
+    ]
     if (
-        kind.startswith(AS_TEXT)
-        and not kind.endswith("]")
-        and not (kind == "JSON" and JSON in read)
+        type_name.startswith(AS_TEXT)
+        and not type_name.endswith("]")
+        and not (type_name == "JSON" and JSON in input_types)
     ):
-        mark = {WAS_ENUM: b""} if kind.startswith("ENUM") else None
-        return pa.field(made.name, pa.string(), metadata=mark), f"{name}::VARCHAR"
-    made = pa.field(made.name, result_type(made.type, sql_type, read))
-    zones = [one.type.tz for one in sources if getattr(one.type, "tz", None)]
-    if zones and getattr(made.type, "tz", None):
-        return made.with_type(pa.timestamp(made.type.unit, zones[0])), name
-    # Beyond 292 years, hours would overflow on their way to Arrow.
-    return made, f"in_days({name})" if kind == "INTERVAL" else name
+        mark = {WAS_ENUM: b""} if type_name.startswith("ENUM") else None
+        return pa.field(output.name, pa.string(), metadata=mark), f"{name}::VARCHAR"
+    output = pa.field(output.name, result_type(output.type, sql_type, input_types))
+    zones = [source.type.tz for source in sources if getattr(source.type, "tz", None)]
+    if zones and getattr(output.type, "tz", None):
+        return output.with_type(pa.timestamp(output.type.unit, zones[0])), name
+    # Express intervals in days: more than 292 years in hours would overflow in Arrow.
+    return output, f"in_days({name})" if type_name == "INTERVAL" else name
 
 
-def _learnt_from_few(node: Node) -> Iterator[str]:
-    limits = (one for one in walk(node) if isinstance(one.step, Limit) and one.step.is_final)
-    if not all(one.is_typed for one in limits):
+def _inference_hint(node: Node) -> Iterator[str]:
+    limits = (
+        other for other in walk(node) if isinstance(other.step, Limit) and other.step.is_final
+    )
+    if not all(limit.is_typed for limit in limits):
         yield "\nAfter limit, columns and types are those of its rows, unless you pass schema=."
 
 
-def _explained(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> Iterator[str]:
-    """Put what DuckDB says about our statement into words about the user's step."""
+def _explain_error(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> Iterator[str]:
+    """Rewrite a DuckDB error about generated SQL as sentences about the user's step."""
     missing = re.search(r"""olumn ["'](.*?)["']( not found| referenced that exists|$)""", message)
     results = step.results if isinstance(step, Project | Aggregate) else {}
     is_own = missing and missing[1] in results and missing[1] not in step.reads(0)
@@ -231,7 +275,7 @@ def _explained(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> Itera
             "as in unnest('home'), or take its fields one by one, as in city='home.city'"
         )
     elif missing:
-        known = [n for schema in inputs for n in names_of(schema) if not n.startswith(HIDDEN)]
+        known = [n for schema in inputs for n in visible_names(schema) if not n.startswith(HIDDEN)]
         yield from about_missing_column(missing[1], known, step)
     elif re.search(r"""[&|~]"?\(BOOLEAN""", message):
         yield "SQL writes &, | and ~ of conditions as and, or and not."
@@ -239,6 +283,6 @@ def _explained(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> Itera
         yield message
         yield from about_dates_in_strings(message, step, inputs)
     for side, schema in enumerate(inputs):
-        for one in schema:
-            if one.type == pa.null() and one.name.lower() in lowered(step.reads(side)):
-                yield f"\nNo row has a value for {one.name!r}; schema= can give it a type."
+        for field in schema:
+            if field.type == pa.null() and field.name.lower() in lowercase_names(step.reads(side)):
+                yield f"\nNo row has a value for {field.name!r}; schema= can give it a type."

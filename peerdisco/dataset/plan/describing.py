@@ -1,4 +1,4 @@
-"""A physical plan in words, for `explain()` and the page of its job."""
+"""Readable descriptions of a physical plan, for `explain()` and the web UI."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from peerdisco.dataset.plan.exchanges import (
 )
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.python_steps import Read, Settle
-from peerdisco.dataset.plan.sql_steps import shown_keys
+from peerdisco.dataset.plan.sql_steps import describe_keys
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.messages import Decision
 from peerdisco_common.units import format_size
 
 
 class Description:
-    """The names of a plan's stages, and what each does."""
+    """Generates a name and a readable description for each stage of a physical plan."""
 
     def __init__(self, plan: PhysicalPlan) -> None:
         self._plan = plan
@@ -44,13 +44,14 @@ class Description:
         return "\n".join(lines)
 
     def lines(self, stage: Stage) -> Iterator[str]:
-        """A line for each step, below which is said where its rows go."""
+        """Yield one line per step of a stage, with indented lines that say where the rows go."""
         reads = (node for node in stage.program.inputs.values() if isinstance(node.step, Read))
         for name in dict.fromkeys(self._homes[node] for node in reads if node not in stage.nodes):
             yield f"after a broadcast, begin with the steps from stage {name} on"
         for node in stage.nodes:
-            if (read := self._plan.reads.get(node.name)) and read.source:
-                yield read.source.described(node.wanted)
+            read = self._plan.reads.get(node.name)
+            if read and read.source:
+                yield read.source.describe(node.wanted)
                 yield from map(str, node.step.draws if isinstance(node.step, Read) else ())
             elif isinstance(node.step, Exchange):
                 if not isinstance(node.step, Result):
@@ -65,9 +66,10 @@ class Description:
                 yield f"pass on the rows of stage {self._homes[node]}"
 
     def decisions(self, stage: Stage) -> Iterator[Decision]:
-        """What is decided when a stage is complete."""
+        """Yield the broadcast-or-shuffle decisions that are made when the stage finishes."""
         for node in stage.nodes:
-            if isinstance(step := node.step, SmallSide) and step.limits.rows is not None:
+            step = node.step
+            if isinstance(step, SmallSide) and step.limits.rows is not None:
                 join = self._joins[node]
                 side = (
                     f"the {'right' if join.inputs[1] is node else 'left'} side of the {join.step}"
@@ -85,7 +87,7 @@ class Description:
             return f"shuffle by sampled ranges to {stage}"
         if step.keys is None or not (step.keys or isinstance(step, JoinSide)):
             return f"go to {stage}" if step.keys is None else f"go to one task of {stage}"
-        shuffle = f"shuffle by {shown_keys(step.keys)}" if step.keys else "send all"
+        shuffle = f"shuffle by {describe_keys(step.keys)}" if step.keys else "send all"
         if isinstance(step, SmallSide) and step.limits.rows is not None:
             return f"broadcast up to {format_size(step.limits.rows)}, else {shuffle} to {stage}"
         if isinstance(step, LargeSide) and step.limits.keys is not None:
@@ -104,6 +106,7 @@ def _name(number: int, stage: Stage) -> str:
     for step in steps:
         if isinstance(step, Join | Read):
             return f"{type(step).__name__.lower()}{number}"
-        if words := str(step).split():
+        words = str(step).split()
+        if words:
             return f"{words[0]}{number}"
     return f"write{number}"

@@ -1,7 +1,7 @@
-"""How many rows and bytes each node will give, from the statistics of the sources.
+"""Estimates of each plan node's rows and bytes, based on the statistics of the sources.
 
-Estimates order joins, and say which side of a join is measured. Whether that side is broadcast is
-decided by the measurement.
+The planner uses estimates to order joins and to choose each join's small side. Whether that side is
+broadcast depends on its measured size at run time.
 """
 
 from __future__ import annotations
@@ -16,26 +16,29 @@ from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Union
 from peerdisco.dataset.plan.reshaping import Rename
 from peerdisco.dataset.plan.sql_steps import EVERY, Aggregate, Distinct, Filter, Project, Sort
 from peerdisco.dataset.sources.statistics import OTHERS, Column, Statistics, as_number
-from peerdisco.dataset.sql.conditions import bounds, conjuncts, is_negation
+from peerdisco.dataset.sql.conditions import conjuncts, implied_bounds, is_negation
 from peerdisco.dataset.sql.expressions import Expression
-from peerdisco.dataset.tables.schemas import Wanted, is_wanted
+from peerdisco.dataset.tables.schemas import RequiredColumns, is_wanted
 
-KEPT_SHARE = 0.2
-"""The share of rows that a condition or a grouping keeps, and a negation drops, by default."""
+DEFAULT_SELECTIVITY = 0.2
+"""The fraction of rows that a filter or grouping is assumed to keep, without statistics."""
 GAPS_MAX = 8
-"""A primary key may span so many times its rows."""
+"""The maximum ratio of value range to row count for a column to count as a primary key."""
 COMPUTED = Column(16)
-"""A column of which nothing is known."""
+"""Default statistics for a column about which nothing is known."""
 
 
 @dataclass(frozen=True)
 class Estimate:
-    """The rows of a node, and its columns by their names in lower case.
+    """The estimated size of a plan node's output.
 
     Attributes:
-        table_rows: The rows of its largest source.
-        is_counted: Whether it rests on counted rows, and not on sizes or on what a function does.
-        is_whole: Whether it has all rows of its sources.
+        rows: The number of rows.
+        columns: Column statistics, keyed by lowercase name.
+        table_rows: The number of rows in the node's largest source.
+        is_counted: Whether the estimate is based on actual row counts, as opposed to file sizes or
+            assumptions about a Python function.
+        is_whole: Whether the output contains all rows of the node's sources.
     """
 
     rows: float
@@ -44,121 +47,148 @@ class Estimate:
     is_counted: bool
     is_whole: bool = True
 
-    def size(self, wanted: Wanted) -> float:
-        """The bytes of some columns."""
+    def size(self, wanted: RequiredColumns) -> float:
+        """Return the estimated total size of the `wanted` columns, in bytes."""
         return self.rows * self.width(wanted)
 
-    def width(self, wanted: Wanted) -> float:
+    def width(self, wanted: RequiredColumns) -> float:
         names = (name for name in self.columns if name == OTHERS or is_wanted(name, wanted))
         return sum(self.columns[name].width for name in names)
 
     def values(self, name: str) -> float:
-        """How many different values a column had before any filter, at most."""
+        """Return an upper bound on the number of distinct values in a column before filtering."""
         span = self.columns.get(name.lower(), COMPUTED).span
         return max(1, min(self.table_rows, span or self.table_rows))
 
     def is_numbered_by(self, name: str) -> bool:
-        """Whether a column looks like the primary key: integers with few gaps between them."""
+        """Return True if a column looks like a primary key: unique integers with few gaps."""
         column = self.columns.get(name.lower(), COMPUTED)
         has_few_gaps = self.table_rows <= (column.span or 0) <= GAPS_MAX * self.table_rows
         return has_few_gaps and not column.repeats
 
-    def reduced(self, rows: float) -> Estimate:
+    def limit_rows(self, rows: float) -> Estimate:
         return replace(self, rows=min(rows, self.rows), is_whole=False)
 
 
 class Estimates:
-    """The estimate of each node that is asked for."""
+    """Computes and caches the size estimates of plan nodes."""
 
     def __init__(self) -> None:
         self._known: dict[Node, Estimate] = {}
 
     def of(self, node: Node) -> Estimate:
         if node not in self._known:
-            self._known[node] = _estimate(node, [self.of(one) for one in node.inputs])
+            self._known[node] = _estimate(node, [self.of(child) for child in node.inputs])
         return self._known[node]
 
 
 def _estimate(node: Node, inputs: list[Estimate]) -> Estimate:
     if node.source is not None:
-        known = node.source.statistics or Statistics()
-        whole = Estimate(known.rows, known.columns, known.rows, known.is_counted)
+        statistics = node.source.statistics or Statistics()
+        whole = Estimate(
+            statistics.rows, statistics.columns, statistics.rows, statistics.is_counted
+        )
         draws = node.step.draws if isinstance(node.step, Read) else ()
-        return whole.reduced(whole.rows * math.prod(one.share for one in draws)) if draws else whole
-    given = inputs[0]
-    match step := node.step:
+        return (
+            whole.limit_rows(whole.rows * math.prod(draw.share for draw in draws))
+            if draws
+            else whole
+        )
+    first = inputs[0]
+    step = node.step
+    match step:
         case Filter():
-            return given.reduced(given.rows * _kept_share(step.condition, node, given))
+            return first.limit_rows(first.rows * _selectivity(step.condition, node, first))
         case Project():
-            return replace(given, columns=_projected(step, given.columns))
+            return replace(first, columns=_projected_columns(step, first.columns))
         case Rename():
             named = {
-                new.lower(): given.columns.get(old.lower(), COMPUTED)
+                new.lower(): first.columns.get(old.lower(), COMPUTED)
                 for new, old in step.names.items()
             }
-            others = {name: one for name, one in given.columns.items() if step.keeps(name)}
-            return replace(given, columns=others | named)
+            others = {name: column for name, column in first.columns.items() if step.keeps(name)}
+            return replace(first, columns=others | named)
         case Limit(count=count) | Sort(count=int(count)):
-            return given.reduced(count)
+            return first.limit_rows(count)
         case Aggregate() | Distinct():
-            groups = given.rows if step.keys == EVERY else math.prod(map(given.values, step.keys))
-            made = step.results if isinstance(step, Aggregate) else ()
-            columns = {**given.columns, **{name.lower(): COMPUTED for name in made}}
-            return replace(given.reduced(min(groups, KEPT_SHARE * given.rows)), columns=columns)
+            groups = first.rows if step.keys == EVERY else math.prod(map(first.values, step.keys))
+            aggregates = step.results if isinstance(step, Aggregate) else ()
+            columns = {**first.columns, **{name.lower(): COMPUTED for name in aggregates}}
+            return replace(
+                first.limit_rows(min(groups, DEFAULT_SELECTIVITY * first.rows)), columns=columns
+            )
         case Join():
-            return joined(step, *inputs)
+            return estimate_join(step, *inputs)
         case Union():
-            rows = sum(one.rows for one in inputs)
-            columns = {n: Column(c.width) for one in inputs for n, c in one.columns.items()}
-            is_counted = all(one.is_counted for one in inputs)
-            return Estimate(rows, columns, rows, is_counted, all(one.is_whole for one in inputs))
+            rows = sum(child.rows for child in inputs)
+            columns = {
+                name: Column(column.width)
+                for child in inputs
+                for name, column in child.columns.items()
+            }
+            is_counted = all(child.is_counted for child in inputs)
+            return Estimate(
+                rows, columns, rows, is_counted, all(child.is_whole for child in inputs)
+            )
         case Function():
-            columns = {OTHERS: Column(given.width(None))}
-            return replace(given, columns=columns, is_counted=False, is_whole=False)
-    return given
+            columns = {OTHERS: Column(first.width(None))}
+            return replace(first, columns=columns, is_counted=False, is_whole=False)
+    return first
 
 
-def joined(step: Join, left: Estimate, right: Estimate) -> Estimate:
-    """Estimate a join as if the keys of one table referred to rows of the other."""
+def estimate_join(step: Join, left: Estimate, right: Estimate) -> Estimate:
+    """Estimate the size of a join, assuming a foreign key relationship between its sides."""
     pairs = zip(*step.keys, strict=True)
-    combinations = math.prod(min(left.values(one), right.values(other)) for one, other in pairs)
+    combinations = math.prod(
+        min(left.values(left_key), right.values(right_key)) for left_key, right_key in pairs
+    )
     keys = max(1, min(combinations, left.table_rows, right.table_rows))
     matches = left.rows if step.asof else left.rows * right.rows / keys
     is_counted = left.is_counted and right.is_counted
     if step.only_filters:
-        kept = left.reduced(matches if step.how == "semi" else left.rows)
+        kept = left.limit_rows(matches if step.how == "semi" else left.rows)
         return replace(kept, is_counted=is_counted)
-    kept_rows = (one.rows for side, one in enumerate((left, right)) if step.keeps_unmatched(side))
-    rows, table_rows = max([matches, *kept_rows]), max(left.table_rows, right.table_rows)
+    kept_rows = (
+        estimate.rows for side, estimate in enumerate((left, right)) if step.keeps_unmatched(side)
+    )
+    rows = max([matches, *kept_rows])
+    table_rows = max(left.table_rows, right.table_rows)
     return Estimate(rows, {**right.columns, **left.columns}, table_rows, is_counted, is_whole=False)
 
 
-def _projected(step: Project, given: Mapping[str, Column]) -> dict[str, Column]:
-    made = {
-        name.lower(): given.get(one.columns[0].lower(), COMPUTED) if one.is_column else COMPUTED
-        for name, one in step.results.items()
+def _projected_columns(step: Project, columns: Mapping[str, Column]) -> dict[str, Column]:
+    outputs = {
+        name.lower(): columns.get(value.columns[0].lower(), COMPUTED)
+        if value.is_column
+        else COMPUTED
+        for name, value in step.results.items()
     }
-    return {**given, **made} if step.keeps_others else made
+    return {**columns, **outputs} if step.keeps_others else outputs
 
 
-def _kept_share(condition: Expression, node: Node, given: Estimate) -> float:
-    share = 1.0
+def _selectivity(condition: Expression, node: Node, estimate: Estimate) -> float:
+    fraction = 1.0
     for part in conjuncts(condition):
-        within = _share_within(bounds(part, node.schema) if node.schema else (), given)
-        share *= 1 - KEPT_SHARE if is_negation(part) else within
-    return share
+        within = _range_selectivity(
+            implied_bounds(part, node.schema) if node.schema else (), estimate
+        )
+        fraction *= 1 - DEFAULT_SELECTIVITY if is_negation(part) else within
+    return fraction
 
 
-def _share_within(comparisons: Iterable[tuple[str, str, object]], given: Estimate) -> float:
-    """The share of rows within the bounds on one column, if its values are spread evenly."""
+def _range_selectivity(comparisons: Iterable[tuple[str, str, object]], estimate: Estimate) -> float:
+    """Estimate the fraction of rows within a column's bounds, assuming uniform values."""
     outside = None
     for name, operator, value in comparisons:
-        _, least, most, is_discrete, _ = given.columns.get(name.lower(), COMPUTED)
-        if least is None or most is None or (number := as_number(value)) is None or most <= least:
+        _, least, most, is_discrete, _ = estimate.columns.get(name.lower(), COMPUTED)
+        if least is None or most is None:
+            continue
+        number = as_number(value)
+        if number is None or most <= least:
             continue
         if operator == "=":
-            return 1 / given.values(name) if is_discrete else KEPT_SHARE
+            return 1 / estimate.values(name) if is_discrete else DEFAULT_SELECTIVITY
         below = min(1.0, max(0.0, (number - least) / (most - least)))
         outside = (outside or 0.0) + (below if operator.startswith(">") else 1 - below)
-    # The extremes are those of a sample, so no filter counts as dropping everything.
-    return KEPT_SHARE if outside is None else max(1 - outside, 0.001)
+    # The minimum and maximum come from a sample, so never assume that no row passes.
+    return DEFAULT_SELECTIVITY if outside is None else max(1 - outside, 0.001)

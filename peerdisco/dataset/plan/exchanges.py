@@ -1,7 +1,8 @@
-"""Exchanges: the steps that bring rows from one stage to a later one.
+"""Exchanges: the plan steps that move rows from one stage to a later stage.
 
-Only the planner makes them (`fragments.py`). Stages in between *carry* their rows, and the last of
-these partitions them. Next: `execution/sending.py`.
+`fragments.py` inserts exchanges, and `execution/sending.py` executes them. If an exchange spans
+several stages, the stages in between forward (*carry*) its rows, and the last of them partitions
+the rows.
 """
 
 from __future__ import annotations
@@ -10,11 +11,11 @@ import enum
 from dataclasses import dataclass
 
 from peerdisco.dataset.plan.sql_steps import Keys, Partitioning, Step
-from peerdisco.dataset.tables.schemas import lowered
+from peerdisco.dataset.tables.schemas import lowercase_names
 
 
 class Sharing(enum.Enum):
-    """Which rows of an exchange each of the tasks takes that share a heavy partition."""
+    """How an exchange's rows are distributed when several tasks split a skewed partition."""
 
     FIRST = "the first task takes all"
     PART = "each task takes a part"
@@ -23,14 +24,16 @@ class Sharing(enum.Enum):
 
 @dataclass(frozen=True)
 class Exchange(Step):
-    """A shuffle by keys; without any, rows go to whichever task.
+    """A plan step that moves rows to a later stage, usually by hash partitioning.
 
     Attributes:
-        name: That of the tables between the stages.
-        keys: As `Step.shuffle_keys` returns them.
-        drops_nulls: Whether rows with a null key are not needed, since they join nothing.
-        arrival: The number of the stage in which it ends.
-        keeps_order: Whether rows with equal keys must stay in their order while they are carried.
+        name: The name that identifies this exchange's tables between stages.
+        keys: The columns to partition by. An empty tuple sends all rows to one task, and None lets
+            any task receive any row.
+        drops_nulls: Whether to drop rows with a null key, because they cannot match in a join.
+        arrival: The number of the receiving stage.
+        sharing: How the rows of a skewed partition are distributed among tasks.
+        keeps_order: Whether rows with equal keys must stay in order.
     """
 
     name: str
@@ -41,17 +44,17 @@ class Exchange(Step):
     keeps_order: bool = False
 
     def partitioning(self, *_: Partitioning) -> Partitioning:
-        return None if self.keys is None else tuple(lowered([key]) for key in self.keys)
+        return None if self.keys is None else tuple(lowercase_names([key]) for key in self.keys)
 
 
 @dataclass(frozen=True)
 class Result(Exchange):
-    """Brings rows to the job's results. It arrives after the last stage."""
+    """The final exchange of a plan, which sends rows to the job's results."""
 
 
 @dataclass(frozen=True)
 class Ranges(Exchange):
-    """A shuffle by ranges of a sort's key. A stage in between cuts them, by samples."""
+    """A range-partitioning shuffle for a sort, with boundaries chosen from sampled keys."""
 
     def partitioning(self, *_: Partitioning) -> Partitioning:
         return None
@@ -59,14 +62,15 @@ class Ranges(Exchange):
 
 @dataclass(frozen=True)
 class Limits:
-    """What becomes of the small side of a join at which size, in bytes; None for never.
+    """The size thresholds, in bytes, that select a join's strategy at run time.
 
     Attributes:
-        name: Tells this join's contributions from those of others.
-        rows: Up to this size the side is broadcast.
-        keys: Else, up to this size of its keys, it thins the large side.
-        task: The most that one task contributes; with more, the side counts as too large.
-        expects_broadcast: Whether the side is estimated to be within `rows`.
+        name: Identifies the join within its job.
+        rows: The small side is broadcast up to this size. None disables the broadcast.
+        keys: A runtime join filter is built if the small side's keys do not exceed this size. None
+            disables the filter.
+        task: If one task produces more than this, the whole side counts as too large.
+        expects_broadcast: Whether the small side is expected to be broadcast.
     """
 
     name: str
@@ -86,7 +90,7 @@ class Limits:
 
 @dataclass(frozen=True, kw_only=True)
 class JoinSide(Exchange):
-    """A side of a join whose small side is measured first. Unless that is broadcast, a shuffle."""
+    """An input of a join that chooses between a broadcast and a shuffle at run time."""
 
     limits: Limits
 
@@ -96,15 +100,17 @@ class JoinSide(Exchange):
 
 @dataclass(frozen=True, kw_only=True)
 class SmallSide(JoinSide):
-    """Its tasks contribute their rows, or at least their keys, as far as the limits allow."""
+    """The smaller input of a join, whose rows or keys are broadcast if they are small enough."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class LargeSide(JoinSide):
-    """If the small side is broadcast, its tasks *bypass* it: they join at once, and go on.
+    """The larger input of a join, which is shuffled only if the small side is not broadcast.
+
+    After a broadcast, tasks *bypass* this exchange and join their rows locally.
 
     Attributes:
-        other_keys: Those of the small side.
+        other_keys: The join keys of the small side.
         measured: The number of the stage after which the size of the small side is known.
     """
 

@@ -1,4 +1,4 @@
-"""What the user may have meant, for the errors of SQL that does not fit its columns."""
+"""Hints for SQL errors about missing columns and wrong column types."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ import pyarrow as pa
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset.plan.sql_steps import Aggregate, Project, Step
 from peerdisco.dataset.sql.engine import quoted
-from peerdisco.dataset.tables.schemas import HIDDEN, lowered
+from peerdisco.dataset.tables.schemas import HIDDEN, lowercase_names
 
 _ALIAS = re.compile(r"(?P<value>.+)\sas\s+(?P<name>\w+)", re.IGNORECASE)
 _WORDS = re.compile(r"[\w./-]+")
 
 
 def about_missing_column(name: str, known: Sequence[str], step: Step) -> Iterator[str]:
-    """Yield the sentences of the error for a column that a step's input lacks."""
+    """Yield the sentences of the error message for a missing column, including any hint."""
     yield f"there is no column {name!r}{did_you_mean(name, known) or '.'}"
     if name.lower() == "filename":
         yield "For the name of each row's file, use read(..., filename=True)."
@@ -44,7 +44,7 @@ def about_dates_in_strings(message: str, step: Step, inputs: Sequence[pa.Schema]
         field.name
         for side, schema in enumerate(inputs)
         for field in schema
-        if field.type == pa.string() and field.name.lower() in lowered(step.reads(side))
+        if field.type == pa.string() and field.name.lower() in lowercase_names(step.reads(side))
     ]
     if strings:
         name = strings[0] if len(strings) == 1 else "COLUMN"

@@ -1,11 +1,21 @@
-"""The rule that orders adjacent inner joins, so that few rows pass between them.
+"""Join reordering: choosing the order of adjacent inner joins that produces the fewest rows.
 
-Keys that joins make equal form a *class*. Any two sets of tables that have a class in common can be
-joined, and of all such trees the cheapest is found by dynamic programming.
+For example, a selective join runs first:
 
-Footers do not count distinct values, and a join on a key with few of them explodes. So a class is
-*trusted* to reduce a join only if it has the primary key of one of the joined tables, or if the
-user has joined no more than these tables by it.
+    before                                    after
+    join on shop                              join on customer
+      join on customer                          join on shop
+        read sales                                read sales
+        read customers                            filter city = 'Oslo'
+      filter city = 'Oslo'                          read shops
+        read shops                              read customers
+
+Key columns that the joins make equal form an equivalence *class*. Any two sets of tables that share
+a class can be joined. Dynamic programming finds the cheapest such join tree.
+
+Parquet footers have no distinct counts, and a join on a key with few values can produce a huge
+result. A class is therefore *trusted* to be selective only if the join includes a table whose
+primary key is in the class, or all the tables that the user's own join on that class includes.
 """
 
 from __future__ import annotations
@@ -16,27 +26,28 @@ from typing import NamedTuple
 
 from pyarrow import types
 
-from peerdisco.dataset.plan.binding import node_of
-from peerdisco.dataset.plan.estimates import Estimate, Estimates, joined
+from peerdisco.dataset.plan.binding import build_node
+from peerdisco.dataset.plan.estimates import Estimate, Estimates, estimate_join
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, readers_in, rewritten
+from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan
 from peerdisco.dataset.plan.sql_steps import Arrange
-from peerdisco.dataset.tables.schemas import UNKNOWN, field_of, lowered, names_of
+from peerdisco.dataset.tables.schemas import UNKNOWN, find_field, lowercase_names, visible_names
 
 TABLES_MAX = 9
-"""More tables stay in the user's order; the work triples with each."""
-GAIN_MIN, SAVED_ROWS_MIN = 2, 10_000
-"""The user's order stays unless it costs so many times as much, and so many rows more."""
+"""The maximum number of tables to reorder. Each additional table triples the planning time."""
+GAIN_MIN = 2
+SAVED_ROWS_MIN = 10_000
+"""Joins are reordered only if that cuts the cost by this factor and by this many rows."""
 SMALL_SIDE_COST = 4
-"""What a row of a join's smaller side costs, which is sent and hashed, in rows of its result."""
+"""The cost of sending and hashing a row of a join's smaller side, relative to an output row."""
 
-Class = frozenset[str]
+KeyClass = frozenset[str]
 Tables = frozenset[int]
-"""Some of the joined tables, by their numbers."""
+"""A set of joined tables, identified by their indexes."""
 
 
 class _Tree(NamedTuple):
-    """A table, or a join of two trees, with the names of its keys."""
+    """A candidate join tree, with its estimated cost and the names of its key columns."""
 
     cost: float
     estimate: Estimate
@@ -47,28 +58,29 @@ class _Tree(NamedTuple):
     def node(self) -> Node:
         if isinstance(self.top, Node):
             return self.top
-        return node_of(self.top, *(side.node() for side in self.sides))
+        return build_node(self.top, *(side.node() for side in self.sides))
 
 
 def order_joins(root: Node) -> Node:
-    """Give each tree of inner joins a clearly cheaper order, if there is one."""
-    readers, estimates = readers_in(root), Estimates()
+    """Reorder each group of adjacent inner joins if another order is clearly cheaper."""
+    readers = find_consumers(root)
+    estimates = Estimates()
     inner: set[Node] = set()
 
     def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
-        made = node.over(*inputs)
-        if not _is_free(node):
-            return made
-        if len(readers[node]) == 1 and _is_free(readers[node][0]):
-            inner.add(made)
-            return made
-        return _reordered(made, inner, estimates)
+        new_node = node.over(*inputs)
+        if not _is_reorderable(node):
+            return new_node
+        if len(readers[node]) == 1 and _is_reorderable(readers[node][0]):
+            inner.add(new_node)
+            return new_node
+        return _reorder(new_node, inner, estimates)
 
-    return rewritten(root, rewrite)
+    return rewrite_plan(root, rewrite)
 
 
-def _is_free(node: Node) -> bool:
-    """Whether a node is an inner join with known columns, of which the user has said nothing."""
+def _is_reorderable(node: Node) -> bool:
+    """Return True for an inner equi-join with known columns and no explicit join options."""
     is_known = node.schema is not None and UNKNOWN not in node.names
     step = node.step
     if not (is_known and isinstance(step, Join)):
@@ -76,68 +88,86 @@ def _is_free(node: Node) -> bool:
     return step.how == "inner" and step.is_plain and step.broadcast is None
 
 
-def _reordered(top: Node, inner: Container[Node], estimates: Estimates) -> Node:
-    if not any(one in inner for one in top.inputs) or not estimates.of(top).is_counted:
+def _reorder(top: Node, inner: Container[Node], estimates: Estimates) -> Node:
+    if not any(child in inner for child in top.inputs) or not estimates.of(top).is_counted:
         return top
     written = _as_written(top, inner, estimates)
-    trees = list(_within(written))
+    trees = list(_subtrees(written))
     tables = [tree.top for tree in trees if isinstance(tree.top, Node)]
-    classes = _classes([tree.top for tree in trees if isinstance(tree.top, Join)])
-    if len(tables) > TABLES_MAX or not all(_is_transitive(one, tables) for one in classes):
+    classes = _key_classes([tree.top for tree in trees if isinstance(tree.top, Join)])
+    if len(tables) > TABLES_MAX or not all(
+        _is_transitive(key_class, tables) for key_class in classes
+    ):
         return top
     keys = frozenset().union(*classes)
-    leaves = [_Tree(0, estimates.of(one), keys & one.names, one) for one in tables]
-    best = _cheapest(leaves, {one: _trusting(one, trees, leaves) for one in classes})
+    leaves = [_Tree(0, estimates.of(table), keys & table.names, table) for table in tables]
+    best = _find_cheapest_tree(
+        leaves, {key_class: _trusted_table_sets(key_class, trees, leaves) for key_class in classes}
+    )
     if written.cost < max(best.cost * GAIN_MIN, best.cost + SAVED_ROWS_MIN):
         return top
-    return Node(Arrange(tuple(names_of(top.schema))), (best.node(),), top.schema)
+    return Node(Arrange(tuple(visible_names(top.schema))), (best.node(),), top.schema)
 
 
 def _as_written(join: Node, inner: Container[Node], estimates: Estimates) -> _Tree:
     assert isinstance(join.step, Join)
     left, right = (
-        _as_written(one, inner, estimates)
-        if one in inner
-        else _Tree(0, estimates.of(one), frozenset(), one)
-        for one in join.inputs
+        _as_written(child, inner, estimates)
+        if child in inner
+        else _Tree(0, estimates.of(child), frozenset(), child)
+        for child in join.inputs
     )
-    return _joined(join.step, left, right, join.step)
+    return _join_trees(join.step, left, right, join.step)
 
 
-def _within(tree: _Tree) -> Iterator[_Tree]:
+def _subtrees(tree: _Tree) -> Iterator[_Tree]:
     yield tree
     for side in tree.sides:
-        yield from _within(side)
+        yield from _subtrees(side)
 
 
-def _classes(joins: Sequence[Join]) -> list[Class]:
-    """The classes of keys, by their names: tables can only share the names of equal keys."""
-    classes: list[Class] = []
+def _key_classes(joins: Sequence[Join]) -> list[KeyClass]:
+    """Group the names of join keys into equivalence classes of columns that must be equal.
+
+    Names are unambiguous here, because joined tables can share only the names of equal keys.
+    """
+    classes: list[KeyClass] = []
     for join in joins:
-        for pair in map(lowered, zip(*join.keys, strict=True)):
-            merged = pair.union(*(one for one in classes if one & pair))
-            classes = [*(one for one in classes if not one & pair), merged]
+        for pair in map(lowercase_names, zip(*join.keys, strict=True)):
+            merged = pair.union(*(key_class for key_class in classes if key_class & pair))
+            classes = [*(key_class for key_class in classes if not key_class & pair), merged]
     return classes
 
 
-def _is_transitive(names: Class, tables: Sequence[Node]) -> bool:
-    """Whether any key of a class may stand for any other, in a comparison and in the result."""
-    owned = [names & table.names for table in tables]
-    kinds = [field_of(t.schema, n).type for t, own in zip(tables, owned, strict=True) for n in own]
-    if any(len(own) > 1 for own in owned):
+def _is_transitive(names: KeyClass, tables: Sequence[Node]) -> bool:
+    """Return True if equal join keys are interchangeable, in comparisons and in the result."""
+    table_keys = [names & table.names for table in tables]
+    key_types = [
+        find_field(table.schema, name).type
+        for table, keys in zip(tables, table_keys, strict=True)
+        for name in keys
+    ]
+    if any(len(keys) > 1 for keys in table_keys):
         return False
-    if all(map(types.is_signed_integer, kinds)) and len(kinds) == len(names):
+    if all(map(types.is_signed_integer, key_types)) and len(key_types) == len(names):
         return True
     is_exact = types.is_integer, types.is_string, types.is_date, types.is_decimal, types.is_binary
-    return len(set(kinds)) == 1 and any(check(kinds[0]) for check in is_exact)
+    return len(set(key_types)) == 1 and any(check(key_types[0]) for check in is_exact)
 
 
-def _trusting(names: Class, written: Sequence[_Tree], leaves: Sequence[_Tree]) -> list[Tables]:
-    """The sets of tables of which a join needs one, for a class to be trusted."""
+def _trusted_table_sets(
+    names: KeyClass, written: Sequence[_Tree], leaves: Sequence[_Tree]
+) -> list[Tables]:
+    """Return the sets of tables for which a join on these keys is assumed to be selective.
+
+    The assumption holds for any join that includes all the tables of at least one set.
+    """
     last = next(
-        tree for tree in written if isinstance(tree.top, Join) and names & lowered(tree.top.keys[0])
+        tree
+        for tree in written
+        if isinstance(tree.top, Join) and names & lowercase_names(tree.top.keys[0])
     )
-    below = [tree.top for tree in _within(last)]
+    below = [tree.top for tree in _subtrees(last)]
     numbered = (
         frozenset([number])
         for number, leaf in enumerate(leaves)
@@ -146,41 +176,53 @@ def _trusting(names: Class, written: Sequence[_Tree], leaves: Sequence[_Tree]) -
     return [frozenset(n for n, leaf in enumerate(leaves) if leaf.top in below), *numbered]
 
 
-def _cheapest(leaves: Sequence[_Tree], classes: Mapping[Class, list[Tables]]) -> _Tree:
-    """`classes` has for each what `_trusting` returns."""
+def _find_cheapest_tree(leaves: Sequence[_Tree], classes: Mapping[KeyClass, list[Tables]]) -> _Tree:
+    """Find the cheapest join tree by dynamic programming over subsets of the tables.
+
+    `classes` maps each class of equal keys to the result of `_trusted_table_sets`.
+    """
     best = {frozenset([number]): leaf for number, leaf in enumerate(leaves)}
     numbers = range(len(leaves))
     for count in range(2, len(leaves) + 1):
-        for some in map(frozenset, combinations(numbers, count)):
-            trusted = [one for one, sets in classes.items() if any(map(some.issuperset, sets))]
-            parts = (frozenset(one) for n in range(1, count) for one in combinations(some, n))
-            halves = ((part, some - part) for part in parts if min(some) in part)
+        for subset in map(frozenset, combinations(numbers, count)):
+            trusted = [
+                key_class
+                for key_class, sets in classes.items()
+                if any(map(subset.issuperset, sets))
+            ]
+            parts = (frozenset(part) for n in range(1, count) for part in combinations(subset, n))
+            halves = ((part, subset - part) for part in parts if min(subset) in part)
             trees = (
-                _joined(
+                _join_trees(
                     step, best[left], best[right], _join_between(best[left], best[right], trusted)
                 )
                 for left, right in halves
                 if left in best and right in best
                 if (step := _join_between(best[left], best[right], classes)).keys[0]
             )
-            if tree := min(trees, key=lambda one: one.cost, default=None):
-                best[some] = tree
+            tree = min(trees, key=lambda candidate: candidate.cost, default=None)
+            if tree:
+                best[subset] = tree
     return best[frozenset(numbers)]
 
 
-def _join_between(left: _Tree, right: _Tree, classes: Iterable[Class]) -> Join:
-    """The join on all classes that two trees have in common. Shared names must be keys."""
+def _join_between(left: _Tree, right: _Tree, classes: Iterable[KeyClass]) -> Join:
+    """Build the inner join of two join trees on all the keys that they have in common."""
     pairs: list[tuple[str, str]] = []
     for names in classes:
-        if (ours := names & left.keys) and (theirs := names & right.keys):
+        ours = names & left.keys
+        theirs = names & right.keys
+        if ours and theirs:
             pairs += [(name, name) for name in sorted(ours & theirs)] or [(min(ours), min(theirs))]
-    return Join((tuple(one for one, _ in pairs), tuple(one for _, one in pairs)), "inner", None)
+    left_keys = tuple(key for key, _ in pairs)
+    right_keys = tuple(key for _, key in pairs)
+    return Join((left_keys, right_keys), how="inner", broadcast=None)
 
 
-def _joined(step: Join, left: _Tree, right: _Tree, trusted: Join) -> _Tree:
-    """Join two trees, and estimate that as the join on only the `trusted` keys."""
-    estimate = joined(trusted, left.estimate, right.estimate)
-    own = estimate.rows + SMALL_SIDE_COST * min(left.estimate.rows, right.estimate.rows)
+def _join_trees(step: Join, left: _Tree, right: _Tree, trusted: Join) -> _Tree:
+    """Combine two join trees, estimating the result's size from the `trusted` keys only."""
+    estimate = estimate_join(trusted, left.estimate, right.estimate)
+    cost = estimate.rows + SMALL_SIDE_COST * min(left.estimate.rows, right.estimate.rows)
     return _Tree(
-        left.cost + right.cost + own, estimate, left.keys | right.keys, step, (left, right)
+        left.cost + right.cost + cost, estimate, left.keys | right.keys, step, (left, right)
     )

@@ -1,4 +1,7 @@
-"""`Join`: the columns of a join, and its statement. Next: `joins.py`, for how its rows meet."""
+"""The `Join` plan step: its output columns and its SQL statement.
+
+`joins.py` decides whether the join uses a broadcast or a shuffle.
+"""
 
 from __future__ import annotations
 
@@ -17,32 +20,35 @@ from peerdisco.dataset.plan.sql_steps import (
     Keys,
     Partitioning,
     SqlStep,
-    columns_of,
+    output_columns,
 )
 from peerdisco.dataset.sql.engine import Engine, quoted
 from peerdisco.dataset.sql.expressions import JOIN, Expression, Use
-from peerdisco.dataset.sql.types import fed_type
+from peerdisco.dataset.sql.types import to_duckdb_type
 from peerdisco.dataset.sql.uses import check_uses, is_function
 from peerdisco.dataset.tables.schemas import (
     UNKNOWN,
-    Wanted,
-    common_of,
-    family,
-    field_of,
-    lowered,
-    names_of,
+    RequiredColumns,
+    common_column_type,
+    find_field,
+    lowercase_names,
+    type_family,
+    visible_names,
 )
 from peerdisco.errors import BadQuery
 
 
 @dataclass(frozen=True)
 class Join(SqlStep):
-    """Rows of two inputs with equal keys; `broadcast` is what the user has asked for.
+    """A plan step that joins two inputs.
 
     Attributes:
-        suffix: For the names of the right side that the left one has too.
-        where: What must also hold for two rows to be partners.
-        asof: A column of each side: a row's partner is the latest that is not later.
+        keys: The left and the right key columns.
+        how: The join type, such as "inner" or "left".
+        broadcast: The user's choice, or None to let the planner decide.
+        suffix: Appended to right column names that also exist on the left side.
+        where: An additional condition that matching rows must satisfy.
+        asof: The left and the right time column of an as-of join.
     """
 
     keys: tuple[Keys, Keys]
@@ -54,7 +60,7 @@ class Join(SqlStep):
 
     def __str__(self) -> str:
         pairs = [a if a == b else f"{a} = {b}" for a, b in zip(*self.keys, strict=True)]
-        details = [f"on {', '.join(pairs)}"] * bool(pairs)
+        details = [f"on {', '.join(pairs)}"] if pairs else []
         details += [f"as of {self.asof[0]}"] if self.asof else []
         details += [f"where {self.where.shown}"] if self.where else []
         return " ".join([self.how if details else "cross", "join", *details])
@@ -65,12 +71,12 @@ class Join(SqlStep):
 
     @property
     def is_plain(self) -> bool:
-        """Whether it has keys and nothing else, and its columns keep their names."""
+        """Whether this is a plain equi-join, without `suffix`, `where` or `asof`."""
         return bool(self.keys[0]) and not (self.suffix or self.where or self.asof)
 
     @property
     def is_symmetric(self) -> bool:
-        """Whether either side may be the one that DuckDB holds in memory."""
+        """Whether DuckDB can build its hash table from either side of the join."""
         return self.how in ("inner", "full", "right") and not self.asof
 
     def keeps_unmatched(self, side: int) -> bool:
@@ -83,11 +89,12 @@ class Join(SqlStep):
         times = [Use(self.asof[side], within=("compare_lessthan",))] if self.asof else []
         return [*(Use(key, within=(JOIN,)) for key in self.keys[side]), *times]
 
-    def needs(self, side: int, wanted: Wanted) -> Wanted:
+    def needs(self, side: int, wanted: RequiredColumns) -> RequiredColumns:
         wanted = () if side and self.only_filters else wanted
-        if wanted is None or (side and self.asof):  # all its columns decide ties
+        # An as-of join breaks ties by all right columns.
+        if wanted is None or (side and self.asof):
             return None
-        names = lowered([*wanted, *(self.where.columns if self.where else ())])
+        names = lowercase_names([*wanted, *(self.where.columns if self.where else ())])
         # A column gets the suffix only if both sides still have it.
         return super().needs(side, names | {n.removesuffix(self.suffix.lower()) for n in names})
 
@@ -108,26 +115,29 @@ class Join(SqlStep):
 
     def named(self, *schemas: pa.Schema) -> Sequence[pa.Schema]:
         left, right = schemas
-        added = [right.field(old).with_name(new) for old, new in self._added(left, right).items()]
-        keys = [one for one in right if one.name.lower() in self._common_keys]
+        added = [
+            right.field(old).with_name(new) for old, new in self._right_names(left, right).items()
+        ]
+        keys = [field for field in right if field.name.lower() in self._common_keys]
         sides = [left, pa.schema([*added, *keys])]
         return sides[::-1] if self.how == "right" else sides
 
     @property
     def _common_keys(self) -> dict[str, int]:
-        """The place of each key that both sides call alike, and that the result has once."""
+        """The keys that have the same name on both sides, mapped to their positions."""
         pairs = enumerate(zip(*self.keys, strict=True))
-        return {a.lower(): place for place, (a, b) in pairs if a.lower() == b.lower()}
+        return {a.lower(): position for position, (a, b) in pairs if a.lower() == b.lower()}
 
-    def _added(self, left: pa.Schema, right: pa.Schema) -> dict[str, str]:
-        """The new name for each column of the right side that the result or `where` has."""
-        shared, taken = set(self._common_keys), lowered(left.names)
+    def _right_names(self, left: pa.Schema, right: pa.Schema) -> dict[str, str]:
+        """Map the right side's column names to their names in the join result or condition."""
+        shared = set(self._common_keys)
+        taken = lowercase_names(left.names)
         if self.asof and not self.suffix:
-            shared |= lowered(self.asof[:1]) & lowered(self.asof[1:])
-        names = (name for name in names_of(right) if name.lower() not in shared)
-        added = {name: name + self.suffix * (name.lower() in taken) for name in names}
+            shared |= lowercase_names(self.asof[:1]) & lowercase_names(self.asof[1:])
+        names = (name for name in visible_names(right) if name.lower() not in shared)
+        added = {name: name + self.suffix if name.lower() in taken else name for name in names}
         if self.only_filters:
-            used = lowered(self.where.columns if self.where else ())
+            used = lowercase_names(self.where.columns if self.where else ())
             added = {old: new for old, new in added.items() if new.lower() in used}
         new = [name.lower() for name in added.values()]
         clashes = [n for n in added.values() if n.lower() in taken or new.count(n.lower()) > 1]
@@ -140,37 +150,47 @@ class Join(SqlStep):
         return added
 
     def statement(self, engine: Engine, *schemas: pa.Schema, is_mirrored: bool = False) -> str:
-        """With `is_mirrored`, DuckDB holds the left side in memory, and not the right one."""
+        """Return the SQL statement of the join.
+
+        With `is_mirrored`, DuckDB builds its hash table from the left side instead of the right.
+        """
         left, right = schemas
-        # The columns of a side without rows matter if a condition reads them, or nulls fill them.
+        # An empty side needs a schema if `where` reads its columns or an outer join pads them.
         needed = (
-            one for side, one in enumerate(schemas) if self.where or self.keeps_unmatched(1 - side)
+            schema
+            for side, schema in enumerate(schemas)
+            if self.where or self.keeps_unmatched(1 - side)
         )
-        if any(UNKNOWN in one.names for one in needed) and (self.where or not self.only_filters):
+        if any(UNKNOWN in schema.names for schema in needed) and (
+            self.where or not self.only_filters
+        ):
             raise BadQuery(
                 "one side has no rows, so its columns are unknown: pass schema= where it is read "
                 "or made"
             )
-        added = self._added(left, right)
+        added = self._right_names(left, right)
         columns = [self._left_column(name) for name in left.names]
         columns += [f"{RIGHT}.{quoted(new)}" for new in added.values() if not self.only_filters]
         if UNKNOWN in right.names and UNKNOWN not in left.names and self.how != "anti":
             columns.append(f"NULL AS {quoted(UNKNOWN)}")
-        sides, how = [FIRST, self._right_side(right, added)], self.how
+        sides = [FIRST, self._right_side(right, added)]
+        how = self.how
         if is_mirrored:
-            sides, how = sides[::-1], how.replace("right", "left")
-        joined = f" {'ASOF ' * bool(self.asof)}{how} JOIN ".join(sides)
+            sides.reverse()
+            how = how.replace("right", "left")
+        joined = f" {'ASOF ' if self.asof else ''}{how} JOIN ".join(sides)
         return f"SELECT {', '.join(columns)} FROM {joined} ON {self._condition(engine, *schemas)}"
 
     def _left_column(self, name: str) -> str:
-        own, place = f"{LEFT}.{quoted(name)}", self._common_keys.get(name.lower())
-        if place is None or not self.keeps_unmatched(1):
-            return own
-        other = f"{RIGHT}.{_right_key(place)}"
-        return f"{f'coalesce({own}, {other})' if self.how == 'full' else other} AS {quoted(name)}"
+        left = f"{LEFT}.{quoted(name)}"
+        position = self._common_keys.get(name.lower())
+        if position is None or not self.keeps_unmatched(1):
+            return left
+        right = f"{RIGHT}.{_right_key(position)}"
+        return f"{f'coalesce({left}, {right})' if self.how == 'full' else right} AS {quoted(name)}"
 
     def _right_side(self, schema: pa.Schema, added: Mapping[str, str]) -> str:
-        """Its keys get names of their own, so that none in `where` is ambiguous."""
+        """Return the right side's subquery, with its keys renamed to keep `where` unambiguous."""
         keys = [f"{quoted(name)} AS {_right_key(n)}" for n, name in enumerate(self.reads(1))]
         columns = [*keys, *(f"{quoted(old)} AS {quoted(new)}" for old, new in added.items())]
         latest = ""
@@ -184,51 +204,58 @@ class Join(SqlStep):
 
     def _condition(self, engine: Engine, left: pa.Schema, right: pa.Schema) -> str:
         tests = []
-        for place, (one, other) in enumerate(zip(self.reads(0), self.reads(1), strict=True)):
-            operands = _operands(engine, field_of(left, one), field_of(right, other), place)
-            tests.append((" = " if place < len(self.keys[0]) else " >= ").join(operands))
+        for position, (left_key, right_key) in enumerate(
+            zip(self.reads(0), self.reads(1), strict=True)
+        ):
+            operands = _operands(
+                engine, find_field(left, left_key), find_field(right, right_key), position
+            )
+            tests.append((" = " if position < len(self.keys[0]) else " >= ").join(operands))
         if self.where:
             fields = [field for schema in self.named(left, right) for field in schema]
             check_uses(self.where.uses, fields)
-            known = lowered(field.name for field in fields)
-            for name in filter(is_function, lowered(use.column for use in self.where.uses) - known):
+            known = lowercase_names(field.name for field in fields)
+            for name in filter(
+                is_function, lowercase_names(use.column for use in self.where.uses) - known
+            ):
                 raise BadQuery(f'column "{name}" not found')
             tests.append(f"({self.where.text})")
         return " AND ".join(tests) or "true"
 
 
-def _right_key(place: int) -> str:
-    return quoted(f"{KEY} {place}")
+def _right_key(position: int) -> str:
+    return quoted(f"{KEY} {position}")
 
 
-def _operands(engine: Engine, left: pa.Field, right: pa.Field, place: int) -> list[str]:
-    """Two keys in such types that only those are equal which a shuffle brings together."""
+def _operands(engine: Engine, left: pa.Field, right: pa.Field, position: int) -> list[str]:
+    """Return the SQL for two join keys, cast so that equality agrees with the shuffle's hash."""
     kinds = left.type, right.type
     if not _can_match(*kinds):
         raise BadQuery(
             f"{left.name} is {left.type} and {right.name} is {right.type}, so they never match: "
             "convert one with with_columns"
         )
-    sides = [f"{LEFT}.{quoted(left.name)}", f"{RIGHT}.{_right_key(place)}"]
-    has_floats = any(pa.types.is_floating(one) for kind in kinds for one in types_within(kind))
-    if left.type != right.type and has_floats:  # DuckDB would compare integers as the narrower
+    sides = [f"{LEFT}.{quoted(left.name)}", f"{RIGHT}.{_right_key(position)}"]
+    has_floats = any(pa.types.is_floating(inner) for kind in kinds for inner in types_within(kind))
+    # DuckDB would cast integers to the narrower float type.
+    if left.type != right.type and has_floats:
         common = "DOUBLE"
         if left.type.num_fields:
-            both = pa.schema({KEY: common_of(left.name, kinds)})
-            common = str(columns_of(engine, f"FROM {FIRST}", both)[0][1])
+            both = pa.schema({KEY: common_column_type(left.name, kinds)})
+            common = str(output_columns(engine, f"FROM {FIRST}", both)[0][1])
         sides = [
-            f"{side}{'::VARCHAR' * pa.types.is_decimal(kind)}::{common}"
+            f"{side}{'::VARCHAR' if pa.types.is_decimal(kind) else ''}::{common}"
             for side, kind in zip(sides, kinds, strict=True)
         ]
     return sides
 
 
 def _can_match(left: pa.DataType, right: pa.DataType) -> bool:
-    is_disguised = fed_type(left) != left or fed_type(right) != right
+    is_disguised = to_duckdb_type(left) != left or to_duckdb_type(right) != right
     if is_disguised and left != right and pa.null() not in (left, right):
         return False
     try:
-        common_of(KEY, [left, right])
+        common_column_type(KEY, [left, right])
     except BadQuery:
-        return family(left) == family(right)
+        return type_family(left) == type_family(right)
     return True

@@ -1,7 +1,9 @@
-"""How the rows of a join's sides meet: which side is measured, and what its size then decides.
+"""The choice of join strategy: broadcast, shuffle with a runtime filter, or plain shuffle.
 
-A small side is broadcast. One that is too large for that may still *thin* the other side: rows
-whose keys it lacks are dropped before the shuffle. Next: `execution/small_sides.py`.
+The planner picks the side that is probably smaller, and that side is computed and measured first.
+If it is small enough, it is broadcast. Otherwise, its keys may still form a runtime join filter,
+which drops unmatched rows of the other side before the shuffle. `execution/small_sides.py`
+implements both.
 """
 
 from __future__ import annotations
@@ -15,26 +17,38 @@ from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.sources.statistics import Statistics
 
-BROADCAST_BYTES, ASKED_BROADCAST_BYTES = 32 << 20, 64 << 20
-"""The largest side that is broadcast: unasked, and with `broadcast=True`."""
+BROADCAST_BYTES = 32 << 20
+ASKED_BROADCAST_BYTES = 64 << 20
+"""The maximum size of a broadcast: by default, and with `broadcast=True`."""
 FULL_BROADCASTS = 4
-"""More joins divide the bytes of so many among them, since one task may hold all their sides."""
-THINNING_BYTES, THINNING_ROWS = 64 << 20, 16_000_000
-"""The most that a process fetches to thin a side, and the most rows whose keys fit into that."""
-THINNING_RATIO = 8
-"""A whole table thins only one with so many times its rows; else all keys probably match."""
-LARGE_BYTES = 256 << 20
-"""A side that is estimated to be larger is measured with little hope."""
-DOUBTFUL_TASK_BYTES = 2 << 20
-"""What each task of such a side contributes at most, since that is probably stored in vain."""
-APART_FILE_BYTES = 16 << 20
-"""A side whose files are smaller has `max_failed_inputs` for itself. Programs rely on this size."""
+"""A query with more joins than this gets proportionally smaller broadcast limits.
 
-LEFT, RIGHT = 0, 1
+One task may have to hold the broadcast tables of all joins in memory.
+"""
+RUNTIME_FILTER_BYTES = 64 << 20
+RUNTIME_FILTER_ROWS = 16_000_000
+"""The maximum size of the keys for a runtime join filter, in bytes and in rows."""
+RUNTIME_FILTER_RATIO = 8
+"""The minimum row ratio of a join's sides for a runtime filter from a large, unfiltered table.
+
+If the sides are closer in size, nearly all keys probably match.
+"""
+LARGE_BYTES = 256 << 20
+"""A join side whose estimated size exceeds this is unlikely to be broadcast."""
+DOUBTFUL_TASK_BYTES = 2 << 20
+"""The maximum number of bytes that a task publishes for a broadcast that is unlikely."""
+APART_FILE_BYTES = 16 << 20
+"""`max_failed_inputs` applies separately to a join side whose files are smaller than this.
+
+This size is documented behaviour.
+"""
+
+LEFT = 0
+RIGHT = 1
 
 
 class _Kind(NamedTuple):
-    """The sides of a kind of join that can be broadcast, and those whose rows tasks can share."""
+    """For one join type, the sides that can be broadcast and those that can be split on skew."""
 
     broadcast: tuple[int, ...]
     shared: tuple[int, ...]
@@ -52,8 +66,11 @@ def _kind(step: Join) -> _Kind:
     return _KINDS["left" if step.asof else step.how]
 
 
-def _side_apart(node: Node, step: Join) -> Node | None:
-    """The side whose failed inputs count alone. No estimate may decide whether a query fails."""
+def _side_with_own_failure_limit(node: Node, step: Join) -> Node | None:
+    """Return the join side to which `max_failed_inputs` applies separately, if any.
+
+    The choice uses file sizes, because an estimate must never decide whether a query fails.
+    """
     sides = [node.inputs[side] for side in reversed(_kind(step).broadcast)]
     if step.broadcast is False or not sides:
         return None
@@ -63,7 +80,7 @@ def _side_apart(node: Node, step: Join) -> Node | None:
 
 def _file_bytes(side: Node) -> float:
     sources = (node.source for node in walk(side) if node.source)
-    return sum((one.statistics or Statistics()).file_bytes for one in sources)
+    return sum((source.statistics or Statistics()).file_bytes for source in sources)
 
 
 class _Side(NamedTuple):
@@ -73,27 +90,28 @@ class _Side(NamedTuple):
 
 
 class JoinPlanner:
-    """Chooses the exchanges for the joins of one plan.
+    """Chooses how the inputs of each join in a plan are broadcast or shuffled.
 
     Attributes:
-        sides_apart: The sides whose failed inputs also count alone, by the names of their joins.
+        sides_apart: The sides to which `max_failed_inputs` applies separately, by join name.
     """
 
-    def __init__(self, root: Node, *, may_thin: bool) -> None:
+    def __init__(self, root: Node, *, allows_runtime_filters: bool) -> None:
         self.sides_apart: dict[str, Node] = {}
-        self._may_thin = may_thin
+        self._allows_runtime_filters = allows_runtime_filters
         self._estimates = Estimates()
         steps = (node.step for node in walk(root))
         count = sum(isinstance(step, Join) and step.broadcast is not False for step in steps)
-        self._share = FULL_BROADCASTS / max(count, FULL_BROADCASTS)
+        self._size_factor = FULL_BROADCASTS / max(count, FULL_BROADCASTS)
 
     def exchanges(self, node: Node, in_place: Sequence[bool], name: str) -> list[Exchange | None]:
-        """The exchange before each side of a join; None for one that is partitioned already."""
+        """Return the exchange for each side of a join, or None for an already partitioned side."""
         step = node.step
         assert isinstance(step, Join)
         small, large = self._sides(node, step)
         limits = None if step.broadcast is False else self._limits(step, small, large, name)
-        if (apart := _side_apart(node, step)) is not None:
+        apart = _side_with_own_failure_limit(node, step)
+        if apart is not None:
             self.sides_apart[name] = apart
         if in_place[large.number] and not step.broadcast:  # a broadcast would save nothing
             limits = None
@@ -117,7 +135,7 @@ class JoinPlanner:
         return [exchange(LEFT), exchange(RIGHT)]
 
     def _sides(self, node: Node, step: Join) -> tuple[_Side, _Side]:
-        """The side to measure, and the other one."""
+        """Return the join's small side, which is measured first, and then its large side."""
         left, right = (
             _Side(side, estimate, estimate.size(node.needs(side)))
             for side, estimate in enumerate(map(self._estimates.of, node.inputs))
@@ -128,24 +146,34 @@ class JoinPlanner:
         return (first, second) if is_first else (second, first)
 
     def _limits(self, step: Join, small: _Side, large: _Side, name: str) -> Limits | None:
-        """None if measuring the small side cannot pay."""
-        limit = int(self._share * (ASKED_BROADCAST_BYTES if step.broadcast else BROADCAST_BYTES))
-        own = small.estimate
-        # The size of a whole table is known well if footers give it, and roughly otherwise.
-        is_too_large = own.is_whole and small.size > 2 * (limit if own.is_counted else LARGE_BYTES)
+        """Return the size limits for a broadcast and a runtime filter, or None if neither helps."""
+        limit = int(
+            self._size_factor * (ASKED_BROADCAST_BYTES if step.broadcast else BROADCAST_BYTES)
+        )
+        estimate = small.estimate
+        # The size of an unfiltered table is accurate if it comes from Parquet footers.
+        is_too_large = estimate.is_whole and small.size > 2 * (
+            limit if estimate.is_counted else LARGE_BYTES
+        )
         broadcasts = small.number in _kind(step).broadcast and (
             bool(step.broadcast) or not is_too_large
         )
-        thins = self._may_thin and bool(step.keys[0]) and not step.keeps_unmatched(large.number)
-        if is_too_large and own.rows > min(THINNING_ROWS, large.estimate.rows / THINNING_RATIO):
-            thins = False
-        if not (broadcasts or thins):
+        filters = (
+            self._allows_runtime_filters
+            and bool(step.keys[0])
+            and not step.keeps_unmatched(large.number)
+        )
+        if is_too_large and estimate.rows > min(
+            RUNTIME_FILTER_ROWS, large.estimate.rows / RUNTIME_FILTER_RATIO
+        ):
+            filters = False
+        if not (broadcasts or filters):
             return None
-        is_doubtful = small.size > LARGE_BYTES and not step.broadcast
+        is_unlikely = small.size > LARGE_BYTES and not step.broadcast
         return Limits(
             name,
             rows=limit if broadcasts else None,
-            keys=int(self._share * THINNING_BYTES) if thins else None,
-            task=DOUBTFUL_TASK_BYTES if is_doubtful else max(limit, THINNING_BYTES),
+            keys=int(self._size_factor * RUNTIME_FILTER_BYTES) if filters else None,
+            task=DOUBTFUL_TASK_BYTES if is_unlikely else max(limit, RUNTIME_FILTER_BYTES),
             expects_broadcast=broadcasts and (small.size <= limit or bool(step.broadcast)),
         )

@@ -1,7 +1,7 @@
-"""`Node`: a step with its inputs. The nodes of a dataset are its *logical plan*.
+"""The logical plan of a query: a graph of `Node` objects, each a step with its inputs.
 
-A plan never changes: rules return another one. A node that two steps read is *shared*, and is
-computed once. Next: `binding.py`, which finds the schemas, and `rules.py`.
+Plans are immutable, so optimizer rules return new plans. A node with several consumers is *shared*,
+and is computed only once. `binding.py` computes schemas, and `rules.py` optimizes plans.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import pyarrow as pa
 from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.python_steps import Function, Limit, Read, RowFunction, Tabulate
 from peerdisco.dataset.plan.sql_steps import PartialAggregate, Step
-from peerdisco.dataset.tables.schemas import Wanted, lowered
+from peerdisco.dataset.tables.schemas import RequiredColumns, lowercase_names
 from peerdisco.spec.call_limits import CallLimits
 
 if TYPE_CHECKING:
@@ -24,21 +24,21 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, eq=False, repr=False)
 class Node:
-    """A step of a query, and the nodes whose rows it gets.
+    """A node of a logical query plan: one step, and the nodes that provide its input.
 
     Attributes:
-        schema: None while it is unknown, and for Python objects.
-        wanted: The columns that later steps need.
-        depth: The most steps that lead to it.
-        source: What a `Read` reads.
-        resources: What a function asks for.
-        limits: Those of a function's calls.
+        schema: The output schema, or None if it is unknown or the rows are Python objects.
+        wanted: The columns that later steps need, or None for all columns.
+        depth: The length of the longest chain of steps that ends in this node.
+        source: For a `Read` step, the files or items to read.
+        resources: For a Python function, the resources that it requests.
+        limits: For a Python function, its call limits.
     """
 
     step: Step
     inputs: tuple[Node, ...] = ()
     schema: pa.Schema | None = None
-    wanted: Wanted = None
+    wanted: RequiredColumns = None
     depth: int = 0
     source: Source | None = None
     resources: Mapping[str, Any] = field(default_factory=dict)
@@ -46,18 +46,18 @@ class Node:
 
     @property
     def exchange(self) -> Exchange:
-        """The step of a node that is known to be an exchange."""
+        """The node's step, which must be an `Exchange`."""
         assert isinstance(self.step, Exchange)
         return self.step
 
     @property
     def names(self) -> frozenset[str]:
-        """Those of its columns, in lower case; none while they are unknown."""
-        return lowered(self.schema.names if self.schema is not None else ())
+        """The lowercase column names, or an empty set if the schema is unknown."""
+        return lowercase_names(self.schema.names if self.schema is not None else ())
 
     @property
     def gives_rows(self) -> bool:
-        """Whether it gives Python objects, and not tables."""
+        """Whether the node produces Python objects instead of Arrow tables."""
         if self._passes_rows_on:
             return self.inputs[0].gives_rows
         if isinstance(self.step, Read):
@@ -66,7 +66,7 @@ class Node:
 
     @property
     def is_typed(self) -> bool:
-        """Whether all its rows have one schema, even if that is not known yet."""
+        """Whether all output rows share one schema, even if that schema is not known yet."""
         if self._passes_rows_on:
             return self.inputs[0].is_typed
         if isinstance(self.step, Read):
@@ -74,15 +74,15 @@ class Node:
         return not isinstance(self.step, Function)
 
     @property
-    def is_learning(self) -> bool:
-        """Whether its schema is known only after its stage."""
+    def is_inferring(self) -> bool:
+        """Whether the node's schema is inferred at run time, and known only after its stage."""
         if isinstance(self.step, PartialAggregate):
-            return self.inputs[0].is_learning
+            return self.inputs[0].is_inferring
         return isinstance(self.step, Tabulate) and self.step.schema is None
 
     @property
     def is_guessed(self) -> bool:
-        """Whether it reads a source whose types its tasks may still widen."""
+        """Whether the node reads a source whose types come from a sample and may be widened."""
         return isinstance(self.step, Read) and self.step.guess is not None
 
     @property
@@ -91,11 +91,11 @@ class Node:
         return is_filter or isinstance(self.step, Exchange | Limit)
 
     def over(self, *inputs: Node) -> Node:
-        """The same step over other inputs, which have the same columns."""
+        """Return this node with its inputs replaced by nodes that have the same columns."""
         return self if inputs == self.inputs else replace(self, inputs=inputs)
 
-    def needs(self, side: int) -> Wanted:
-        """The columns that it needs of an input."""
+    def needs(self, side: int) -> RequiredColumns:
+        """Return the columns that the node needs from input number `side`, or None for all."""
         needed = self.step.needs(side, self.wanted)
         return None if needed is None else sorted(needed)
 
@@ -104,33 +104,36 @@ N = TypeVar("N", bound=Node)
 
 
 def walk(*roots: N) -> list[N]:
-    """Nodes and all that they are made of, each once and after its inputs."""
-    found: dict[N, None] = {}
+    """Return every node of the given plans once, with inputs before their consumers."""
+    visited: dict[N, None] = {}
     path = [(root, False) for root in reversed(roots)]
     while path:
-        node, has_inputs = path.pop()
-        if has_inputs:
-            found[node] = None
-        elif node not in found:
-            path += [(node, True), *((cast("N", one), False) for one in reversed(node.inputs))]
-    return list(found)
+        node, is_expanded = path.pop()
+        if is_expanded:
+            visited[node] = None
+        elif node not in visited:
+            path += [(node, True), *((cast("N", child), False) for child in reversed(node.inputs))]
+    return list(visited)
 
 
-def readers_in(root: Node) -> dict[Node, list[Node]]:
-    """For each node of a plan, the nodes that read it: once for each side."""
+def find_consumers(root: Node) -> dict[Node, list[Node]]:
+    """Map each node of a plan to the nodes that read its output.
+
+    A consumer that reads the same node twice, such as a self-join, is listed twice.
+    """
     readers: dict[Node, list[Node]] = {node: [] for node in walk(root)}
     for node in readers:
-        for one in node.inputs:
-            readers[one].append(node)
+        for child in node.inputs:
+            readers[child].append(node)
     return readers
 
 
-def rewritten(root: Node, rewrite: Callable[[Node, tuple[Node, ...]], Node]) -> Node:
-    """Rewrite a plan from its sources up; `rewrite` gets each node, and its rewritten inputs."""
-    made: dict[Node, Node] = {}
+def rewrite_plan(root: Node, rewrite: Callable[[Node, tuple[Node, ...]], Node]) -> Node:
+    """Rebuild a plan bottom-up, calling `rewrite` with each node and its rewritten inputs."""
+    replacements: dict[Node, Node] = {}
     for node in walk(root):
-        made[node] = rewrite(node, tuple(made[one] for one in node.inputs))
-    return made[root]
+        replacements[node] = rewrite(node, tuple(replacements[child] for child in node.inputs))
+    return replacements[root]
 
 
 def is_from_csv(root: Node) -> bool:
@@ -138,6 +141,6 @@ def is_from_csv(root: Node) -> bool:
     return any(node.source and node.source.is_from_csv for node in walk(root))
 
 
-def has_unseen(*roots: Node) -> bool:
-    """Whether some nodes read a CSV with a column of which the sample had no value."""
+def has_unsampled_column(*roots: Node) -> bool:
+    """Return True if the plans read a CSV column that had no values in the type sample."""
     return any(isinstance(node.step, Read) and node.step.unseen for node in walk(*roots))

@@ -1,7 +1,8 @@
-"""Where rows have an order that no number of tasks changes, and `limit`, which depends on it.
+"""Analysis of row order, and the planning of `limit`, which depends on that order.
 
-Rows keep the order of their source or of a sort until they are shuffled: a task gets its tables in
-the order of the tasks that sent them. Where they have none, their values stand in for it.
+Rows keep the order of their source or of a sort until they are shuffled, because a task receives
+tables in the order of the sending tasks. Where rows have no defined order, they are ordered by
+their values, so that results never depend on the number of tasks.
 """
 
 from __future__ import annotations
@@ -9,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from peerdisco.dataset.plan.binding import node_of
-from peerdisco.dataset.plan.nodes import Node, readers_in, walk
+from peerdisco.dataset.plan.binding import build_node
+from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
 from peerdisco.dataset.plan.python_steps import Limit, RowFunction, Settle, Tabulate
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import (
@@ -25,23 +26,23 @@ from peerdisco.dataset.plan.sql_steps import (
     Ties,
     Window,
 )
-from peerdisco.dataset.tables.schemas import lowered
+from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 
 ROWS_MAX = 1 << 60
-"""More than any dataset has, and less than DuckDB takes as a limit."""
+"""A row count that exceeds any dataset's size, but that DuckDB still accepts in `LIMIT`."""
 
 
 def has_order(node: Node, keys: Keys = (), *, as_written: bool = False) -> bool:
-    """Whether those of a node's rows that have equal keys come in a fixed order.
+    """Return True if a node's rows with equal `keys` come in a deterministic order.
 
-    With `as_written`, that must be the order of a source or a sort, and not that of a window.
+    With `as_written`, only the order of a source or a sort counts, not the order of a window.
     """
     step = node.step
     if not node.inputs or isinstance(step, Sort | Limit):
         return True
     if isinstance(step, Window):
-        if step.ties is None or not lowered(step.keys) <= lowered(keys):
+        if step.ties is None or not lowercase_names(step.keys) <= lowercase_names(keys):
             return False
         return not as_written or (
             not step.order and has_order(node.inputs[0], keys, as_written=True)
@@ -53,23 +54,24 @@ def has_order(node: Node, keys: Keys = (), *, as_written: bool = False) -> bool:
 
 
 def had_order(node: Node) -> bool:
-    """Whether a node's rows would have an order, but for the windows among its last steps."""
+    """Return True if the node's rows had a defined order before its last window functions."""
     while _keeps_order(node) or isinstance(node.step, Window):
         (node,) = node.inputs
     return has_order(node)
 
 
-def without_ties(node: Node) -> Node:
-    """The same rows; if their order is that of a sort, its ties go by values."""
-    if isinstance(step := node.step, Sort) and BY_VALUES not in step.order:
+def break_sort_ties(node: Node) -> Node:
+    """If the plan's row order comes from a sort, make that sort break ties by all columns."""
+    step = node.step
+    if isinstance(step, Sort) and BY_VALUES not in step.order:
         return replace(node, step=Sort([*step.order, BY_VALUES]))
-    return node.over(without_ties(*node.inputs)) if _keeps_order(node) else node
+    return node.over(break_sort_ties(*node.inputs)) if _keeps_order(node) else node
 
 
 def break_ties(node: Node, keys: Keys) -> tuple[Node, Ties]:
-    """Return the same rows, and what puts the rows of one key into a fixed order."""
+    """Choose how to order rows with equal keys, and return the adjusted plan and the choice."""
     if has_order(node, keys):
-        return without_ties(node), Ties.BY_PLACE
+        return break_sort_ties(node), Ties.BY_PLACE
     return node, Ties.BY_VALUES
 
 
@@ -78,9 +80,13 @@ def _keeps_order(node: Node) -> bool:
 
 
 def check_sort_lasts(node: Node, what: str, losing: type[Step] = Step) -> None:
-    """Refuse what would seem to go by a sort, if a step of this kind has undone that since."""
+    """Raise BadQuery if a step of type `losing` has destroyed the order of an earlier sort.
+
+    `what` names the operation that the user would expect to see that order.
+    """
     undoing = None
-    while node.inputs and not isinstance(step := node.step, Sort | Aggregate | Group | Limit):
+    while node.inputs and not isinstance(node.step, Sort | Aggregate | Group | Limit):
+        step = node.step
         if isinstance(step, losing) and step.shuffle_keys(0) is not None and not has_order(node):
             undoing = step
         node = node.inputs[0]
@@ -91,53 +97,66 @@ def check_sort_lasts(node: Node, what: str, losing: type[Step] = Step) -> None:
         )
 
 
-def limited(rows: Node, table: Node, count: int, offset: int) -> Node:
-    """Some of a dataset's rows, by their places; `table` has the same rows with their types."""
+def plan_limit(rows: Node, table: Node, count: int, offset: int) -> Node:
+    """Build the plan for `Dataset.limit`: a limit within each task, and then a global limit.
+
+    `table` is the typed version of `rows`. It is sorted by value if the rows have no order.
+    """
     check_sort_lasts(rows, "limit")
-    count, offset = min(count, ROWS_MAX), min(offset, ROWS_MAX)
-    ordered = without_ties(rows) if has_order(rows) else node_of(Sort([BY_VALUES]), table)
-    first = node_of(Limit(count + offset), ordered)
-    return node_of(Limit(count, offset, is_final=True), first)
+    count = min(count, ROWS_MAX)
+    offset = min(offset, ROWS_MAX)
+    ordered = break_sort_ties(rows) if has_order(rows) else build_node(Sort([BY_VALUES]), table)
+    first = build_node(Limit(count + offset), ordered)
+    return build_node(Limit(count, offset, is_final=True), first)
 
 
-def limited_early(root: Node) -> Node:
-    """The same query, in which the calls with limits before a limit are made only for its rows."""
-    readers = readers_in(root)
-    made: dict[Node, Node] = {}
+def push_limit_before_calls(root: Node) -> Node:
+    """Copy `limit` in front of functions with call limits, to avoid unnecessary paid calls.
 
-    def first(node: Node, count: int) -> Node:
+    before: read -> map(f, rate=5) -> limit 10
+    after:  read -> limit 10 -> map(f, rate=5) -> limit 10
+    """
+    readers = find_consumers(root)
+    replacements: dict[Node, Node] = {}
+
+    def push(node: Node, count: int) -> Node:
         step = node.step
         is_map = isinstance(step, RowFunction) and step.method == "map"
-        is_plain = isinstance(step, Project) and not any(one.unnests for one in step.expressions)
+        is_plain = isinstance(step, Project) and not any(
+            expression.unnests for expression in step.expressions
+        )
         if len(readers[node]) > 1 or not (
             is_map or is_plain or isinstance(step, Tabulate | Settle | Rename | Drop)
         ):
-            return made[node]
-        (given,) = node.inputs
-        earlier = first(given, count)
-        if earlier is made[given] and node.limits is not None and has_order(earlier):
-            earlier = node_of(Limit(count, is_final=True), node_of(Limit(count), earlier))
-        return made[node].over(earlier)
+            return replacements[node]
+        (upstream,) = node.inputs
+        earlier = push(upstream, count)
+        if earlier is replacements[upstream] and node.limits is not None and has_order(earlier):
+            earlier = build_node(Limit(count, is_final=True), build_node(Limit(count), earlier))
+        return replacements[node].over(earlier)
 
     for node in readers:
-        if isinstance(step := node.step, Limit) and not step.is_final:
-            made[node] = node.over(first(node.inputs[0], step.count))
+        step = node.step
+        if isinstance(step, Limit) and not step.is_final:
+            replacements[node] = node.over(push(node.inputs[0], step.count))
         else:
-            made[node] = node.over(*(made[one] for one in node.inputs))
-    return made[root]
+            replacements[node] = node.over(*(replacements[child] for child in node.inputs))
+    return replacements[root]
 
 
-def relying_on_order(root: Node) -> set[Node]:
-    """The nodes that must get their rows in the order in which these were made."""
+def find_order_dependent_nodes(root: Node) -> set[Node]:
+    """Return the nodes that must receive their input rows in the original order."""
 
     def back_from(node: Node) -> Iterator[Node]:
         yield node
-        while _keeps_order(node := node.inputs[0]):
+        node = node.inputs[0]
+        while _keeps_order(node):
             yield node
+            node = node.inputs[0]
 
     def relies(node: Node) -> bool:
         if getattr(node.step, "ties", None) is Ties.BY_PLACE:
             return True
         return isinstance(node.step, Limit) and node.step.is_final
 
-    return {one for node in filter(relies, walk(root)) for one in back_from(node)}
+    return {upstream for node in filter(relies, walk(root)) for upstream in back_from(node)}

@@ -1,4 +1,4 @@
-"""The steps and the rule for Hive's folders: `Partition` before a write, and `skip_folders`."""
+"""Planning for Hive-style partition folders: partitioned writes and partition pruning."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from typing import Any
 
 import pyarrow as pa
 
-from peerdisco.dataset.plan.binding import bound
-from peerdisco.dataset.plan.nodes import Node, readers_in, rewritten
+from peerdisco.dataset.plan.binding import bind
+from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan
 from peerdisco.dataset.plan.python_steps import Read
-from peerdisco.dataset.plan.sql_steps import FIRST, Filter, Keys, SqlStep, over
+from peerdisco.dataset.plan.sql_steps import FIRST, Filter, Keys, SqlStep, substitute_inputs
 from peerdisco.dataset.sources.files import File
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.sql.conditions import conjunction, conjuncts
 from peerdisco.dataset.sql.engine import Query, Stream, planning_engine, quoted
 from peerdisco.dataset.sql.expressions import Expression
-from peerdisco.dataset.tables.schemas import conformed, lowered
+from peerdisco.dataset.tables.schemas import conformed, lowercase_names
 from peerdisco.errors import BadQuery
 
 NUMBER = "peerdisco: folder"
@@ -25,16 +25,16 @@ NUMBER = "peerdisco: folder"
 
 @dataclass(frozen=True)
 class Partition(SqlStep):
-    """Puts the rows of each partition next to each other, so that a task has one file open.
+    """A plan step that sorts rows by partition, so that a task writes one file at a time.
 
-    Several tasks may each take a part of a heavy partition.
+    A large partition may be split among several tasks.
     """
 
     keys: Keys
     order: Sequence[Expression] = ()
 
     def __str__(self) -> str:
-        order = ", ".join(one.shown for one in self.order)
+        order = ", ".join(term.shown for term in self.order)
         return f"partition by {', '.join(self.keys)}{order and f', each file sorted by {order}'}"
 
     @property
@@ -45,61 +45,76 @@ class Partition(SqlStep):
         return self.keys
 
     def statement(self, *_: Any) -> str:
-        terms = [*map(quoted, self.keys), *(f"{one.text} {one.order}" for one in self.order)]
+        terms = [*map(quoted, self.keys), *(f"{term.text} {term.order}" for term in self.order)]
         return f"SELECT * FROM {FIRST} ORDER BY {', '.join(terms)}"
 
 
 def skip_folders(root: Node, listed: Callable[[Source], list[File]]) -> Node:
-    """Leave out the files in whose folders no row passes the filters directly after the source."""
-    readers = readers_in(root)
+    """Prune partitions: skip the files whose folder values fail the filters after a source.
+
+    The filters themselves stay in the plan:
+
+        before: read day=1/a, day=2/b -> filter day = 2
+        after:  read day=2/b          -> filter day = 2
+    """
+    readers = find_consumers(root)
 
     def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
-        if (source := node.source) is None or not source.folders:
+        source = node.source
+        if source is None or not source.folders:
             return node.over(*inputs)
         known = set.intersection(*map(set, source.folders.values()))
         conditions: list[Expression] = []
         following = readers[node]
-        while len(following) == 1 and isinstance(step := following[0].step, Filter):
+        while len(following) == 1 and isinstance(following[0].step, Filter):
+            step = following[0].step
             if step.is_moved and (set(source.read.declared) - known or node.is_guessed):
                 break  # the skipped rows might have been bad records, or have widened a type
             conditions += (
-                one
-                for one in conjuncts(step.condition)
-                if one.columns and not one.is_random and lowered(one.columns) <= lowered(known)
+                term
+                for term in conjuncts(step.condition)
+                if term.columns
+                and not term.is_random
+                and lowercase_names(term.columns) <= lowercase_names(known)
             )
             following = readers[following[0]]
         if not conditions:
             return node
-        schema = pa.schema(one for one in source.read.schema or () if one.name in known)
+        schema = pa.schema(field for field in source.read.schema or () if field.name in known)
         try:
             excluded = excluded_files(source.folders, schema, conjunction(conditions))
         except BadQuery:  # the tasks will report it
             return node
-        files = listed(source)  # as for any action; those that have come since `read` are kept
-        kept = [file.given for file in files if file.name not in excluded]
+        files = listed(source)  # List again, to include files that were added since `read`.
+        kept = [file.job_input for file in files if file.name not in excluded]
         if len(kept) == len(files):
             return node
-        names = ", ".join(dict.fromkeys(name for one in conditions for name in one.columns))
+        names = ", ".join(
+            dict.fromkeys(name for condition in conditions for name in condition.columns)
+        )
         skipped = f"skip {len(files) - len(kept)} of {len(files)} files by the folders of {names}"
         return replace(node, source=replace(source, inputs=kept, skipped=skipped))
 
-    return rewritten(root, rewrite)
+    return rewrite_plan(root, rewrite)
 
 
 def excluded_files(
     folders: Mapping[str, Mapping[str, Any]], schema: pa.Schema, condition: Expression
 ) -> set[str]:
-    """The names of the files whose values fail a condition. Raises BadQuery."""
-    engine, numbered = planning_engine(), schema.append(pa.field(NUMBER, pa.int64()))
+    """Return the names of the files whose partition values do not satisfy `condition`."""
+    engine = planning_engine()
+    numbered = schema.append(pa.field(NUMBER, pa.int64()))
     node = Node(Filter(condition), (Node(Read(list, False, numbered)),))
     rows = (
-        pa.table({name: pa.repeat(value, 1) for name, value in {**one, NUMBER: at}.items()})
-        for at, one in enumerate(folders.values())
+        pa.table({name: pa.repeat(value, 1) for name, value in {**values, NUMBER: index}.items()})
+        for index, values in enumerate(folders.values())
     )
     table = pa.concat_tables(conformed(row, numbered) for row in rows).combine_chunks()
-    binding = bound(node, engine, lambda _: numbered)
+    binding = bind(node, engine, lambda _: numbered)
     assert binding is not None
     streams = {"t": Stream(binding.inputs[0], [table])}
-    found = engine.run(Query(binding.schema, over(binding.statement, ["t"]), streams))
-    passing = {number for some in found for number in some[NUMBER].to_pylist()}
+    results = engine.run(
+        Query(binding.schema, substitute_inputs(binding.statement, ["t"]), streams)
+    )
+    passing = {number for result in results for number in result[NUMBER].to_pylist()}
     return {name for number, name in enumerate(folders) if number not in passing}

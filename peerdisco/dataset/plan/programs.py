@@ -1,4 +1,7 @@
-"""What tasks get of a physical plan. `stages.py` makes it, and `execution/tasks.py` runs it."""
+"""The part of a physical plan that is sent to tasks.
+
+`stages.py` builds these objects, and `execution/tasks.py` runs them.
+"""
 
 from __future__ import annotations
 
@@ -10,16 +13,19 @@ from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.nodes import Node
 
 NO_ROWS = " (no rows)"
-"""Ends the name of an input that only gives a source without content a task."""
+"""The name suffix of a placeholder input, which ensures that an empty source gets a task."""
 
 
 @dataclass(frozen=True, eq=False, repr=False)
 class Operator(Node):
-    """A node as tasks get it: without source and resources, which would change cache keys.
+    """A plan node in the form that is sent to tasks.
+
+    The source files and resources are omitted, because they would change the cache keys.
 
     Attributes:
-        number: Its place among the operators of its job.
-        binding: None while the schema is unknown, and for Python objects.
+        number: The index of the operator within its job.
+        binding: The schema and SQL, or None if the schema is unknown or the rows are Python
+            objects.
     """
 
     inputs: tuple[Operator, ...] = ()
@@ -28,20 +34,25 @@ class Operator(Node):
 
     @property
     def name(self) -> str:
-        """That of a source among the job's inputs, or of an exchange's tables."""
+        """The name of the exchange, or the job input name if the operator reads a source."""
         return self.step.name if isinstance(self.step, Exchange) else f"input{self.number}"
 
 
 @dataclass(frozen=True, eq=False)
 class Program:
-    """What the tasks of a stage know. Each runs the operators for which it gets rows.
+    """The operators of one query stage.
+
+    Each task runs those for which it receives rows.
 
     Attributes:
-        graph: Its operators and all before them, each after its inputs, so that pickles stay flat.
-        inputs: The sources and exchanges that it reads or carries, by their names.
-        operators: All that may run here after its inputs, with the exchanges that they feed.
-        bypassable: The exchanges that its tasks bypass if the other side is broadcast.
-        shuffles: Whether a task of the next stage reads some labels of all tasks, not all of one.
+        number: The index of the stage.
+        graph: The stage's operators and everything upstream, in dependency order. This order avoids
+            deep recursion during pickling.
+        inputs: The sources and exchanges that the stage reads or forwards, by name.
+        operators: The operators that may run in this stage, including outgoing exchanges.
+        bypassable: The exchanges that tasks skip if the other side of their join is broadcast.
+        shuffles: Whether the stage's output is shuffled. If not, each task of the next stage reads
+            the output of one task.
     """
 
     number: int

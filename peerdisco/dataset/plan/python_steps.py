@@ -1,4 +1,4 @@
-"""The steps of a query that are not SQL: reading, the user's functions, and types."""
+"""The plan steps that do not use SQL: reads, Python functions, schemas, unions and limits."""
 
 from __future__ import annotations
 
@@ -18,34 +18,45 @@ from peerdisco.dataset.plan.sql_steps import KEY, Keys, Partitioning, Step
 from peerdisco.dataset.sql.engine import BATCH_ROWS
 from peerdisco.dataset.tables.batches import FORMATS, Batch
 from peerdisco.dataset.tables.rows import (
-    chunk_of,
-    concatenated,
-    fitted,
-    in_batches,
-    in_tables,
-    table_of,
+    chunk_to_table,
+    concatenate,
+    convert_in_chunks,
+    convert_to_schema,
+    rebatch,
+    rows_to_chunk,
 )
-from peerdisco.dataset.tables.schemas import Wanted, conformed, empty, lowered, names_of, narrowed
+from peerdisco.dataset.tables.schemas import (
+    RequiredColumns,
+    conformed,
+    empty_table,
+    lowercase_names,
+    narrow_schema,
+    visible_names,
+)
 from peerdisco.errors import BadQuery
 from peerdisco.functions.bad_records import are_allowed
 from peerdisco.functions.task import Task
 from peerdisco.program.per_process import built
 
 Reject = Callable[[Exception, Any], None]
-"""Sets a row or a table aside as a bad record, or raises the error."""
+"""A callback that reports a row or table as a bad record, or raises the error."""
 Decode = Callable[[Iterator[Any]], Iterable[Any]]
-"""Makes rows or tables of a task's entries."""
+"""A function that converts the records from a task's reader to rows or tables."""
 
 
 DRAW_BITS = 53
-"""Those of the number that a sample gives each row."""
+"""The number of bits in the pseudo-random number that sampling assigns to each row."""
 
 
 @dataclass(frozen=True)
 class Draw:
-    """Keeps the rows whose numbers, as they follow from a seed, are among these.
+    """The definition of a reproducible random sample.
 
-    It goes `by_blob` as well as by a file's name in a tag, where many files may have one name.
+    Attributes:
+        seed: The seed from which each row's pseudo-random number is derived.
+        numbers: A row is in the sample if its number falls into this range.
+        by_blob: Whether the number also depends on the file's blob ID. This is needed for tags, in
+            which several files can have the same name.
     """
 
     seed: str
@@ -61,23 +72,28 @@ class Draw:
 
 
 class Guess(Protocol):
-    """Types of a source that its tasks may find too narrow; see `functions/findings.py`."""
+    """A schema that was inferred from a sample, and that tasks may have to widen.
+
+    Tasks report schema updates through `functions/findings.py`.
+    """
 
     @property
     def unseen(self) -> Collection[str]:
-        """The columns of which nothing is known but their names."""
+        """The names of the columns that had no values in the sample."""
 
-    def revised(self, found: Sequence[bytes], /) -> pa.Schema:
-        """The schema that follows from what all tasks have found. Raises BadQuery."""
+    def revised(self, updates: Sequence[bytes], /) -> pa.Schema:
+        """Return the schema after applying the updates that tasks have reported."""
 
 
 @dataclass(frozen=True)
 class Read(Step):
-    """The task's side of a source. It names no file, so that the cache survives new ones.
+    """A plan step that decodes the input of a task.
+
+    It contains no file names, so adding files to a source does not invalidate cached tasks.
 
     Attributes:
-        declared: The columns that the reader gives in other types than `schema=` has named.
-        draws: It gives only the rows that all of these keep.
+        declared: The columns that must be cast to the types that the user gave in `schema=`.
+        draws: The samples to apply. A row is kept only if it is in all of them.
     """
 
     decode: Decode
@@ -94,7 +110,7 @@ class Read(Step):
 
 @dataclass(frozen=True)
 class Function(Step):
-    """A step that calls a function of the user; `method` is that of the dataset."""
+    """A plan step that calls a user's function on behalf of the `Dataset` method `method`."""
 
     method: str
     function: Callable[..., Any]
@@ -103,45 +119,52 @@ class Function(Step):
         function = getattr(self.function, "func", self.function)
         return f"{self.method} {getattr(function, '__name__', type(function).__name__)}"
 
-    def needs(self, _side: int, _wanted: Wanted) -> Wanted:
+    def needs(self, _side: int, _wanted: RequiredColumns) -> RequiredColumns:
         return None
 
 
 @dataclass(frozen=True)
 class RowFunction(Function):
-    """`map`, `flat_map` or `filter`. If its calls have limits, the job knows them by `number`."""
+    """A `map`, `flat_map` or `filter` step that calls a Python function for each row.
+
+    `number` identifies the function's call limits within the job, and is 0 if there are none.
+    """
 
     number: int = 0
 
     def apply(self, rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
         function = built(self.function)
         if self.method == "map":
-            return map(_not_coroutine, _calls(function, rows, reject))
+            return map(_not_coroutine, _call_each(function, rows, reject))
         if self.method == "filter":
             return chain.from_iterable(
-                _calls(lambda row: [row] * _verdict(function(row)), rows, reject)
+                _call_each(lambda row: [row] if _to_bool(function(row)) else [], rows, reject)
             )
-        return chain.from_iterable(_flat_calls(function, rows, reject))
+        return chain.from_iterable(_flat_call_each(function, rows, reject))
 
     def of_tables(
         self, tables: Iterable[Any], rows_of: Callable[[Any], Iterator[Any]], reject: Reject
     ) -> Iterator[pa.Table]:
-        """Filter tables themselves: rows that went through Python would not show all types."""
-        function, count = built(self.function), 1
+        """Filter Arrow tables with the user's function, using a mask to preserve column types."""
+        function = built(self.function)
+        count = 1
 
-        def judged(rows: Iterator[Any]) -> Iterator[bool]:
-            for row in rows:  # in a generator, since `map` would take StopIteration for the end
+        def evaluate(rows: Iterator[Any]) -> Iterator[bool]:
+            # The built-in `map` would silently end if the function raised StopIteration.
+            for row in rows:
                 try:
-                    yield _verdict(function(row))
+                    yield _to_bool(function(row))
                 except Exception as error:
                     reject(error, row)
                     yield False
 
         for table in tables:
-            verdicts, start = judged(rows_of(table)), 0
-            while mask := list(islice(verdicts, count)):  # few at first, for `take`
+            verdicts = evaluate(rows_of(table))
+            start = 0
+            while mask := list(islice(verdicts, count)):  # Start small, so `take` can stop early.
                 yield table.slice(start, len(mask)).filter(mask)
-                start, count = start + len(mask), min(2 * count, BATCH_ROWS)
+                start += len(mask)
+                count = min(2 * count, BATCH_ROWS)
 
 
 def _not_coroutine(value: Any) -> Any:
@@ -151,14 +174,16 @@ def _not_coroutine(value: Any) -> Any:
     return value
 
 
-def _verdict(value: object) -> bool:
-    if type(value) is CoroutineType:  # it would be true for every row
+def _to_bool(value: object) -> bool:
+    if type(value) is CoroutineType:  # A coroutine is truthy, so every row would pass.
         value.close()
         raise BadQuery("the filter has returned a coroutine: pass concurrency= to have it awaited")
     return bool(value)
 
 
-def _calls(function: Callable[[Any], Any], rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
+def _call_each(
+    function: Callable[[Any], Any], rows: Iterable[Any], reject: Reject
+) -> Iterator[Any]:
     for row in rows:
         try:
             yield function(row)
@@ -166,88 +191,95 @@ def _calls(function: Callable[[Any], Any], rows: Iterable[Any], reject: Reject) 
             reject(error, row)
 
 
-def _flat_calls(
+def _flat_call_each(
     function: Callable[[Any], Any], rows: Iterable[Any], reject: Reject
 ) -> Iterator[Iterable[Any]]:
     for row in rows:
         try:
-            made = function(row)
+            result = function(row)
         except Exception as error:
             reject(error, row)
             continue
-        yield made if type(made) is list else _all_or_none(listed_rows(made), row, reject)
+        yield (
+            result
+            if type(result) is list
+            else _all_or_none(check_flat_map_result(result), row, reject)
+        )
 
 
-def listed_rows(made: Any) -> Iterable[Any]:
-    """What the function of a `flat_map` has returned. Raises BadQuery unless it is rows."""
-    if isinstance(made, str | bytes | Mapping) or not isinstance(made, Iterable):
-        raise BadQuery(f"flat_map needs a list or a generator of rows; got {shown(made)}")
-    rows: Iterable[Any] = made
+def check_flat_map_result(result: Any) -> Iterable[Any]:
+    """Return the result of a `flat_map` function, raising BadQuery if it is not a row iterable."""
+    if isinstance(result, str | bytes | Mapping) or not isinstance(result, Iterable):
+        raise BadQuery(f"flat_map needs a list or a generator of rows; got {shown(result)}")
+    rows: Iterable[Any] = result
     return rows
 
 
-def _all_or_none(made: Iterable[Any], row: Any, reject: Reject) -> Iterator[Any]:
+def _all_or_none(result: Iterable[Any], row: Any, reject: Reject) -> Iterator[Any]:
     try:
-        yield from [copied(one) for one in made] if are_allowed() else made
+        yield from [copied(output) for output in result] if are_allowed() else result
     except Exception as error:
         reject(error, row)
 
 
 @dataclass(frozen=True)
 class BatchFunction(Function):
-    """`map_batches`, or without a number of `rows`, `map_groups`."""
+    """A `map_batches` step, or a `map_groups` step if the batch size `rows` is None."""
 
     format: str
     rows: int | None = None
 
     def apply(self, tables: Iterable[pa.Table], reject: Reject) -> Iterator[pa.Table]:
-        tables = (table.select(names_of(table.schema)) for table in tables if len(table))
-        for batch in _groups(tables) if self.rows is None else in_batches(tables, self.rows):
+        tables = (table.select(visible_names(table.schema)) for table in tables if len(table))
+        for batch in _groups(tables) if self.rows is None else rebatch(tables, self.rows):
             yield from self._call(batch, reject)
 
     def _call(self, batch: pa.Table, reject: Reject) -> Iterator[pa.Table]:
-        function, call = built(self.function), Batch(batch, self.format)
+        function = built(self.function)
+        call = Batch(batch, self.format)
         counts = Task.unasked.counts if Task.unasked else {}
-        counted = dict(counts)
+        counts_before = dict(counts)
         try:
-            made = call.returned(function(call.given))
-            yield from list(made) if are_allowed() else made
+            result = call.convert_result(function(call.argument))
+            yield from list(result) if are_allowed() else result
             return
         except BadQuery:
             raise
         except Exception as error:
-            if isinstance(error, AttributeError) and error.obj is call.given:
+            if isinstance(error, AttributeError) and error.obj is call.argument:
                 error.add_note(f"It gets format={self.format!r}, of {', '.join(FORMATS)}.")
             if self.rows is None or len(batch) == 1 or not are_allowed():
                 reject(error, batch)
                 return
-        # Only the bad rows are lost, so that the result does not depend on the size of batches.
+        # Bisect the batch to drop only the bad rows, so that the batch size does not affect the
+        # result.
         counts.clear()
-        counts.update(counted)
+        counts.update(counts_before)
         yield from self._call(batch[: len(batch) // 2], reject)
         yield from self._call(batch[len(batch) // 2 :], reject)
 
 
 def _groups(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
     for _, runs in groupby(chain.from_iterable(map(_runs, tables)), itemgetter(0)):
-        yield concatenated([run for _, run in runs])
+        yield concatenate([run for _, run in runs])
 
 
 def _runs(table: pa.Table) -> Iterator[tuple[bytes, pa.Table]]:
-    runs, rest = compute.run_end_encode(table[KEY].combine_chunks()), table.drop_columns(KEY)
+    runs = compute.run_end_encode(table[KEY].combine_chunks())
+    rest = table.drop_columns(KEY)
     places = pairwise([0, *runs.run_ends.to_pylist()])
     return zip(runs.values.to_pylist(), (rest[start:end] for start, end in places), strict=True)
 
 
 @dataclass(frozen=True)
 class Tabulate(Step):
-    """Gives rows, or tables of any types, one schema.
+    """A plan step that converts rows or untyped tables to tables with one schema.
 
-    Without a given `schema`, that is known only when all tasks have seen all rows. Each notes its
-    types, and the steps that depend on them run in a later stage.
+    If `schema` is None, each task publishes the types that it sees, and the steps that need the
+    inferred schema run in a later stage.
 
     Attributes:
-        is_strict: Whether a column that the schema lacks is an error, rather than left out.
+        is_strict: Whether a column that is not in the schema is an error. Otherwise it is dropped.
         is_irregular: Whether the rows come from JSON, in which a field may have several types.
     """
 
@@ -258,63 +290,78 @@ class Tabulate(Step):
     def __str__(self) -> str:
         return "learn the types of the columns" if self.schema is None else ""
 
-    def needs(self, _side: int, wanted: Wanted) -> Wanted:
+    def needs(self, _side: int, wanted: RequiredColumns) -> RequiredColumns:
         return (
-            wanted if wanted is None or not self.schema else lowered([*wanted, *self.schema.names])
+            wanted
+            if wanted is None or not self.schema
+            else lowercase_names([*wanted, *self.schema.names])
         )
 
     def of_rows(
-        self, rows: Iterable[Any], wanted: Wanted, reject: Reject, likely: Iterable[pa.Field]
+        self,
+        rows: Iterable[Any],
+        wanted: RequiredColumns,
+        reject: Reject,
+        likely: Iterable[pa.Field],
     ) -> Iterator[pa.Table]:
-        """`likely` are the columns of which functions have made the rows."""
+        """Convert Python rows to tables, using the fields in `likely` as hints for their types."""
         if self.schema is None:
-            return in_tables(rows, lambda some: table_of(chunk_of(some, wanted), likely))
-        return in_tables(rows, lambda some: self._fitted(some, wanted, reject))
+            return convert_in_chunks(
+                rows, lambda batch: chunk_to_table(rows_to_chunk(batch, wanted), likely)
+            )
+        return convert_in_chunks(rows, lambda batch: self._fitted(batch, wanted, reject))
 
     def of_tables(
-        self, tables: Iterable[Any], wanted: Wanted, reject: Reject
+        self, tables: Iterable[Any], wanted: RequiredColumns, reject: Reject
     ) -> Iterator[pa.Table]:
         if self.schema is None:
-            return (conformed(table, narrowed(table.schema, wanted)) for table in tables)
+            return (conformed(table, narrow_schema(table.schema, wanted)) for table in tables)
         return (self._fitted(table, wanted, reject) for table in filter(len, tables))
 
-    def _fitted(self, given: Any, wanted: Wanted, reject: Reject) -> pa.Table:
+    def _fitted(self, data: Any, wanted: RequiredColumns, reject: Reject) -> pa.Table:
         assert self.schema is not None
-        # A bad record is bad whichever columns a query reads.
-        own = narrowed(self.schema, wanted)
-        checked = self.schema if are_allowed() else own
-        read = None if self.is_strict else lowered(checked.names)
+        # Check unused columns too, so that every query finds the same bad records.
+        required = narrow_schema(self.schema, wanted)
+        checked = self.schema if are_allowed() else required
+        read = None if self.is_strict else lowercase_names(checked.names)
 
-        def convert(some: Any) -> pa.Table:
-            if isinstance(some, list):
-                return fitted(chunk_of(some, read), self.schema, checked)
-            return fitted(conformed(some, narrowed(some.schema, read)), self.schema, checked)
+        def convert(batch: Any) -> pa.Table:
+            if isinstance(batch, list):
+                return convert_to_schema(rows_to_chunk(batch, read), self.schema, checked)
+            return convert_to_schema(
+                conformed(batch, narrow_schema(batch.schema, read)), self.schema, checked
+            )
 
-        return without_misfits(given, convert, own, lambda error, row, _: reject(error, row))
+        return convert_valid_rows(data, convert, required, lambda error, row, _: reject(error, row))
 
 
-def without_misfits(
-    some: Any,
+def convert_valid_rows(
+    batch: Any,
     convert: Callable[[Any], pa.Table],
     schema: pa.Schema,
     reject: Callable[[Exception, Any, int], None],
     first: int = 0,
 ) -> pa.Table:
-    """Convert a list of rows or a table; halving it finds those to `reject`, with their places."""
+    """Convert a list of rows or a table to `schema`, leaving out the rows that do not fit.
+
+    Invalid rows are found by bisection, and passed to `reject` with their indexes.
+    """
     try:
-        return conformed(convert(some), schema)
+        return conformed(convert(batch), schema)
     except BadQuery as error:
-        if len(some) <= 1:
-            reject(error, some[0] if isinstance(some, list) else some, first)
-            return empty(schema)
-    half = len(some) // 2
-    halves = (some[:half], first), (some[half:], first + half)
-    return pa.concat_tables([without_misfits(p, convert, schema, reject, n) for p, n in halves])
+        if len(batch) <= 1:
+            reject(error, batch[0] if isinstance(batch, list) else batch, first)
+            return empty_table(schema)
+    half = len(batch) // 2
+    halves = (batch[:half], first), (batch[half:], first + half)
+    return pa.concat_tables(
+        [convert_valid_rows(part, convert, schema, reject, start) for part, start in halves]
+    )
 
 
 @dataclass(frozen=True)
 class Union(Step):
-    """The rows of all inputs."""
+    """A plan step that combines the rows of all its inputs."""
 
     def __str__(self) -> str:
         return "union"
@@ -322,7 +369,7 @@ class Union(Step):
 
 @dataclass(frozen=True)
 class Settle(Step):
-    """The rows as they are, in a stage that knows the types which the one before has learnt."""
+    """A plan step that casts rows to the schema that the previous stage has inferred."""
 
     def __str__(self) -> str:
         return "apply the learnt types"
@@ -330,7 +377,10 @@ class Settle(Step):
 
 @dataclass(frozen=True)
 class Limit(Step):
-    """The first rows of each task; or, if it `is_final`, of all, after `offset` others."""
+    """A plan step that keeps `count` rows after skipping `offset` rows.
+
+    The limit applies to the whole dataset if `is_final` is set, and otherwise to each task.
+    """
 
     count: int
     offset: int = 0
@@ -339,7 +389,7 @@ class Limit(Step):
     def __str__(self) -> str:
         if not self.is_final:
             return f"stop after {self.count}"
-        return f"limit {self.count}" + f", after {self.offset}" * bool(self.offset)
+        return f"limit {self.count}" + (f", after {self.offset}" if self.offset else "")
 
     def shuffle_keys(self, _side: int) -> Keys | None:
         return () if self.is_final else None
@@ -351,9 +401,11 @@ class Limit(Step):
         return islice(rows, self.offset, self.offset + self.count)
 
     def of_tables(self, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-        start, end = self.offset, self.offset + self.count
+        start = self.offset
+        end = self.offset + self.count
         for table in tables:
             yield table[max(start, 0) : end]
-            start, end = start - len(table), end - len(table)
+            start -= len(table)
+            end -= len(table)
             if end <= 0:
                 return

@@ -1,4 +1,4 @@
-"""Makes the steps before a sample return the same values, however their rows are shuffled.
+"""Deterministic ordering within groups, for queries whose results are then sampled.
 
 `first(x)`, `string_agg(x)` and the function of `map_groups` see the rows of a group in any order.
 If a sample then identifies rows by their values, a row could be in two parts of a split. Sorting
@@ -12,24 +12,27 @@ from weakref import WeakKeyDictionary
 
 import pyarrow as pa
 
-from peerdisco.dataset.plan.nodes import Node, rewritten
+from peerdisco.dataset.plan.nodes import Node, rewrite_plan
 from peerdisco.dataset.plan.order import has_order
 from peerdisco.dataset.plan.sql_steps import FIRST, Aggregate, Group, Step, Ties
 from peerdisco.dataset.sql.engine import Engine, quoted
-from peerdisco.dataset.sql.expressions import divided
-from peerdisco.dataset.tables.schemas import lowered
+from peerdisco.dataset.sql.expressions import split_aggregates
+from peerdisco.dataset.tables.schemas import lowercase_names
 
 _REWRITTEN: WeakKeyDictionary[Node, Node] = WeakKeyDictionary()
-"""The parts of a split share their nodes, so that a query of several calls each function once."""
+"""A cache of rewritten nodes, so that the datasets from one `split` share their plan nodes.
+
+A query that uses several of those datasets then calls each function only once per row.
+"""
 
 
 @dataclass(frozen=True)
 class OrderedAggregate(Aggregate):
-    """An aggregate that sees its rows in the order of their values."""
+    """An aggregation that sorts its input by value, to make order-dependent results repeatable."""
 
     def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
         statement = super().statement(engine, *schemas)
-        used = lowered(self.reads(0))
+        used = lowercase_names(self.reads(0))
         names = sorted(name for name in schemas[0].names if name.lower() in used)
         if not names:
             return statement
@@ -38,7 +41,7 @@ class OrderedAggregate(Aggregate):
 
 @dataclass(frozen=True)
 class OrderedGroup(Group):
-    """Groups whose rows are in a fixed order."""
+    """A grouping step that puts the rows within each group into a deterministic order."""
 
     ties: Ties
 
@@ -50,7 +53,7 @@ class OrderedGroup(Group):
 
 
 def make_repeatable(root: Node) -> Node:
-    """Return a plan in which every step that depends on the order of a group gets a fixed one."""
+    """Rewrite a plan so that order-dependent steps see each group in a deterministic order."""
 
     def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
         step = _ordered_step(node)
@@ -58,7 +61,7 @@ def make_repeatable(root: Node) -> Node:
             return node
         return _REWRITTEN.setdefault(node, replace(node, step=step, inputs=inputs))
 
-    return rewritten(root, rewrite)
+    return rewrite_plan(root, rewrite)
 
 
 def _ordered_step(node: Node) -> Step:
@@ -66,7 +69,7 @@ def _ordered_step(node: Node) -> Step:
     if type(step) is Group:
         is_ordered = has_order(node.inputs[0], step.keys)
         return OrderedGroup(step.keys, Ties.BY_PLACE if is_ordered else Ties.BY_VALUES)
-    if type(step) is Aggregate and divided(tuple(step.expressions)) is None:
+    if type(step) is Aggregate and split_aggregates(tuple(step.expressions)) is None:
         if has_order(node.inputs[0], step.keys):
             return step
         return OrderedAggregate(step.keys, step.results, None)

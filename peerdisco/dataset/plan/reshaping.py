@@ -11,13 +11,13 @@ from peerdisco.dataflow.columns.nesting import is_list
 from peerdisco.dataset.plan.sql_steps import FIRST, LEFT, Keys, Partitioning, SqlStep
 from peerdisco.dataset.sql.engine import Engine, quoted
 from peerdisco.dataset.sql.expressions import Expression, column
-from peerdisco.dataset.sql.types import fed_type
-from peerdisco.dataset.tables.schemas import FILLER, Wanted, field_of, lowered
+from peerdisco.dataset.sql.types import to_duckdb_type
+from peerdisco.dataset.tables.schemas import FILLER, RequiredColumns, find_field, lowercase_names
 from peerdisco.errors import BadQuery
 
 
-def _selecting(columns: Sequence[tuple[str, str]], remedy: str) -> str:
-    """The statement for some names and their SQL."""
+def _build_select(columns: Sequence[tuple[str, str]], remedy: str) -> str:
+    """Build a SELECT statement from `(name, SQL)` pairs, raising BadQuery for duplicate names."""
     seen: set[str] = set()
     for name, _ in columns:
         if name.lower() in seen:
@@ -29,7 +29,7 @@ def _selecting(columns: Sequence[tuple[str, str]], remedy: str) -> str:
 
 @dataclass(frozen=True)
 class Rename(SqlStep):
-    """Gives columns new names, in their places; `names` has the old one for each."""
+    """A plan step that renames columns. `names` maps each new name to the old name."""
 
     names: Mapping[str, str]
 
@@ -39,7 +39,7 @@ class Rename(SqlStep):
     def reads(self, _side: int) -> Iterable[str]:
         return self.names.values()
 
-    def needs(self, side: int, wanted: Wanted) -> Wanted:
+    def needs(self, side: int, wanted: RequiredColumns) -> RequiredColumns:
         clashing = self.names.keys()
         return None if wanted is None else super().needs(side, [*wanted, *clashing])
 
@@ -47,7 +47,7 @@ class Rename(SqlStep):
         return column(self.names.get(name, name))
 
     def keeps(self, name: str) -> bool:
-        return name not in lowered([*self.names, *self.names.values()])
+        return name not in lowercase_names([*self.names, *self.names.values()])
 
     def partitioning(self, *inputs: Partitioning) -> Partitioning:
         new = {old.lower(): name.lower() for name, old in self.names.items()}
@@ -57,14 +57,17 @@ class Rename(SqlStep):
         )
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
-        new = {field_of(schemas[0], old).name: name for name, old in self.names.items()}
+        new = {find_field(schemas[0], old).name: name for name, old in self.names.items()}
         columns = [(new.get(name, name), quoted(name)) for name in schemas[0].names]
-        return _selecting(columns, "drop the other one first")
+        return _build_select(columns, "drop the other one first")
 
 
 @dataclass(frozen=True)
 class Drop(SqlStep):
-    """Leaves columns out. They are read to see that they exist, unless that `is_checked`."""
+    """A plan step that removes columns.
+
+    Unless `is_checked` is set, the columns are still read in order to verify that they exist.
+    """
 
     names: Keys
     is_checked: bool = False
@@ -75,21 +78,23 @@ class Drop(SqlStep):
     def reads(self, _side: int) -> Iterable[str]:
         return () if self.is_checked else self.names
 
-    def needs(self, side: int, wanted: Wanted) -> Wanted:
-        return super().needs(side, wanted and lowered(wanted) - lowered(self.names))
+    def needs(self, side: int, wanted: RequiredColumns) -> RequiredColumns:
+        return super().needs(side, wanted and lowercase_names(wanted) - lowercase_names(self.names))
 
     def keeps(self, name: str) -> bool:
-        return name not in lowered(self.names)
+        return name not in lowercase_names(self.names)
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
         for name in self.reads(0):
-            field_of(schemas[0], name)
-        return _selecting([(n, quoted(n)) for n in schemas[0].names if self.keeps(n.lower())], "")
+            find_field(schemas[0], name)
+        return _build_select(
+            [(n, quoted(n)) for n in schemas[0].names if self.keeps(n.lower())], ""
+        )
 
 
 @dataclass(frozen=True)
 class Unnest(SqlStep):
-    """A row for each item of a list, or a column for each field of a struct."""
+    """A plan step that expands a list column into rows, or a struct column into columns."""
 
     name: str
 
@@ -107,20 +112,23 @@ class Unnest(SqlStep):
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
         columns = [(field.name, text) for field, text in self._columns(schemas[0])]
-        return _selecting(columns, "rename the other one first")
+        return _build_select(columns, "rename the other one first")
 
     def _columns(self, schema: pa.Schema) -> Iterable[tuple[pa.Field, str]]:
-        own = field_of(schema, self.name)
+        target = find_field(schema, self.name)
         for field in schema:
-            name, kind = quoted(field.name), field.type
-            if field != own:
+            name = quoted(field.name)
+            data_type = field.type
+            if field != target:
                 yield field, name
-            elif is_list(kind):
-                yield pa.field(field.name, kind.value_type), f"unnest({name})"
-            elif pa.types.is_null(kind):
+            elif is_list(data_type):
+                yield pa.field(field.name, data_type.value_type), f"unnest({name})"
+            elif pa.types.is_null(data_type):
                 yield field, "unnest([])"
-            elif pa.types.is_struct(kind):
-                fed = (quoted(one.name) for one in fed_type(kind))
-                yield from zip(kind, (f"{LEFT}.{name}.{one}" for one in fed), strict=True)
+            elif pa.types.is_struct(data_type):
+                members = (quoted(member.name) for member in to_duckdb_type(data_type))
+                yield from zip(
+                    data_type, (f"{LEFT}.{name}.{member}" for member in members), strict=True
+                )
             else:
-                raise BadQuery(f"{field.name!r} is {kind}, and neither a list nor a struct")
+                raise BadQuery(f"{field.name!r} is {data_type}, and neither a list nor a struct")

@@ -1,7 +1,10 @@
-"""The rules that rewrite a logical plan. Each is pure, and any of them can be left out.
+"""The optimizer: rules that rewrite a logical plan into a cheaper, equivalent plan.
 
-A rewritten plan has the same rows, columns and types, and calls each function for the same rows. So
-its counters and bad records are the same, too. Next: `stages.py`, which lowers it.
+Each rule is a pure function, and any rule can be left out. An optimized plan produces the same
+rows, columns and types, and calls each Python function on the same rows. Its counters and bad
+records are therefore the same too. `stages.py` converts the optimized plan to job stages.
+
+In the examples, rows flow from left to right.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from typing import Any
 from peerdisco.dataset.plan.filters import push_filters
 from peerdisco.dataset.plan.join_order import order_joins
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, readers_in, rewritten, walk
+from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan, walk
 from peerdisco.dataset.plan.python_steps import Limit, Read, Settle, Tabulate
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import (
@@ -26,43 +29,62 @@ from peerdisco.dataset.plan.sql_steps import (
     Project,
     Sort,
     Step,
-    drawn_once,
+    precompute_random_terms,
 )
-from peerdisco.dataset.plan.windows import best_rows
+from peerdisco.dataset.plan.windows import plan_window_top_k
 from peerdisco.dataset.sources.json_lines import is_json, json_chunks, with_line_reader
-from peerdisco.dataset.sql.conditions import bounds
-from peerdisco.dataset.sql.expressions import divided
-from peerdisco.dataset.tables.schemas import Wanted
+from peerdisco.dataset.sql.conditions import implied_bounds
+from peerdisco.dataset.sql.expressions import split_aggregates
+from peerdisco.dataset.tables.schemas import RequiredColumns
 
 SCANS_MAX = 3
-"""A source with more readers is read once for all."""
+"""The maximum number of separate scans of a source. With more consumers, it is read once."""
 
 Inputs = tuple[Node, ...]
 
 
-def optimized(root: Node, *, keeps_reading: bool = False) -> Node:
-    """Apply the rules to a plan; with `keeps_reading`, none that changes what its tasks read."""
+def optimize(root: Node, *, keeps_reading: bool = False) -> Node:
+    """Apply the optimizer rules to a logical plan.
+
+    `keeps_reading` disables scan duplication, filter pushdown and join reordering, because they
+    change how many records the tasks read.
+    """
     for rule in RULES:
-        if not (keeps_reading and rule in (read_again, push_filters, order_joins)):
+        if not (keeps_reading and rule in (duplicate_scans, push_filters, order_joins)):
             root = rule(root)
     return root
 
 
-def read_again(root: Node) -> Node:
-    """Give a few readers of plain Parquet each its own scan, which no stage of a join carries."""
-    readers = readers_in(root)
+def duplicate_scans(root: Node) -> Node:
+    """Give each consumer of a Parquet source its own scan, in a query that has joins.
+
+    Reading the files again is cheaper than forwarding their rows through the stages of a join.
+
+        before: read sales -+-> agg -+-> join
+                            +--------+
+
+        after:  read sales ---> agg -+-> join
+                read sales ----------+
+    """
+    readers = find_consumers(root)
     if not any(isinstance(node.step, Join) for node in readers):
         return root
-    cheap = {one for one in readers if _is_plain_parquet(one) and len(readers[one]) <= SCANS_MAX}
+    cheap = {
+        node for node in readers if _is_plain_parquet(node) and len(readers[node]) <= SCANS_MAX
+    }
 
     def rewrite(node: Node, inputs: Inputs) -> Node:
-        return node.over(*(replace(one) if one in cheap else one for one in inputs))
+        return node.over(*(replace(child) if child in cheap else child for child in inputs))
 
-    return rewritten(root, rewrite)
+    return rewrite_plan(root, rewrite)
 
 
-def count_cheaply(root: Node) -> Node:
-    """Count rows without sorting them, and without learning their types."""
+def simplify_counts(root: Node) -> Node:
+    """Remove sorting and JSON schema inference before an aggregate that reads no columns.
+
+    before: read -> sort by t -> agg count(*)
+    after:  read -> agg count(*)
+    """
 
     def rewrite(node: Node, inputs: Inputs) -> Node:
         if not (isinstance(node.step, Aggregate) and _is_divisible(node.step)):
@@ -74,104 +96,136 @@ def count_cheaply(root: Node) -> Node:
             rows = Node(Tabulate(), rows.inputs[0].inputs)
         return node.over(rows)
 
-    return rewritten(root, rewrite)
+    return rewrite_plan(root, rewrite)
 
 
-def keep_best_rows(root: Node) -> Node:
-    """Let a sort before a limit keep only the first rows, within each task and then among all."""
+def push_down_top_k(root: Node) -> Node:
+    """Replace a full sort that is followed by a limit with a top-k query.
 
-    def best(node: Node, count: int) -> Node | None:
+    before: read -> sort by t -> stop after 10
+    after:  read -> first 10 by t, within each task -> first 10 by t
+    """
+
+    def top_k(node: Node, count: int) -> Node | None:
         step = node.step
         if isinstance(step, Sort):
-            steps = map(_in_two_rounds, drawn_once(replace(step, count=count)))
-            return _chained(node, chain.from_iterable(steps), *node.inputs)
-        is_row_by_row = isinstance(step, Project) and not any(n.unnests for n in step.expressions)
+            steps = map(_local_then_global, precompute_random_terms(replace(step, count=count)))
+            return _chain_steps(node, chain.from_iterable(steps), *node.inputs)
+        is_row_by_row = isinstance(step, Project) and not any(
+            term.unnests for term in step.expressions
+        )
         if is_row_by_row or isinstance(step, Rename | Drop):
-            return (given := best(node.inputs[0], count)) and node.over(given)
+            child = top_k(node.inputs[0], count)
+            return None if child is None else node.over(child)
         return None
 
     def rewrite(node: Node, inputs: Inputs) -> Node:
-        if isinstance(step := node.step, Limit) and not step.is_final:
-            return best(inputs[0], step.count) or node.over(*inputs)
+        step = node.step
+        if isinstance(step, Limit) and not step.is_final:
+            return top_k(inputs[0], step.count) or node.over(*inputs)
         return node.over(*inputs)
 
-    return rewritten(root, rewrite)
+    return rewrite_plan(root, rewrite)
 
 
 def skip_row_groups(root: Node) -> Node:
-    """Tell the reader of Parquet the bounds that the filters directly after it imply."""
-    readers = readers_in(root)
+    """Pass filter bounds to the Parquet reader, so that it can skip row groups.
+
+    before: read -> filter x > 5
+    after:  read (only row groups that may contain x > 5) -> filter x > 5
+    """
+    readers = find_consumers(root)
 
     def rewrite(node: Node, inputs: Inputs) -> Node:
         if node.source is None or node.source.stored is None:
             return node.over(*inputs)
-        if isinstance(node.step, Read) and node.step.draws:  # they count the rows of a file
+        # Sampling depends on row positions, which skipping would change.
+        if isinstance(node.step, Read) and node.step.draws:
             return node
-        found: list[tuple[str, str, Any]] = []
+        comparisons: list[tuple[str, str, Any]] = []
         following = readers[node]
-        while len(following) == 1 and isinstance(step := following[0].step, Filter):
+        while len(following) == 1 and isinstance(following[0].step, Filter):
+            step = following[0].step
             if step.is_moved and not _is_plain_parquet(node):
                 break  # the skipped rows might have been bad records, or have widened a type
-            found += bounds(step.condition, node.source.stored)
+            comparisons += implied_bounds(step.condition, node.source.stored)
             following = readers[following[0]]
-        return replace(node, source=replace(node.source, bounds=found))
+        return replace(node, source=replace(node.source, bounds=comparisons))
 
-    return rewritten(root, rewrite)
+    return rewrite_plan(root, rewrite)
 
 
-def begin_before_shuffles(root: Node) -> Node:
-    """Let each task aggregate its own rows, or choose among them, before they are shuffled."""
-    readers = readers_in(root)
+def add_partial_aggregation(root: Node) -> Node:
+    """Reduce the rows within each task before they are shuffled.
+
+    This applies to aggregates, to `distinct`, and to window ranks that a filter limits.
+
+        before: read -> agg avg(x) by shop
+        after:  read -> sum(x) and count(x) by shop, within each task -> merge by shop
+    """
+    readers = find_consumers(root)
 
     def rewrite(node: Node, inputs: Inputs) -> Node:
         step = node.step
-        if best := best_rows(node, readers):
-            return _chained(node, [best, step], *inputs)
+        top_k = plan_window_top_k(node, readers)
+        if top_k:
+            return _chain_steps(node, [top_k, step], *inputs)
         if isinstance(step, Distinct):
-            return _chained(node, _in_two_rounds(step), *inputs)
+            return _chain_steps(node, _local_then_global(step), *inputs)
         if isinstance(step, Aggregate) and _is_divisible(step):
-            whole = replace(step, division=divided(tuple(step.expressions)))
-            return _chained(node, [PartialAggregate(whole), whole], *inputs)
+            whole = replace(step, division=split_aggregates(tuple(step.expressions)))
+            return _chain_steps(node, [PartialAggregate(whole), whole], *inputs)
         return node.over(*inputs)
 
-    return rewritten(root, rewrite)
+    return rewrite_plan(root, rewrite)
 
 
 def prune_columns(root: Node) -> Node:
-    """Let each node give only the columns that later steps need."""
+    """Restrict each node to the columns that later steps need (projection pushdown).
+
+    before: read a, b, c -> filter b > 0 -> select a
+    after:  read a, b    -> filter b > 0 -> select a
+    """
     needs: dict[Node, list[Any]] = {root: [None]}
-    wanted: dict[Node, Wanted] = {}
+    wanted: dict[Node, RequiredColumns] = {}
     for node in reversed(walk(root)):
         wanted[node] = None if None in needs[node] else sorted(set().union(*needs[node]))
-        for side, one in enumerate(node.inputs):
-            needs.setdefault(one, []).append(node.step.needs(side, wanted[node]))
-    return rewritten(root, lambda node, inputs: replace(node, inputs=inputs, wanted=wanted[node]))
+        for side, child in enumerate(node.inputs):
+            needs.setdefault(child, []).append(node.step.needs(side, wanted[node]))
+    return rewrite_plan(
+        root, lambda node, inputs: replace(node, inputs=inputs, wanted=wanted[node])
+    )
 
 
 def read_json_as_columns(root: Node) -> Node:
-    """Make no rows of JSON lines that no function gets."""
-    readers = readers_in(root)
+    """Parse JSON lines directly into columns if no Python function needs the rows.
+
+    before: read one dictionary per line -> infer types
+    after:  read chunks of the required columns -> infer types
+    """
+    readers = find_consumers(root)
 
     def rewrite(node: Node, inputs: Inputs) -> Node:
-        step, source = node.step, node.source
+        step = node.step
+        source = node.source
         if not (isinstance(step, Read) and source and is_json(source)):
             return node.over(*inputs)
-        if [one.step for one in readers[node]] != [Tabulate(is_irregular=True)]:
+        if [reader.step for reader in readers[node]] != [Tabulate(is_irregular=True)]:
             return node
         source = with_line_reader(source, partial(json_chunks, wanted=node.wanted))
         return replace(node, step=replace(step, gives_rows=False), source=source)
 
-    return rewritten(root, rewrite)
+    return rewrite_plan(root, rewrite)
 
 
 RULES: tuple[Callable[[Node], Node], ...] = (
-    read_again,
-    count_cheaply,
+    duplicate_scans,
+    simplify_counts,
     push_filters,
     order_joins,
-    keep_best_rows,
+    push_down_top_k,
     skip_row_groups,
-    begin_before_shuffles,
+    add_partial_aggregation,
     prune_columns,
     read_json_as_columns,
 )
@@ -182,7 +236,7 @@ def _gets_rows(settle: Node) -> bool:
 
 
 def _is_plain_parquet(node: Node) -> bool:
-    """Whether a node reads Parquet in which no row can be bad, or widen a type."""
+    """Return True for a Parquet scan that can neither find bad records nor widen a type."""
     is_parquet = node.source is not None and node.source.stored is not None
     return (
         is_parquet and isinstance(node.step, Read) and not (node.step.declared or node.is_guessed)
@@ -190,18 +244,18 @@ def _is_plain_parquet(node: Node) -> bool:
 
 
 def _is_divisible(step: Aggregate) -> bool:
-    # A mean's sum and count would each draw their own rows.
-    is_random = any(one.is_random for one in step.expressions)
-    return not is_random and divided(tuple(step.expressions)) is not None
+    # With a random argument, the sum and the count of an average would see different values.
+    is_random = any(expression.is_random for expression in step.expressions)
+    return not is_random and split_aggregates(tuple(step.expressions)) is not None
 
 
-def _in_two_rounds(step: Step) -> list[Step]:
-    """Let a step that chooses rows do so within each task first."""
+def _local_then_global(step: Step) -> list[Step]:
+    """Split a `Distinct` or top-k `Sort` step into a per-task step and a global step."""
     return [replace(step, is_final=False), step] if isinstance(step, Distinct | Sort) else [step]
 
 
-def _chained(whole: Node, steps: Iterable[Step], given: Node) -> Node:
-    """Steps after one another, which together do what one node does."""
+def _chain_steps(whole: Node, steps: Iterable[Step], child: Node) -> Node:
+    """Build a chain of steps on top of `child`, as a replacement for the node `whole`."""
     for step in steps:
-        given = Node(step, (given,))
-    return replace(given, schema=whole.schema)
+        child = Node(step, (child,))
+    return replace(child, schema=whole.schema)

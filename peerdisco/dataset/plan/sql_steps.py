@@ -1,7 +1,9 @@
-"""The steps of a query that are SQL: the columns that each needs, and its statement.
+"""The base class of plan steps, and the steps that run as SQL statements.
 
-A step is a value that knows nothing of its inputs. Next: `nodes.py`, which joins steps to a plan;
-`join_step.py`, `reshaping.py` and `python_steps.py` have the others.
+A step is an immutable value with no reference to its inputs; `nodes.py` links steps into a plan.
+Further steps are defined in `join_step.py`, `reshaping.py` and `python_steps.py`.
+
+Job packs pickle steps, so their module, class and field names must not change.
 """
 
 from __future__ import annotations
@@ -19,125 +21,140 @@ from peerdisco.dataset.sql.expressions import ORDER, Division, Expression, Use, 
 from peerdisco.dataset.tables.schemas import (
     FILLER,
     HIDDEN,
-    Wanted,
-    field_of,
-    lowered,
+    RequiredColumns,
+    find_field,
+    lowercase_names,
 )
 
 FIRST, SECOND = INPUTS = "\0first", "\0second"
-"""Where a statement reads its inputs. No SQL and no name contains these."""
+"""Placeholders for a statement's inputs. They cannot occur in user SQL or column names."""
 LEFT, RIGHT = ALIASES = '"left side"', '"right side"'
 KEY = "peerdisco: key"
-"""A column of bytes that sort and compare as a row's keys do."""
+"""The name of an internal binary column that sorts and compares like the row's keys."""
 DRAWN = "peerdisco: drawn"
-"""The column of a random term of an order."""
+"""The name of an internal column that holds the value of a random sort term."""
 EVERY = ("peerdisco: every column",)
-"""The keys of a step that compares whole rows."""
+"""A special key list that stands for all columns."""
 BY_VALUES = Expression("row(*COLUMNS(*))", "all values", EVERY, order="ASC NULLS LAST")
-"""The last term of an order in which only equal rows tie."""
+"""A final sort term that breaks ties by comparing all columns."""
 
 Keys = tuple[str, ...]
 Partitioning = tuple[frozenset[str], ...] | None
-"""For each key of the last shuffle, the columns that still hold it; None if rows are anywhere."""
+"""How rows are partitioned: for each key of the last shuffle, the columns that contain it.
+
+None means that the partitioning is unknown.
+"""
 
 
-def over(statement: str, inputs: Sequence[str]) -> str:
-    """Put tables or subqueries in the places of a statement's inputs."""
-    for place, one, alias in zip(INPUTS, inputs, ALIASES, strict=False):
-        statement = statement.replace(place, f"{one} AS {alias}")
+def substitute_inputs(statement: str, inputs: Sequence[str]) -> str:
+    """Replace the input placeholders in a SQL statement with table names or subqueries."""
+    for placeholder, table, alias in zip(INPUTS, inputs, ALIASES, strict=False):
+        statement = statement.replace(placeholder, f"{table} AS {alias}")
     return statement
 
 
-def columns_of(
+def output_columns(
     engine: Engine, statement: str, *schemas: pa.Schema
 ) -> list[tuple[pa.Field, DuckDBPyType]]:
-    """The columns of a statement over inputs of these schemas. Raises BadQuery."""
+    """Return the Arrow field and DuckDB type of each column that a statement produces."""
     views = {f"t{side}": schema for side, schema in enumerate(schemas)}
-    return engine.columns(over(statement, list(views)), views)
+    return engine.columns(substitute_inputs(statement, list(views)), views)
 
 
 class Step:
-    """What a query does with the rows of its inputs; `str` describes it. By default, nothing."""
+    """The base class of the operations in a query plan.
+
+    `str(step)` is the description shown by `explain()`. In all methods, `side` is the index of an
+    input, such as 0 for the left side of a join and 1 for the right side.
+    """
 
     def reads(self, side: int) -> Iterable[str]:
-        """The columns of an input that the step looks at."""
+        """Return the input columns that the step itself uses."""
         return self.shuffle_keys(side) or ()
 
-    def needs(self, side: int, wanted: Wanted) -> Wanted:
-        """The columns of an input from which the wanted ones can be made."""
-        needed = None if wanted is None else lowered(chain(wanted, self.reads(side)))
+    def needs(self, side: int, wanted: RequiredColumns) -> RequiredColumns:
+        """Return the input columns needed to produce the `wanted` columns, or None for all."""
+        needed = None if wanted is None else lowercase_names(chain(wanted, self.reads(side)))
         return None if needed is None or needed >= {*EVERY} else needed
 
     def shuffle_keys(self, side: int) -> Keys | None:
-        """The columns whose equal values must be in one task; None if rows need not meet."""
+        """Return the columns by which an input must be partitioned, or None for no shuffle.
+
+        An empty tuple means that one task must receive all rows.
+        """
         return None
 
     def partitioning(self, *inputs: Partitioning) -> Partitioning:
-        """How the step's rows are partitioned, given that of its inputs."""
+        """Return the partitioning of the step's output, given the partitioning of its inputs."""
         return None
 
 
 class SqlStep(Step):
-    """A step that is one statement."""
+    """A plan step that runs as a single SQL statement."""
 
     def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
-        """The statement over `INPUTS` of these schemas. Raises BadQuery."""
+        """Return the step's SQL for the given input schemas, with placeholders for the inputs."""
         raise NotImplementedError
 
     @property
     def expressions(self) -> Sequence[Expression]:
-        """What it evaluates."""
+        """The SQL expressions that the step evaluates."""
         return ()
 
     def reads(self, side: int) -> Iterable[str]:
         keys = self.shuffle_keys(side) or ()
-        return [*keys, *(name for one in self.expressions for name in one.columns)]
+        return [*keys, *(name for expression in self.expressions for name in expression.columns)]
 
     def uses(self, _side: int) -> list[Use]:
-        """How its expressions use the columns of an input."""
-        return [use for one in self.expressions for use in one.uses]
+        """Return the references to input columns in the step's expressions."""
+        return [use for expression in self.expressions for use in expression.uses]
 
     def origin(self, name: str) -> Expression:
-        """What a column of the result is made of."""
+        """Return the expression that computes the output column `name`."""
         return column(name)
 
     def named(self, *schemas: pa.Schema) -> Sequence[pa.Schema]:
-        """The columns of its inputs, under the names by which `origin` calls them."""
+        """Return the input schemas, with the column names that `origin` uses."""
         return schemas
 
     def keeps(self, name: str) -> bool:
-        """Whether a column, named in lower case, comes out as it went in."""
+        """Return True if the step passes the column with this lowercase name through unchanged."""
         return True
 
     def partitioning(self, *inputs: Partitioning) -> Partitioning:
         return inputs[0] and tuple(frozenset(filter(self.keeps, key)) for key in inputs[0])
 
 
-def _listed(names: Iterable[str]) -> str:
+def _column_list(names: Iterable[str]) -> str:
     return ", ".join(map(quoted, names))
 
 
-def shown_keys(keys: Keys) -> str:
-    """The keys of a shuffle, in words."""
+def describe_keys(keys: Keys) -> str:
+    """Format shuffle keys for display to the user."""
     return "all columns" if keys == EVERY else ", ".join(key.removeprefix(HIDDEN) for key in keys)
 
 
 def _assignments(results: Mapping[str, Expression]) -> str:
-    named = ((name.removeprefix(HIDDEN), one) for name, one in results.items())
-    return ", ".join(name if one.shown == name else f"{name} = {one.shown}" for name, one in named)
+    named = ((name.removeprefix(HIDDEN), value) for name, value in results.items())
+    return ", ".join(
+        name if value.shown == name else f"{name} = {value.shown}" for name, value in named
+    )
 
 
 def _order(terms: Iterable[Expression]) -> str:
-    return ", ".join(f"{one.text} {one.order}" for one in terms)
+    return ", ".join(f"{term.text} {term.order}" for term in terms)
 
 
-def _shown(terms: Iterable[Expression]) -> str:
-    return ", ".join(dict.fromkeys(one.shown for one in terms))
+def _describe_terms(terms: Iterable[Expression]) -> str:
+    return ", ".join(dict.fromkeys(term.shown for term in terms))
 
 
 @dataclass(frozen=True)
 class Filter(SqlStep):
-    """The rows for which a condition holds; it `is_moved` if the user has put it elsewhere."""
+    """A plan step that keeps the rows that satisfy a SQL condition.
+
+    `is_moved` is True if filter pushdown has moved the filter from its original position.
+    """
 
     condition: Expression
     is_moved: bool = False
@@ -155,7 +172,10 @@ class Filter(SqlStep):
 
 @dataclass(frozen=True)
 class Project(SqlStep):
-    """New columns, in place of the input's, or beside all but those that it `drops`."""
+    """A plan step that computes columns, for `select` and `with_columns`.
+
+    If `keeps_others` is set, the input columns are kept too, except for those in `drops`.
+    """
 
     results: Mapping[str, Expression]
     keeps_others: bool
@@ -173,34 +193,41 @@ class Project(SqlStep):
     def expressions(self) -> Sequence[Expression]:
         return list(self.results.values())
 
-    def needs(self, side: int, wanted: Wanted) -> Wanted:
-        passed = wanted and lowered(wanted) - lowered(self.results) if self.keeps_others else ()
+    def needs(self, side: int, wanted: RequiredColumns) -> RequiredColumns:
+        passed = (
+            wanted and lowercase_names(wanted) - lowercase_names(self.results)
+            if self.keeps_others
+            else ()
+        )
         return super().needs(side, passed)
 
     def origin(self, name: str) -> Expression:
         return self.results.get(name) or column(name)
 
     def keeps(self, name: str) -> bool:
-        own = next((one for key, one in self.results.items() if key.lower() == name), None)
-        if own is None:
-            return self.keeps_others and name not in lowered(self.drops)
-        return own.text.lower() == quoted(name)
+        result = next((value for key, value in self.results.items() if key.lower() == name), None)
+        if result is None:
+            return self.keeps_others and name not in lowercase_names(self.drops)
+        return result.text.lower() == quoted(name)
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
-        passed = [n for n in schemas[0].names if self.keeps_others and n not in self.drops]
-        others = [quoted(name) for name in passed if name.lower() not in lowered(self.results)]
-        made = [f"{one.text} AS {quoted(name)}" for name, one in self.results.items()]
-        # A replaced column keeps its place, yet each result may use those before it.
-        places = {name.lower(): name for name in (*passed, *self.results)}
-        if not places:
+        passed = [name for name in schemas[0].names if self.keeps_others and name not in self.drops]
+        others = [
+            quoted(name) for name in passed if name.lower() not in lowercase_names(self.results)
+        ]
+        computed = [f"{value.text} AS {quoted(name)}" for name, value in self.results.items()]
+        # The inner query lets a result refer to earlier results. The outer query keeps each
+        # replaced column in its original position.
+        output_names = {name.lower(): name for name in (*passed, *self.results)}
+        if not output_names:
             return f"SELECT NULL AS {quoted(FILLER)} FROM {FIRST}"
-        inner = f"SELECT {', '.join([*others, *made])} FROM {FIRST}"
-        return f"SELECT {_listed(places.values())} FROM ({inner})"
+        inner = f"SELECT {', '.join([*others, *computed])} FROM {FIRST}"
+        return f"SELECT {_column_list(output_names.values())} FROM ({inner})"
 
 
 @dataclass(frozen=True)
 class Arrange(SqlStep):
-    """The columns in the order and spelling that they had before joins were reordered."""
+    """A plan step that restores the order and letter case of columns after join reordering."""
 
     names: Keys
 
@@ -208,14 +235,17 @@ class Arrange(SqlStep):
         return ""
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
-        given = lowered(schemas[0].names)
-        names = [quoted(name) for name in self.names if name.lower() in given]
+        available = lowercase_names(schemas[0].names)
+        names = [quoted(name) for name in self.names if name.lower() in available]
         return f"SELECT {', '.join(f'{name} AS {name}' for name in names) or '*'} FROM {FIRST}"
 
 
 @dataclass(frozen=True)
 class Aggregate(SqlStep):
-    """One row for each group. With a `division`, its input comes from a `PartialAggregate`."""
+    """A plan step that computes one row of aggregates per group.
+
+    If `division` is set, the step merges the output of a `PartialAggregate`.
+    """
 
     keys: Keys
     results: Mapping[str, Expression]
@@ -226,14 +256,14 @@ class Aggregate(SqlStep):
 
     @property
     def by(self) -> str:
-        return f" by {shown_keys(self.keys)}" if self.keys else ""
+        return f" by {describe_keys(self.keys)}" if self.keys else ""
 
     @property
     def expressions(self) -> Sequence[Expression]:
         return list(self.results.values())
 
-    def needs(self, side: int, _wanted: Wanted) -> Wanted:
-        return None if self.division else lowered(self.reads(side))
+    def needs(self, side: int, _wanted: RequiredColumns) -> RequiredColumns:
+        return None if self.division else lowercase_names(self.reads(side))
 
     def shuffle_keys(self, _side: int) -> Keys:
         return self.keys
@@ -242,28 +272,31 @@ class Aggregate(SqlStep):
         return self.results.get(name) or column(name)
 
     def keeps(self, name: str) -> bool:
-        return name in lowered(self.keys)
+        return name in lowercase_names(self.keys)
 
     def statement(self, _engine: Engine, *_: pa.Schema) -> str:
-        return self.grouped({name: one.text for name, one in self.results.items()})
+        return self.group_statement({name: value.text for name, value in self.results.items()})
 
-    def grouped(self, results: Mapping[str, str]) -> str:
-        return f"{self._selected(results)} FROM {FIRST} GROUP BY ({_listed(self.keys)})"
+    def group_statement(self, results: Mapping[str, str]) -> str:
+        return f"{self._selected(results)} FROM {FIRST} GROUP BY ({_column_list(self.keys)})"
 
     def _selected(self, results: Mapping[str, str]) -> str:
         named = (f"{text} AS {quoted(name)}" for name, text in results.items())
         return f"SELECT {', '.join([*map(quoted, self.keys), *named])}"
 
     def calls(self, engine: Engine, schema: pa.Schema) -> list[tuple[str, str, str]]:
-        """The division's calls with their types; none if a mean is of times, which have no sum."""
+        """Return the function name, argument SQL and result type of each aggregate call.
+
+        The list is empty if partial aggregation is impossible, as for an average of timestamps.
+        """
         assert self.division is not None
         statement = f"SELECT {', '.join(map(''.join, self.division.calls))} FROM {FIRST}"
-        kinds = (str(kind) for _, kind in columns_of(engine, statement, schema))
+        kinds = (str(kind) for _, kind in output_columns(engine, statement, schema))
         calls = [(*call, kind) for call, kind in zip(self.division.calls, kinds, strict=True)]
         return [] if any(name == "avg" and kind != "DOUBLE" for name, _, kind in calls) else calls
 
-    def merging(self, engine: Engine, schema: pa.Schema) -> str:
-        """The statement over the partial aggregates of rows that had this schema."""
+    def merge_statement(self, engine: Engine, schema: pa.Schema) -> str:
+        """Return the SQL that merges partial aggregates, given the schema of the original rows."""
         assert self.division is not None
         merged = {}
         for number, (function, _, kind) in enumerate(self.calls(engine, schema)):
@@ -278,12 +311,12 @@ class Aggregate(SqlStep):
         if not merged:
             return self.statement(engine)
         results = dict(zip(self.results, self.division.results, strict=True))
-        return f"{self._selected(results)} FROM ({self.grouped(merged)})"
+        return f"{self._selected(results)} FROM ({self.group_statement(merged)})"
 
 
 @dataclass(frozen=True)
 class PartialAggregate(SqlStep):
-    """What a task can do of an aggregate before the shuffle."""
+    """A plan step that aggregates the rows within each task, before the shuffle."""
 
     whole: Aggregate
 
@@ -297,8 +330,8 @@ class PartialAggregate(SqlStep):
     def reads(self, side: int) -> Iterable[str]:
         return self.whole.reads(side)
 
-    def needs(self, side: int, _wanted: Wanted) -> Wanted:
-        return lowered(self.reads(side))
+    def needs(self, side: int, _wanted: RequiredColumns) -> RequiredColumns:
+        return lowercase_names(self.reads(side))
 
     def keeps(self, name: str) -> bool:
         return self.whole.keeps(name)
@@ -309,15 +342,17 @@ class PartialAggregate(SqlStep):
             parts[f"peerdisco: part {number}"] = function.replace("avg", "sum") + rest
             if function == "avg":
                 parts[f"peerdisco: count {number}"] = f"count{rest}"
-        return self.whole.grouped(parts) if parts else f"SELECT * FROM {FIRST}"
+        return self.whole.group_statement(parts) if parts else f"SELECT * FROM {FIRST}"
 
 
 @dataclass(frozen=True)
 class Distinct(SqlStep):
-    """The first row of each key in an order: first within each task, and finally among all.
+    """A plan step that keeps the first row for each key, according to `order`.
 
     Attributes:
-        ties: What chooses among rows that are equal in that order; None before 0.6.0.
+        is_final: True for the global step, and False for the per-task step before the shuffle.
+        ties: How to choose among rows that tie in `order`. It is None in jobs from clients older
+            than 0.6.0.
     """
 
     keys: Keys
@@ -326,12 +361,12 @@ class Distinct(SqlStep):
     ties: Ties | None = None
 
     def __getstate__(self) -> dict[str, object]:
-        """Omit unset `ties`, since `resume` compares this state with that in a job of 0.5.0."""
+        """Omit `ties` from the pickle if it is None, so that 0.5.0 jobs can still be resumed."""
         return {name: value for name, value in vars(self).items() if value is not None}
 
     def __str__(self) -> str:
         keys = "rows" if self.keys == EVERY else ", ".join(self.keys)
-        kept = f", first by {_shown(self.order)}" if self.order else ""
+        kept = f", first by {_describe_terms(self.order)}" if self.order else ""
         return f"distinct {keys}{kept}{'' if self.is_final else ', within each task'}"
 
     @property
@@ -341,10 +376,10 @@ class Distinct(SqlStep):
     def reads(self, side: int) -> Iterable[str]:
         return () if self.keys == EVERY else [*self.keys, *super().reads(side)]
 
-    def needs(self, side: int, wanted: Wanted) -> Wanted:
+    def needs(self, side: int, wanted: RequiredColumns) -> RequiredColumns:
         if self.keys == EVERY or wanted is None:
             return None
-        shows_choice = not lowered(wanted) <= lowered(self.keys)
+        shows_choice = not lowercase_names(wanted) <= lowercase_names(self.keys)
         return None if shows_choice and self.ties is Ties.BY_VALUES else super().needs(side, wanted)
 
     def shuffle_keys(self, _side: int) -> Keys | None:
@@ -352,12 +387,13 @@ class Distinct(SqlStep):
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
         if self.keys == EVERY or (
-            lowered(self.keys) == lowered(schemas[0].names) and not self.order
+            lowercase_names(self.keys) == lowercase_names(schemas[0].names) and not self.order
         ):
             return f"SELECT DISTINCT * FROM {FIRST}"
         for key in self.keys:
-            field_of(schemas[0], key)
-        names, rows = schemas[0].names, FIRST
+            find_field(schemas[0], key)
+        names = schemas[0].names
+        rows = FIRST
         terms = [_order(self.order)] if self.order else []
         if self.ties is Ties.BY_PLACE:
             terms.append(quoted(f"{HIDDEN}place"))
@@ -365,13 +401,13 @@ class Distinct(SqlStep):
         elif self.ties is Ties.BY_VALUES:
             terms += (quoted(name) for name in sorted(names) if name not in self.keys)
         order = f"ORDER BY {', '.join(terms)}" if terms else ""
-        place = f"row_number() OVER (PARTITION BY {_listed(self.keys)} {order})"
-        return f"SELECT {_listed(names)} FROM {rows} QUALIFY {place} = 1"
+        position = f"row_number() OVER (PARTITION BY {_column_list(self.keys)} {order})"
+        return f"SELECT {_column_list(names)} FROM {rows} QUALIFY {position} = 1"
 
 
 @dataclass(frozen=True)
 class Sort(SqlStep):
-    """Rows in an order: all, or the first `count`."""
+    """A plan step that sorts rows, and keeps only the first `count` rows if that is set."""
 
     order: Sequence[Expression]
     count: int | None = None
@@ -379,7 +415,8 @@ class Sort(SqlStep):
 
     def __str__(self) -> str:
         what = "sort" if self.count is None else f"first {self.count}"
-        return f"{what} by {_shown(self.order)}{'' if self.is_final else ', within each task'}"
+        scope = "" if self.is_final else ", within each task"
+        return f"{what} by {_describe_terms(self.order)}{scope}"
 
     @property
     def expressions(self) -> Sequence[Expression]:
@@ -392,17 +429,22 @@ class Sort(SqlStep):
         limit = "" if self.count is None else f"LIMIT {self.count}"
         return f"SELECT * FROM {FIRST} ORDER BY {_order(self.order)} {limit}"
 
-    def keyed(self) -> Project:
-        """The step that adds `KEY`. Row numbers let many equal rows go to several tasks."""
-        terms = ", ".join(f"sortable({one.text}), '{one.order}'" for one in self.order)
+    def key_step(self) -> Project:
+        """Return a step that adds a binary sort key column for range partitioning.
+
+        The key ends with the row number, so that many equal rows can be spread over several tasks.
+        """
+        terms = ", ".join(f"sortable({term.text}), '{term.order}'" for term in self.order)
         text = f"create_sort_key({terms}, row_number() OVER (), 'ASC NULLS LAST')"
-        key = Expression(text, _shown(self.order), tuple(self.reads(0)), uses=tuple(self.uses(0)))
+        key = Expression(
+            text, _describe_terms(self.order), tuple(self.reads(0)), uses=tuple(self.uses(0))
+        )
         return Project({KEY: key}, keeps_others=True)
 
 
 @dataclass(frozen=True)
 class SortRange(SqlStep):
-    """Ends a `Sort` of all rows: each task orders its range of `KEY`, and drops that column."""
+    """The last step of a distributed sort, in which each task sorts one range of keys."""
 
     whole: Sort
 
@@ -416,37 +458,37 @@ class SortRange(SqlStep):
         return None
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
-        others = _listed(name for name in schemas[0].names if name != KEY)
+        others = _column_list(name for name in schemas[0].names if name != KEY)
         return f"SELECT {others or f'NULL AS {quoted(FILLER)}'} FROM {FIRST} ORDER BY {quoted(KEY)}"
 
 
-def drawn_once(step: Distinct | Sort) -> list[Step]:
-    """A step that chooses rows by an order, after one that draws its random terms, if it has any.
+def precompute_random_terms(step: Distinct | Sort) -> list[Step]:
+    """Return steps equivalent to `step` that evaluate each random sort term only once per row.
 
-    Rows are chosen within each task and then among all. With two draws, the rows of a small task
-    would win too often.
+    Rows are chosen first within each task and then globally. If each round drew new random values,
+    the rows of small tasks would be chosen too often.
     """
-    random = [place for place, term in enumerate(step.order) if term.is_random]
-    names = {place: DRAWN + "'" * number for number, place in enumerate(random)}
+    random = [position for position, term in enumerate(step.order) if term.is_random]
+    names = {position: DRAWN + "'" * number for number, position in enumerate(random)}
     order = [
-        replace(column(names[place]), shown=term.shown, order=term.order)
-        if place in names
+        replace(column(names[position]), shown=term.shown, order=term.order)
+        if position in names
         else term
-        for place, term in enumerate(step.order)
+        for position, term in enumerate(step.order)
     ]
     if not names:
         return [step]
-    drawn = {name: step.order[place] for place, name in names.items()}
+    drawn = {name: step.order[position] for position, name in names.items()}
     return [
         Project(drawn, keeps_others=True),
         replace(step, order=order),
-        Project({}, True, tuple(drawn)),
+        Project({}, keeps_others=True, drops=tuple(drawn)),
     ]
 
 
 @dataclass(frozen=True)
 class Group(SqlStep):
-    """Puts the rows of each group next to each other, with a `KEY` that tells the groups apart."""
+    """A plan step that sorts rows by group for `map_groups`, and adds a binary group key."""
 
     keys: Keys
 
@@ -457,13 +499,15 @@ class Group(SqlStep):
         return self.keys
 
     def statement(self, _engine: Engine, *_: pa.Schema) -> str:
-        terms = ", ".join(f"{one}, 'ASC NULLS LAST'" for one in [*map(quoted, self.keys)] or ["0"])
+        terms = ", ".join(
+            f"{term}, 'ASC NULLS LAST'" for term in [*map(quoted, self.keys)] or ["0"]
+        )
         key = quoted(KEY)
         return f"SELECT *, create_sort_key({terms}) AS {key} FROM {FIRST} ORDER BY {key}"
 
 
 class Ties(enum.Enum):
-    """What orders the rows that tie in a window or in `distinct`; see `order.py`."""
+    """How a window function or `distinct` breaks ties between rows. See `order.py`."""
 
     BY_PLACE = "the order in which they come"
     BY_VALUES = "their other columns"
@@ -471,11 +515,12 @@ class Ties(enum.Enum):
 
 @dataclass(frozen=True)
 class Window(SqlStep):
-    """Adds the results of window functions that have the same partitions and order.
+    """A plan step that evaluates window functions with the same partitioning and order.
 
     Attributes:
-        ties: None if no result depends on them.
-        best: If set, it runs within each task, adds nothing, and keeps the rows up to this rank.
+        ties: How ties are broken, or None if no result depends on them.
+        best: If set, the step is a per-task top-k. It adds no columns, and keeps only the rows up
+            to this rank.
     """
 
     keys: Keys
@@ -487,10 +532,10 @@ class Window(SqlStep):
 
     def __str__(self) -> str:
         if self.best is not None:
-            group = f" of each {shown_keys(self.keys)}" * bool(self.keys)
+            group = f" of each {describe_keys(self.keys)}" if self.keys else ""
             return f"best {self.best}{group}, within each task"
         alone = ", without partitions: one task gets all rows, and may spill them"
-        return f"window {_shown(self.expressions)}{'' if self.keys else alone}"
+        return f"window {_describe_terms(self.expressions)}{'' if self.keys else alone}"
 
     @property
     def expressions(self) -> Sequence[Expression]:
@@ -503,28 +548,32 @@ class Window(SqlStep):
         return self.keys if self.best is None else None
 
     def origin(self, name: str) -> Expression:
-        if (call := self.results.get(name)) is None:
+        call = self.results.get(name)
+        if call is None:
             return column(name)
         arguments = (use.column for use in call.uses if use.within[-1:] not in ((), (ORDER,)))
         return replace(call, columns=tuple(arguments))
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
-        names, rows = schemas[0].names, FIRST
-        results = [f"{one.text} AS {quoted(name)}" for name, one in self.results.items()]
+        names = schemas[0].names
+        rows = FIRST
+        results = [f"{value.text} AS {quoted(name)}" for name, value in self.results.items()]
         conditions = []
         if self.best is not None:
-            results, conditions = [], [f"{one.text} <= {self.best}" for one in self.expressions]
-        ties = [name for name in names if name.lower() not in lowered(self.keys)]
+            results = []
+            conditions = [f"{expression.text} <= {self.best}" for expression in self.expressions]
+        ties = [name for name in names if name.lower() not in lowercase_names(self.keys)]
         if self.ties is Ties.BY_PLACE:
             ties = [f"{HIDDEN}place"]
-            rows = f"(SELECT *, row_number() OVER () AS {_listed(ties)} FROM {FIRST})"
+            rows = f"(SELECT *, row_number() OVER () AS {_column_list(ties)} FROM {FIRST})"
         if self.ties and ties and (self.keys or self.order):
-            # In DuckDB, windows share the sort of one whose order extends theirs, and keep their
-            # own peers. It does not promise that; the tests of ties would show a change.
-            order = ", ".join(filter(None, [_order(self.order), _listed(ties)]))
-            partitions = f"PARTITION BY {_listed(self.keys)}" * bool(self.keys)
+            # Add a window whose order also breaks ties. DuckDB reuses that sort for the other
+            # windows, without changing which rows they treat as peers. This is undocumented, so the
+            # tests of tie-breaking guard it.
+            order = ", ".join(filter(None, [_order(self.order), _column_list(ties)]))
+            partitions = f"PARTITION BY {_column_list(self.keys)}" if self.keys else ""
             conditions.append(f"row_number() OVER ({partitions} ORDER BY {order}) > 0")
         elif self.ties is Ties.BY_VALUES and ties:
-            rows = f"(FROM {FIRST} ORDER BY {_listed(ties)})"
-        kept = f" QUALIFY {' AND '.join(conditions)}" * bool(conditions)
+            rows = f"(FROM {FIRST} ORDER BY {_column_list(ties)})"
+        kept = f" QUALIFY {' AND '.join(conditions)}" if conditions else ""
         return f"SELECT {', '.join([*map(quoted, names), *results])} FROM {rows}{kept}"

@@ -1,10 +1,28 @@
-"""`lower`: from a logical plan to the stages of one job, which are its *physical plan*.
+"""Lowering: converting a logical plan to the stages of one job, its *physical plan*.
 
-Each fragment gets the latest stage in which it can run, so a source is read just before it is
-needed. The stages suffice even if every join is a shuffle. Where a side is broadcast, tasks bypass
-the exchange and run the next fragment early; and a source is then read so much later that its rows
-need not be carried. Whatever depends on the size of a small side is in a later stage than that
-side. Next: `programs.py`.
+Each fragment (see `fragments.py`) is placed in the latest stage in which it can run, so a source is
+read just before it is needed. The stages are fixed when the job is submitted, but each join's
+strategy is chosen at run time. The plan therefore has enough stages to shuffle every join.
+
+For `sales.join(shops, on="shop")`, where `shops` is estimated to be smaller:
+
+                  shops is small enough          shops is too large
+
+    stage 0       read and measure shops         read and measure shops
+                       |                              |               : keys
+                       |                              v               v
+    stage 1            | broadcast               forward shops   read and filter sales
+                       | (no tasks here)              |               |
+                       v                              +--- shuffle ---+
+    stage 2       read sales, and join                        v
+                                                             join
+
+Both stage 1 and stage 2 list `sales` as an input, with opposite conditions on the size of `shops`,
+so exactly one of them reads it. If the large side comes from an earlier shuffle instead of a
+source, a broadcast lets its tasks *bypass* the exchange and run the join one stage early.
+
+Anything that depends on the size of a small side runs in a later stage than that side.
+`programs.py` defines the part of the plan that tasks receive.
 """
 
 from __future__ import annotations
@@ -14,7 +32,7 @@ from dataclasses import dataclass, field, replace
 from itertools import permutations
 from typing import Any
 
-from peerdisco.dataset.plan.binding import bound_early
+from peerdisco.dataset.plan.binding import bind_on_client
 from peerdisco.dataset.plan.exchanges import (
     Exchange,
     LargeSide,
@@ -33,14 +51,14 @@ from peerdisco.messages import StageInput
 
 @dataclass(eq=False)
 class Stage:
-    """A stage on the client.
+    """The client's description of one stage of a query.
 
     Attributes:
-        nodes: The steps and outgoing exchanges of its fragments.
-        is_shuffled: Whether a task reads some labels of all tasks before; None if either will do.
-        resources: None if it has no fragment.
-        inputs: The inputs of the job that it reads, perhaps depending on the sizes of small sides.
-        beside: The other stages that run the other branches of its unions; see `_link_branches`.
+        nodes: The steps and outgoing exchanges of the stage's fragments.
+        is_shuffled: Whether the stage's input is shuffled, or None if that does not matter.
+        resources: The resources that its tasks need, or None if the stage has no fragment.
+        inputs: The job inputs that the stage reads, possibly depending on broadcast decisions.
+        beside: The stages that run other branches of the same unions. See `_link_branches`.
     """
 
     nodes: list[Operator] = field(default_factory=list)
@@ -51,29 +69,30 @@ class Stage:
     program: Program = field(init=False)
 
     def take(self, fragment: Fragment) -> bool:
-        """Adopt the needs of a fragment, unless they conflict with those of another."""
+        """Adopt a fragment's shuffle and resource requirements, or return False on a conflict."""
         is_shuffled = fragment.is_shuffled if fragment.incoming else self.is_shuffled
         resources = fragment.resources or {}
         if self.is_shuffled not in (None, is_shuffled) or self.resources not in (None, resources):
             return False
-        self.is_shuffled, self.resources = is_shuffled, resources
+        self.is_shuffled = is_shuffled
+        self.resources = resources
         return True
 
 
 @dataclass(frozen=True)
 class PhysicalPlan:
-    """The stages of a query, the operator of its result, and the node of each of its sources."""
+    """A planned query: its stages, its final operator, and its source nodes by input name."""
 
     stages: Sequence[Stage]
     root: Operator
     reads: Mapping[str, Node]
 
 
-def lower(root: Node, *, may_thin: bool = True) -> PhysicalPlan:
-    """Return the stages that compute a plan. Raises BadQuery."""
-    if root.is_learning:  # each task has only its own types, and a result is one table
+def lower(root: Node, *, allows_runtime_filters: bool = True) -> PhysicalPlan:
+    """Convert a logical plan to job stages, raising BadQuery if the query is invalid."""
+    if root.is_inferring:  # Add a stage that casts the rows of all tasks to one schema.
         root = Node(Settle(), (root,))
-    return _Lowering(Fragments(root, may_thin=may_thin)).plan()
+    return _Lowering(Fragments(root, allows_runtime_filters=allows_runtime_filters)).plan()
 
 
 class _Lowering:
@@ -83,19 +102,21 @@ class _Lowering:
         self._small_sides = {
             node.step.limits.name: node for node in self._nodes if isinstance(node.step, SmallSide)
         }
-        # A few failed files must not be all of a small side. The innermost side comes last here.
+        # Count failed inputs separately for a small side, since a few files may be all of it. With
+        # nested joins, the innermost side comes last and wins.
         sides = reversed(fragments.joins.sides_apart.items())
         self._pools = {node: name for name, side in sides for node in walk(side)}
-        self._stages, self._stage_of = self._scheduled()
+        self._stages, self._stage_of = self._schedule()
         self._operators: dict[Node, Operator] = {}
 
     def plan(self) -> PhysicalPlan:
-        # Numbered by their stages, so that a change in a later one leaves the cache of the earlier.
-        for number, node in enumerate(sorted(self._nodes, key=self._home)):
+        # Number operators in stage order, so that changing a later stage does not invalidate the
+        # cache of earlier stages.
+        for number, node in enumerate(sorted(self._nodes, key=self._stage_number)):
             self._operators[node] = operator = self._operator(node, number)
-            self._stages[self._home(node)].nodes.append(operator)
+            self._stages[self._stage_number(node)].nodes.append(operator)
         for node in self._nodes:
-            for number, listed in self._listings(node):
+            for number, listed in self._stage_inputs(node):
                 self._stages[number].inputs.append(listed)
             if isinstance(node.step, Union):
                 self._link_branches(node)
@@ -105,52 +126,63 @@ class _Lowering:
         reads = {self._operators[node].name: node for node in self._nodes if node.source}
         return PhysicalPlan(self._stages, self._operators[self._fragments.root], reads)
 
-    def _scheduled(self) -> tuple[list[Stage], dict[Fragment, int]]:
-        """Place each fragment as late as it can run, counting back from the last stage."""
+    def _schedule(self) -> tuple[list[Stage], dict[Fragment, int]]:
+        """Assign each plan fragment to the latest stage in which it can run."""
         fragments = self._fragments
         stages: list[Stage] = []
         heights: dict[Fragment, int] = {}
         for fragment in reversed(fragments.before([fragments.sender(fragments.root)])):
-            sent = (one for one in fragment.outgoing if one is not fragments.root)
-            height = max((heights[fragments.of[one]] + self._lead(one) for one in sent), default=0)
+            sent = (exchange for exchange in fragment.outgoing if exchange is not fragments.root)
+            height = max(
+                (
+                    heights[fragments.of[exchange]] + self._stages_spanned(exchange)
+                    for exchange in sent
+                ),
+                default=0,
+            )
             while True:
                 stages += (Stage() for _ in range(len(stages), height + 1))
                 if stages[height].take(fragment):
                     break
                 height += 1
             heights[fragment] = height
-        return stages[::-1], {one: len(stages) - 1 - height for one, height in heights.items()}
+        return stages[::-1], {
+            fragment: len(stages) - 1 - height for fragment, height in heights.items()
+        }
 
     def _link_branches(self, union: Node) -> None:
-        """Let a fraction of bad records count all branches of a union, whatever their depth.
+        """Link a union's stages, so that a fractional `max_bad_records` covers all branches.
 
-        Branches of equal depth share their stages, so they count together anyway.
+        Branches of equal depth run in the same stages, and are counted together anyway.
         """
-        branches = {frozenset(map(self._home, walk(branch))) for branch in union.inputs}
+        branches = {frozenset(map(self._stage_number, walk(branch))) for branch in union.inputs}
         for own, other in permutations(branches, 2):
-            for number in {*own, self._home(union)} - {0}:  # the first only reads sources
+            for number in {*own, self._stage_number(union)} - {0}:  # Stage 0 only reads sources.
                 self._stages[number].beside |= other - {number}
 
-    def _home(self, node: Node) -> int:
-        """The stage of a step, or that in which an exchange begins, if every join is a shuffle."""
+    def _stage_number(self, node: Node) -> int:
+        """Return the stage that runs a step or feeds an exchange, assuming no broadcasts."""
         step = node.inputs[0] if isinstance(node.step, Exchange) else node
         return self._stage_of[self._fragments.of[step]]
 
-    def _lead(self, exchange: Node) -> int:
-        """How many stages before its end an exchange begins."""
+    def _stages_spanned(self, exchange: Node) -> int:
+        """Return the minimum distance, in stages, between an exchange's sender and receiver."""
         if not isinstance(exchange.step, SmallSide | Ranges):
             return 1
-        # A stage in between partitions the rows, when all are measured. A side that will probably
-        # be broadcast comes before all the broadcast joins that lead to its own.
-        lead, large = 2, self._large_side(exchange)
+        # An extra stage partitions the rows after all of them have been measured. A side that will
+        # probably be broadcast must also precede the chain of broadcast joins before its own join,
+        # so that one task can run the whole chain.
+        lead = 2
+        large = self._large_side(exchange)
         while large is not None and _is_likely_broadcast(large):
             large = next(filter(_is_likely_broadcast, self._large_sides_before(large)), None)
-            lead += large is not None
+            if large is not None:
+                lead += 1
         return lead
 
     def _large_side(self, small: Node) -> Node | None:
         sides = self._fragments.of[small].incoming if isinstance(small.step, SmallSide) else ()
-        return next((one for one in sides if self._small_side(one) is small), None)
+        return next((side for side in sides if self._small_side(side) is small), None)
 
     def _small_side(self, large: Node) -> Node | None:
         return (
@@ -159,18 +191,19 @@ class _Lowering:
 
     def _large_sides_before(self, exchange: Node) -> list[Node]:
         sender = self._fragments.sender(exchange)
-        given = sender.incoming if len(sender.outgoing) == 1 else ()
-        return [one for one in given if isinstance(one.step, LargeSide)]
+        incoming = sender.incoming if len(sender.outgoing) == 1 else ()
+        return [node for node in incoming if isinstance(node.step, LargeSide)]
 
     def _operator(self, node: Node, number: int) -> Operator:
-        inputs = tuple(self._operators[one] for one in node.inputs)
-        operator = Operator(self._placed(node), inputs, wanted=node.wanted, number=number)
-        binding = bound_early(operator)
+        inputs = tuple(self._operators[child] for child in node.inputs)
+        operator = Operator(self._step_with_stages(node), inputs, wanted=node.wanted, number=number)
+        binding = bind_on_client(operator)
         return replace(operator, binding=binding, schema=binding and binding.schema)
 
-    def _placed(self, node: Node) -> Step:
-        """The step of a node; for an exchange, with its stages."""
-        step, fragments = node.step, self._fragments
+    def _step_with_stages(self, node: Node) -> Step:
+        """Return a node's step, filling in the stage numbers if it is an exchange."""
+        step = node.step
+        fragments = self._fragments
         if not isinstance(step, Exchange):
             return step
         if isinstance(step, Result):
@@ -183,24 +216,30 @@ class _Lowering:
             step = replace(step, measured=self._stage_of[fragments.sender(small)])
         return step
 
-    def _listings(self, node: Node) -> Iterator[tuple[int, StageInput]]:
-        """The stages that may read the input of a node, with conditions of which one holds."""
-        step, name = self._operators[node].step, self._operators[node].name
+    def _stage_inputs(self, node: Node) -> Iterator[tuple[int, StageInput]]:
+        """Yield each stage that may read a node's input, with the condition for reading it.
+
+        The conditions depend on which joins are broadcast, and are mutually exclusive.
+        """
+        step = self._operators[node].step
+        name = self._operators[node].name
         if isinstance(step, SmallSide) and step.limits.rows is not None:
-            # One task shuffles what was contributed in vain.
+            # If the side is too large after all, one task shuffles the rows already published.
             yield step.arrival - 1, StageInput(name, (), (step.limits.rows_name,), pool=name)
         if isinstance(step, Read):
-            fragment, pool = self._fragments.of[node], self._pools.get(node, "")
+            fragment = self._fragments.of[node]
+            pool = self._pools.get(node, "")
             broadcast: tuple[str, ...] = ()
             for large in self._joins_after(fragment):
                 assert isinstance(large.step, LargeSide)
                 decision = large.step.limits.rows_name
                 yield self._stage_of[fragment], StageInput(name, broadcast, (decision,), pool)
-                fragment, broadcast = self._fragments.of[large], (*broadcast, decision)
+                fragment = self._fragments.of[large]
+                broadcast = (*broadcast, decision)
             yield self._stage_of[fragment], StageInput(name, broadcast, (), pool)
 
     def _joins_after(self, fragment: Fragment) -> Iterator[Node]:
-        """The exchanges that all rows of a reading fragment pass in turn, and may bypass."""
+        """Yield the consecutive join exchanges after a scan that broadcasts would eliminate."""
         has_other_rows = bool(fragment.incoming)
         while not has_other_rows and len(fragment.outgoing) == 1:
             (exchange,) = fragment.outgoing
@@ -211,45 +250,61 @@ class _Lowering:
             has_other_rows = len(fragment.incoming) > 2 or bool(_sources(fragment))
 
     def _may_bypass(self, exchange: Node, stage: int) -> bool:
-        """Whether a broadcast lets the tasks of a stage run the fragment after an exchange."""
+        """Return True if, after a broadcast, `stage` can skip this exchange and join locally."""
         step = self._operators[exchange].step
         if not isinstance(step, LargeSide) or step.limits.rows is None or step.measured >= stage:
             return False
-        if self._stages[stage].resources or exchange.inputs[0].is_learning:
+        if self._stages[stage].resources or exchange.inputs[0].is_inferring:
             return False
         # A union must wait until the types of all its inputs are certain.
         after = self._fragments.of[exchange]
-        own = {*walk(exchange, self._small_sides[step.limits.name]), *after.nodes}
-        others = [*_sources(after), *(one for one in walk(*after.nodes) if one not in own)]
-        return not any(one.is_learning or one.is_guessed for one in others)
+        join_nodes = {*walk(exchange, self._small_sides[step.limits.name]), *after.nodes}
+        others = [
+            *_sources(after),
+            *(node for node in walk(*after.nodes) if node not in join_nodes),
+        ]
+        return not any(other.is_inferring or other.is_guessed for other in others)
 
     def _program(self, number: int, arriving: Sequence[Node]) -> tuple[Program, list[Node]]:
-        """Follow all rows that may enter a stage; also return the exchanges by which they leave."""
+        """Build a stage's program, and return it with the exchanges that leave the stage."""
         operators = self._operators
-        listed = {one.name for one in self._stages[number].inputs}
+        listed = {entry.name for entry in self._stages[number].inputs}
         inputs = dict.fromkeys(
-            [*arriving, *(n for n in self._nodes if operators[n].name in listed)]
+            [*arriving, *(node for node in self._nodes if operators[node].name in listed)]
         )
         has_rows: set[Node] = set()
-        running, bypassable, leaving = [], [], []
+        running = []
+        bypassable = []
+        leaving = []
         for node in self._nodes:
-            step, is_fed = operators[node].step, not has_rows.isdisjoint(node.inputs)
+            step = operators[node].step
+            is_fed = not has_rows.isdisjoint(node.inputs)
             if not (is_fed or node in inputs):
                 continue
             if is_fed:
                 running.append(operators[node])
-            if may_bypass := self._may_bypass(node, number):
+            may_bypass = self._may_bypass(node, number)
+            if may_bypass:
                 bypassable.append(operators[node])
-            if is_leaving := isinstance(step, Exchange) and step.arrival > number:
+            is_leaving = isinstance(step, Exchange) and step.arrival > number
+            if is_leaving:
                 leaving.append(node)
             if may_bypass or not is_leaving:
                 has_rows.add(node)
-        given = {operators[one].name: operators[one] for one in inputs}
+        named_inputs = {operators[node].name: operators[node] for node in inputs}
         shuffles = any(
-            one.is_shuffled is not False for one in self._stages[number + 1 : number + 2]
+            stage.is_shuffled is not False for stage in self._stages[number + 1 : number + 2]
         )
-        graph = walk(*given.values(), *running)
-        return Program(number, graph, given, running, bypassable, shuffles), leaving
+        graph = walk(*named_inputs.values(), *running)
+        program = Program(
+            number=number,
+            graph=graph,
+            inputs=named_inputs,
+            operators=running,
+            bypassable=bypassable,
+            shuffles=shuffles,
+        )
+        return program, leaving
 
 
 def _sources(fragment: Fragment) -> list[Node]:

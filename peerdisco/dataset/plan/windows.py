@@ -1,96 +1,111 @@
-"""Expressions with windows, as steps: a `Window` for each partitioning and order, then the rest."""
+"""Planning of filters and projections that may contain window functions.
+
+Each distinct partitioning and order becomes one `Window` step, which adds hidden columns. A final
+step evaluates the rest of the expression, and drops those columns.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from peerdisco.dataset.plan.binding import node_of
+from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node
-from peerdisco.dataset.plan.order import check_sort_lasts, had_order, has_order, without_ties
+from peerdisco.dataset.plan.order import break_sort_ties, check_sort_lasts, had_order, has_order
 from peerdisco.dataset.plan.sql_steps import Filter, Project, Ties, Window
-from peerdisco.dataset.sql.conditions import most_of
+from peerdisco.dataset.sql.conditions import upper_bound
 from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.sql.expressions import Expression, Sql, column
 from peerdisco.dataset.sql.windows import WindowCall, Windows
-from peerdisco.dataset.tables.schemas import UNKNOWN, lowered
+from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names
 from peerdisco.errors import BadQuery
 
 Results = Mapping[str, str | Sql | None]
-"""The SQL of each column; None for one that stays as it is."""
+"""The SQL of each output column, or None for a column that is passed through unchanged."""
 
 
-def filtered(node: Node, given: str | Sql) -> Node:
-    """The rows for which a condition holds. Raises BadQuery and TypeError."""
+def plan_filter(node: Node, sql: str | Sql) -> Node:
+    """Add a SQL filter to a plan, preceded by any window steps that the condition needs."""
     windows = Windows()
-    condition = windows.without(given)
-    node = node_of(Filter(condition), with_windows(node, windows))
-    return node_of(Project({}, True, _hidden(windows)), node) if windows.calls else node
+    condition = windows.extract(sql)
+    node = build_node(Filter(condition), add_window_steps(node, windows))
+    if not windows.calls:
+        return node
+    return build_node(Project({}, keeps_others=True, drops=_hidden_columns(windows)), node)
 
 
-def projected(node: Node, given: Results, *, keeps_others: bool) -> Node:
-    """New columns, of which each may use those before it. Raises BadQuery and TypeError."""
+def plan_projection(node: Node, definitions: Results, *, keeps_others: bool) -> Node:
+    """Add computed columns to a plan. Each column may refer to the columns before it."""
     windows = Windows()
     results: dict[str, Expression] = {}
-    for name, one in given.items():
+    for name, sql in definitions.items():
         before = windows.columns
-        result = column(name) if one is None else windows.without(one)
-        made = {
-            n: given[n] for n in results if given[n] is not None and n.lower() not in node.names
+        result = column(name) if sql is None else windows.extract(sql)
+        new_columns = {
+            earlier: definitions[earlier]
+            for earlier in results
+            if definitions[earlier] is not None and earlier.lower() not in node.names
         }
-        if used := lowered(made) & (windows.columns - before):
-            node = _with_results(node, made, min(used))
-            return projected(node, {**given, **dict.fromkeys(made)}, keeps_others=keeps_others)
+        used = lowercase_names(new_columns) & (windows.columns - before)
+        if used:
+            node = _add_columns_first(node, new_columns, min(used))
+            return plan_projection(
+                node, {**definitions, **dict.fromkeys(new_columns)}, keeps_others=keeps_others
+            )
         results[name] = result
     if windows.calls:
         _check_unnested([*results.values()])
-    step = Project(results, keeps_others, _hidden(windows))
-    return node_of(step, with_windows(node, windows))
+    step = Project(results, keeps_others, _hidden_columns(windows))
+    return build_node(step, add_window_steps(node, windows))
 
 
-def _with_results(node: Node, results: Results, used: str) -> Node:
-    """Make the new columns before a window that uses one of them."""
-    if node.schema is None or UNKNOWN in node.names:  # a name is that of the input, if it has it
+def _add_columns_first(node: Node, results: Results, used: str) -> Node:
+    """Compute new columns in a separate step, because a window function uses one of them."""
+    # An input column of the same name would take precedence, so the schema must be known.
+    if node.schema is None or UNKNOWN in node.names:
         raise BadQuery(
             f"a window uses {used!r}, which may be a result of the same call or a column whose "
             "name it takes: make the two in separate calls"
         )
-    _check_unnested([Windows().without(one) for one in results.values() if one])
-    return projected(node, results, keeps_others=True)
+    _check_unnested([Windows().extract(result) for result in results.values() if result])
+    return plan_projection(node, results, keeps_others=True)
 
 
 def _check_unnested(expressions: Sequence[Expression]) -> None:
-    for one in expressions:
-        if one.unnests:
+    for expression in expressions:
+        if expression.unnests:
             raise BadQuery(
-                f"cannot use {one.shown!r} with a window: unnest in a call before or after it"
+                f"cannot use {expression.shown!r} with a window: unnest in a call before or "
+                "after it"
             )
 
 
-def _hidden(windows: Windows) -> tuple[str, ...]:
+def _hidden_columns(windows: Windows) -> tuple[str, ...]:
     return (*windows.terms, *(call.name for call in windows.calls))
 
 
-def with_windows(node: Node, windows: Windows) -> Node:
-    """Add a column for each window. Raises BadQuery."""
+def add_window_steps(node: Node, windows: Windows) -> Node:
+    """Add steps to a plan that compute one hidden column for each window function."""
     _check_unnested([*windows.terms.values(), *(call.expression for call in windows.calls)])
     if windows.terms:
-        node = node_of(Project(windows.terms, keeps_others=True), node)
-    for calls in _by_sort(windows.calls):
-        keys, order = calls[0].keys, calls[0].order
+        node = build_node(Project(windows.terms, keeps_others=True), node)
+    for calls in _group_by_sort(windows.calls):
+        keys = calls[0].keys
+        order = calls[0].order
         if not has_order(node, keys, as_written=True):
             _check_unordered(node, calls)
         ties = Ties.BY_VALUES if any(call.sees_ties for call in calls) else None
         if has_order(node, keys):
-            node, ties = without_ties(node), Ties.BY_PLACE
+            node = break_sort_ties(node)
+            ties = Ties.BY_PLACE
         results = {call.name: call.expression for call in calls}
         only_ranks = all(call.is_rank for call in calls)
-        node = node_of(Window(keys, order, results, ties, only_ranks), node)
+        node = build_node(Window(keys, order, results, ties, only_ranks), node)
     return node
 
 
 def _check_unordered(node: Node, calls: Sequence[WindowCall]) -> None:
-    """Refuse the windows that would seem to go by the order of the rows, which have none."""
+    """Raise BadQuery for a window function that relies on a row order that does not exist."""
     for call in calls:
         if call.takes_order:
             check_sort_lasts(node, call.expression.shown)
@@ -101,36 +116,43 @@ def _check_unordered(node: Node, calls: Sequence[WindowCall]) -> None:
             )
 
 
-def _by_sort(calls: Sequence[WindowCall]) -> Iterator[list[WindowCall]]:
+def _group_by_sort(calls: Sequence[WindowCall]) -> Iterator[list[WindowCall]]:
     groups: dict[object, list[WindowCall]] = {}
-    for call in sorted(calls, key=_turn):
-        sort = lowered(call.keys), *((term.text, term.order) for term in call.order)
+    for call in sorted(calls, key=_evaluation_order):
+        sort = lowercase_names(call.keys), *((term.text, term.order) for term in call.order)
         groups.setdefault(sort, []).append(call)
     yield from groups.values()
 
 
-def _turn(call: WindowCall) -> tuple[int, ...]:
-    """Windows without an order come first, while the rows still have theirs.
+def _evaluation_order(call: WindowCall) -> tuple[int, ...]:
+    """Return the sort key that determines the order in which window functions run.
 
-    Then those with few keys, whose shuffle also serves the ones with more.
+    Windows without `order by` come first, while the rows are still in input order. Windows with
+    fewer partition keys come next, because their shuffle also serves windows with more keys.
     """
     return bool(call.order), bool(call.keys), not call.takes_order, len(call.keys)
 
 
-def best_rows(node: Node, readers: Mapping[Node, Sequence[Node]]) -> Window | None:
-    """The step that lets each task drop the rows that a filter of their ranks will not keep."""
-    if not (isinstance(window := node.step, Window) and window.only_ranks):
+def plan_window_top_k(node: Node, readers: Mapping[Node, Sequence[Node]]) -> Window | None:
+    """Return a per-task top-k step for a window whose rank a later filter limits, or None."""
+    window = node.step
+    if not (isinstance(window, Window) and window.only_ranks):
         return None
     ranks = {name.lower(): name for name in window.results}
     while len(readers[node]) == 1 and ranks:
         (node,) = readers[node]
-        if isinstance(step := node.step, Filter):
+        step = node.step
+        if isinstance(step, Filter):
             for name, rank in ranks.items():
-                if (most := most_of(step.condition, name)) is not None:
-                    return replace(window, results={rank: window.results[rank]}, best=most)
+                max_rank = upper_bound(step.condition, name)
+                if max_rank is not None:
+                    return replace(window, results={rank: window.results[rank]}, best=max_rank)
         elif isinstance(step, Project):
-            own = {quoted(name): rank for name, rank in ranks.items()}
-            copies = {n.lower(): own.get(one.text.lower()) for n, one in step.results.items()}
+            by_sql = {quoted(name): rank for name, rank in ranks.items()}
+            copies = {
+                output.lower(): by_sql.get(value.text.lower())
+                for output, value in step.results.items()
+            }
             kept = {name: rank for name, rank in ranks.items() if step.keeps(name)}
             ranks = kept | {name: rank for name, rank in copies.items() if rank}
         else:

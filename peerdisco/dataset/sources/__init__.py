@@ -1,1 +1,1 @@
-"""What a dataset reads: its files and columns on the client, and its rows in a task."""
+"""Dataset sources: discovery of files and schemas on the client, and reading in tasks."""

@@ -1,4 +1,4 @@
-"""What `schema=` says: the types that it names for columns."""
+"""Parsing and validation of the `schema=` argument."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ import pyarrow as pa
 
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset.sql.engine import planning_engine
-from peerdisco.dataset.tables.schemas import unified
+from peerdisco.dataset.tables.schemas import unify_schemas
 from peerdisco.errors import BadQuery
 
 Columns = Mapping[str, Any]
-"""The type of each column: of Arrow, of Python, or its name in SQL. An Arrow schema does, too."""
+"""Column types by name: Arrow types, Python types or SQL type names. An Arrow schema also works."""
 
 _PYTHON_TYPES: dict[type, str] = {
     int: "BIGINT",
@@ -27,28 +27,34 @@ _PYTHON_TYPES: dict[type, str] = {
 }
 
 
-def arrow_type(name: str, kind: Any) -> pa.DataType:
-    """The type that `schema=` names for a column. Raises BadQuery."""
-    if isinstance(kind, pa.DataType):
-        return kind
+def arrow_type(name: str, declared: Any) -> pa.DataType:
+    """Convert a column type from `schema=` to an Arrow type, raising BadQuery if it is invalid."""
+    if isinstance(declared, pa.DataType):
+        return declared
     try:
-        text = str(_PYTHON_TYPES.get(kind, kind))
-        ((made, _),) = planning_engine().columns(f"SELECT CAST(NULL AS {text})", {})
+        text = str(_PYTHON_TYPES.get(declared, declared))
+        ((field, _),) = planning_engine().columns(f"SELECT CAST(NULL AS {text})", {})
     except (BadQuery, TypeError, ValueError):
         raise BadQuery(
             f"schema= has no type for {name!r}: use one like int, 'decimal(9, 2)' or 'varchar[]', "
-            f"or one of pyarrow; got {kind!r:.100}"
+            f"or one of pyarrow; got {declared!r:.100}"
         ) from None
-    return pa.duration("us") if pa.types.is_interval(made.type) else made.type
+    return pa.duration("us") if pa.types.is_interval(field.type) else field.type
 
 
 def declared_schema(columns: Columns) -> pa.Schema:
-    """The schema that `schema=` stands for. Raises BadQuery and TypeError."""
-    return unified([pa.schema({n: arrow_type(n, kind) for n, kind in types_of(columns).items()})])
+    """Convert the user's `schema=` argument to an Arrow schema."""
+    return unify_schemas(
+        [
+            pa.schema(
+                {name: arrow_type(name, declared) for name, declared in types_of(columns).items()}
+            )
+        ]
+    )
 
 
 def types_of(columns: Any) -> Columns:
-    """What `schema=` gives for each column. Raises TypeError."""
+    """Return the `schema=` argument as a mapping from column names to types."""
     if isinstance(columns, pa.Schema):
         return dict(zip(columns.names, columns.types, strict=True))
     if not isinstance(columns, Mapping):
@@ -58,7 +64,7 @@ def types_of(columns: Any) -> Columns:
 
 def check_declared(name: str, declared: Iterable[str], known: Sequence[str]) -> None:
     """Raise BadQuery if `schema=` names a column that the source `name` lacks."""
-    for one in declared:
-        if known and one not in known:
-            hint = did_you_mean(one, known) or f": it has {', '.join(known)}"
-            raise BadQuery(f"schema= names {one!r}, which is no column of {name}{hint}")
+    for column in declared:
+        if known and column not in known:
+            hint = did_you_mean(column, known) or f": it has {', '.join(known)}"
+            raise BadQuery(f"schema= names {column!r}, which is no column of {name}{hint}")

@@ -1,4 +1,7 @@
-"""The `Decode` of each format: from the entries of a job's readers to rows or tables."""
+"""Decoders that convert the records from a job's readers to dataset rows or tables.
+
+Job packs refer to these functions by name, so they must not be renamed.
+"""
 
 from __future__ import annotations
 
@@ -14,33 +17,33 @@ from peerdisco.functions.bad_records import count_entry_as
 
 
 def as_read(entries: Iterator[Any]) -> Iterator[Any]:
-    """Entries that are rows already."""
+    """Return the records unchanged, for readers that already produce rows."""
     return entries
 
 
 def lines(entries: Iterator[str]) -> Iterator[str]:
-    """Lines without their ends."""
+    """Strip the trailing newline from each line."""
     return map(str.removesuffix, entries, repeat("\n"))
 
 
 def files(entries: Iterator[tuple[str, bytes]]) -> Iterator[dict[str, Any]]:
-    """A row for each file."""
+    """Convert `(name, content)` pairs to one row per file."""
     return ({"name": name, "content": content} for name, content in entries)
 
 
 def tables(entries: Iterator[pa.RecordBatch]) -> Iterator[pa.Table]:
-    """The batches of Parquet, of CSV, or of another job's results."""
+    """Wrap each Arrow record batch in a table."""
     return (pa.Table.from_batches([batch]) for batch in entries)
 
 
 def first_item(name: str) -> int | None:
-    """Where in its list the input of this name begins; None if it is no part of one."""
+    """Return the start index in a `from_items` input name, or None for any other input."""
     part = re.fullmatch(r"raw://(\d+)-\d+", name)
     return int(part[1]) if part else None
 
 
 def items(whole: Sequence[Any], entries: Iterator[str]) -> Iterator[Any]:
-    """The part of a list or a table that a task's input names, as `START-END`."""
+    """Yield the slice of a list or table that each `START-END` input entry selects."""
     for entry in entries:
         part = whole[slice(*map(int, entry.split("-")))]
         count_entry_as(len(part))

@@ -1,4 +1,4 @@
-"""`Drift`: notices that a source's files have other columns than when `read` looked at them."""
+"""Detection of schema drift: a source's columns changing after `read` was called."""
 
 from __future__ import annotations
 
@@ -12,44 +12,46 @@ import pyarrow as pa
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound
 from peerdisco.client.jobs.inputs import Input
-from peerdisco.dataset.sources.files import File, files_of
+from peerdisco.dataset.sources.files import File, list_files
 from peerdisco.errors import BadQuery
 from peerdisco_common.urls import FILE, file_path
 
 
 @dataclass(frozen=True)
 class Drift:
-    """The columns that `read` has found.
+    """Detects whether a source's columns have changed since `read` inspected its files.
 
     Attributes:
-        stamps: Identify the files in which it has found them.
-        find_columns: Looks at other files in the same way; returns None if it cannot open them.
+        schema: The columns that `read` found.
+        fingerprints: Identify the files that `read` inspected.
+        find_columns: Returns the schema of a list of files, or None if they cannot be opened.
     """
 
     schema: pa.Schema
-    stamps: frozenset[Hashable]
+    fingerprints: frozenset[Hashable]
     find_columns: Callable[[Cluster, Sequence[File]], pa.Schema | None]
 
     def describe(self, cluster: Cluster, inputs: Sequence[Input]) -> str:
-        """Say how the columns of these inputs differ; return an empty string if they do not."""
+        """Describe how the inputs' columns have changed, or return "" if they have not."""
         try:
-            files = files_of(cluster, inputs)
-            if not files or stamps_of(files) == self.stamps:
+            files = list_files(cluster, inputs)
+            if not files or fingerprint_files(files) == self.fingerprints:
                 return ""
             current = self.find_columns(cluster, files)
         except BadQuery as error:
             return str(error)
-        except (BadInput, NotFound):  # the job reports it, or skips it by max_failed_inputs
+        # The job reports this error, or skips the input under `max_failed_inputs`.
+        except (BadInput, NotFound):
             return ""
         return "" if current is None else ", ".join(_differences(self.schema, current))
 
 
-def stamps_of(files: Sequence[File]) -> frozenset[Hashable]:
-    """Return values that change when files are added, removed, or overwritten on this machine."""
-    return frozenset(map(_stamp, files))
+def fingerprint_files(files: Sequence[File]) -> frozenset[Hashable]:
+    """Return fingerprints that change when a file is added, removed or locally overwritten."""
+    return frozenset(map(_fingerprint, files))
 
 
-def _stamp(file: File) -> Hashable:
+def _fingerprint(file: File) -> Hashable:
     place = file.place if isinstance(file.place, Path) else file.place[0]
     if isinstance(place, str) and place.startswith(FILE):
         place = Path(file_path(place))
@@ -61,7 +63,7 @@ def _stamp(file: File) -> Hashable:
 
 
 def _differences(earlier: pa.Schema, current: pa.Schema) -> Iterator[str]:
-    old, new = ({field.name.lower(): field for field in one} for one in (earlier, current))
+    old, new = ({field.name.lower(): field for field in schema} for schema in (earlier, current))
     for name, field in (old | new).items():
         if name not in old:
             yield f"{field.name!r} is new"

@@ -1,7 +1,7 @@
-"""Times of Parquet before 1677 or after 2262, for which a column of nanoseconds has no room.
+"""Support for Parquet timestamps outside the nanosecond range of the years 1677 to 2262.
 
-Spark ends the open rows of a history with 9999-12-31, and the footer of its files does not tell.
-The first task that meets one has the stage repeated, with microseconds in that column.
+Spark tables often use 9999-12-31 to mean "no end date", and the file footer does not reveal this. A
+task that finds such a value causes the stage to run again, with that column in microseconds.
 """
 
 from __future__ import annotations
@@ -20,20 +20,22 @@ from peerdisco.functions.task import this_input_name
 
 @dataclass(frozen=True)
 class Nanoseconds:
-    """The guess that the times in some `columns` of a schema are near enough."""
+    """A provisional schema that assumes that the timestamps in `columns` fit in nanoseconds."""
 
     schema: pa.Schema
     columns: tuple[str, ...]
     unseen: tuple[str, ...] = ()
 
-    def revised(self, found: Sequence[bytes]) -> pa.Schema:
+    def revised(self, updates: Sequence[bytes]) -> pa.Schema:
         return pa.schema(
-            one.with_type(in_microseconds(one.type)) if one.name.encode() in found else one
-            for one in self.schema
+            field.with_type(in_microseconds(field.type))
+            if field.name.encode() in updates
+            else field
+            for field in self.schema
         )
 
     def tables(self, entries: Iterator[pa.RecordBatch]) -> Iterator[pa.Table]:
-        """The `Decode` of the source. It leaves out a table for which the guess is wrong."""
+        """Yield the source's tables, reporting and skipping any with out-of-range timestamps."""
         for table in decoding.tables(entries):
             is_first_round = findings(this_input_name()) is None
             far = [name for name in self.columns if is_first_round and self._is_far(table, name)]

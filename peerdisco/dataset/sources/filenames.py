@@ -1,4 +1,4 @@
-"""`read(..., filename=True)`: a column with the name of the file that each row comes from.
+"""Support for `read(..., filename=True)`, which adds each row's file name as a column.
 
 The column is added after the reader, so files are split, pruned and cached as they are without it.
 """
@@ -23,7 +23,7 @@ from peerdisco_common.urls import has_scheme
 
 
 def with_filename(source: Source, option: bool | str) -> Source:
-    """Add the column that `filename=` asks for. Raises BadQuery if the files have such a column."""
+    """Add a file name column to a source, raising BadQuery if that column already exists."""
     if not isinstance(option, bool | str):
         raise TypeError(f"filename is True, or a name for the column; got {option!r:.100}")
     column = option if isinstance(option, str) else "filename"
@@ -50,8 +50,8 @@ class _GuessWithFilename:
     def unseen(self) -> Collection[str]:
         return self.guess.unseen
 
-    def revised(self, found: Sequence[bytes]) -> pa.Schema:
-        return self.guess.revised(found).append(self.field)
+    def revised(self, updates: Sequence[bytes]) -> pa.Schema:
+        return self.guess.revised(updates).append(self.field)
 
 
 def _decode(decode: Decode, column: str, entries: Iterator[Any]) -> Iterator[Any]:
@@ -73,7 +73,7 @@ def _decode(decode: Decode, column: str, entries: Iterator[Any]) -> Iterator[Any
 
 
 def _current_file() -> str:
-    """Return the name of the task's file, without credentials and the mark of `name_in_table`."""
+    """Return the name of the task's input file, without credentials or `/./` markers."""
     (name,) = this_inputs()
     if has_scheme(name):
         name = shown(name)

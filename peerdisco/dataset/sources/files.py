@@ -1,4 +1,4 @@
-"""The files behind a source, as the client lists and opens them to learn their columns."""
+"""Client-side listing and opening of a source's files, in order to find their columns."""
 
 from __future__ import annotations
 
@@ -37,19 +37,24 @@ FILES_AT_ONCE = 16
 
 @dataclass(frozen=True)
 class File:
-    """One input of a job: a file, or a chunk of one.
+    """One input of a job: a file, or a chunk of a file.
 
     Attributes:
-        given: What names it alone among a job's inputs.
-        name: As its reader is told it, with the lines of a chunk and the columns of its folders.
+        job_input: The value that selects just this file when it is used as a job input.
+        name: The name that the reader receives. It includes a chunk's line offset and any partition
+            folders.
+        place: The local path, or the URLs of the replicas.
     """
 
-    given: Input
+    job_input: Input
     name: str
     place: Path | Sequence[str]
 
     def open(self, cluster: Cluster) -> IO[bytes]:
-        """Open it, seekable if possible. It may raise anything: some only the nodes can read."""
+        """Open the file for binary reading, with seek support if possible.
+
+        This can raise any exception, because some files are accessible only from the nodes.
+        """
         if isinstance(self.place, Path):
             return self.place.open("rb")
         url = readable(self.place)[0]
@@ -67,72 +72,86 @@ class File:
 
 class _Ranges(RangeFile):
     def __init__(self, size: int, read_at: ReadAt) -> None:
-        self.size, self._read_at = size, read_at
+        self.size = size
+        self._read_at = read_at
 
     def read_at(self, offset: int, size: int) -> bytes:
         size = min(size, self.size - offset)
         return self._read_at(offset, size) if size > 0 else b""
 
 
-def pinned(cluster: Cluster, given: Sequence[Input]) -> Sequence[Input]:
-    """Replace patterns and folders by their files, so that none is listed again. Raises BadInput.
+def pin_files(cluster: Cluster, inputs: Sequence[Input]) -> Sequence[Input]:
+    """Expand glob patterns and folders into a fixed list of files.
 
-    Tags stay, since nodes expand them. So does all beside a protected one, which a job must know.
+    Tags are kept, because the nodes expand them. If any tag is protected, all inputs are returned
+    unchanged, because the job must know about that tag. Raises BadInput for an invalid input.
     """
     in_tables: set[str] = set()
     protected: list[str] = []
-    places = find_inputs(cluster, given, protected=protected.append, in_table=in_tables.add)
-    names = (str(one) if isinstance(one, Path) else one[0] for one in places)
+    places = find_inputs(cluster, inputs, protected=protected.append, in_table=in_tables.add)
+    names = (str(place) if isinstance(place, Path) else place[0] for place in places)
     pairs = zip(places, names, strict=True)
-    return given if protected else [TableFile(n) if n in in_tables else one for one, n in pairs]
+    return (
+        inputs
+        if protected
+        else [TableFile(name) if name in in_tables else place for place, name in pairs]
+    )
 
 
-def files_of(cluster: Cluster, given: Iterable[Input], count: int | None = None) -> list[File]:
-    """List the first files of some inputs, or all. Raises BadInput and NotFound."""
+def list_files(cluster: Cluster, inputs: Iterable[Input], count: int | None = None) -> list[File]:
+    """List the files of the given inputs, stopping after `count` files if that is set."""
     in_tables: set[str] = set()
 
-    def each(place: Any) -> Iterator[File]:
-        for one in [place] if isinstance(place, Path) else expand(cluster, [place]):
-            name = str(one if isinstance(one, Path) else file_name(one) or one[0])
+    def files_at(place: Any) -> Iterator[File]:
+        for location in [place] if isinstance(place, Path) else expand(cluster, [place]):
+            name = str(
+                location if isinstance(location, Path) else file_name(location) or location[0]
+            )
             if name in in_tables:
-                yield File(TableFile(name), name_in_table(name), one)
+                yield File(TableFile(name), name_in_table(name), location)
             elif not is_marker(name):
-                yield File(one, name, one)
+                yield File(location, name, location)
 
-    places = find_inputs(cluster, given, in_table=in_tables.add)
-    return list(islice((file for place in places for file in each(place)), count))
+    places = find_inputs(cluster, inputs, in_table=in_tables.add)
+    return list(islice((file for place in places for file in files_at(place)), count))
 
 
-def of_each(
-    cluster: Cluster, files: Sequence[File], look: Callable[[Any, File], T]
+def inspect_files(
+    cluster: Cluster, files: Sequence[File], inspect: Callable[[Any, File], T]
 ) -> list[T] | Exception:
-    """Look into files; return the error of one that cannot be read from this machine."""
+    """Open the files concurrently, and return the result of `inspect` for each file.
 
-    def opened(file: File) -> T:
+    If a file cannot be opened from this machine, the exception is returned instead of a list.
+    Invalid file contents raise BadInput.
+    """
+
+    def open_and_inspect(file: File) -> T:
         with file.open(cluster) as content:
-            return look(content, file)
+            return inspect(content, file)
 
     pool = ThreadPoolExecutor(FILES_AT_ONCE)
     try:
-        return list(pool.map(opened, files))
+        return list(pool.map(open_and_inspect, files))
     except (BadRow, CorruptRecords, NoText, UnreadableKind) as error:
         raise BadInput(str(error)) from None
-    except Exception as error:  # those of fsspec's file systems have no common base
+    except Exception as error:  # fsspec's exceptions have no common base class.
         return error
     finally:
         pool.shutdown(cancel_futures=True)
 
 
 def warn_of_folders(source: str, files: Iterable[File], columns: Iterable[str]) -> None:
-    """Name the columns of folders that these files of a pattern or a list do not get."""
+    """Warn if files are in `key=value` folders whose partition columns will not be read."""
     known = {name.lower() for name in columns}
     for file in files:
         name = origin_of(file.name)[0]
         is_alone = name.endswith(source.removeprefix("./"))
         folders = [] if is_alone or partition_values(name) else partition_folders(name)
-        lost = [one for one in folders if unquote(one.partition("=")[0]).lower() not in known]
+        lost = [
+            folder for folder in folders if unquote(folder.partition("=")[0]).lower() not in known
+        ]
         if lost:
-            names = ", ".join(repr(one.partition("=")[0]) for one in lost)
+            names = ", ".join(repr(folder.partition("=")[0]) for folder in lost)
             warn(
                 f"{source} leaves out the columns of folders such as {'/'.join(lost)}: {names}. To "
                 "get them, read the folder of the whole table, which must have Parquet files"

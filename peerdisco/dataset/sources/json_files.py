@@ -1,4 +1,4 @@
-"""The format `json`: each file holds JSON lines or a document, such as one array of objects.
+"""Readers for the `json` format, in which a file holds JSON lines or one JSON document.
 
 The items of a document go to the readers in `json_lines.py` as if each were a line.
 """
@@ -18,25 +18,28 @@ from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.json_documents import START_BYTES, DocumentItems, is_document
 from peerdisco.dataflow.texts.streams import peek
-from peerdisco.dataset.sources.files import File, of_each
+from peerdisco.dataset.sources.files import File, inspect_files
 from peerdisco.dataset.sources.source import Source
 
 
 def with_documents(cluster: Cluster, source: Source, files: Sequence[File]) -> Source:
-    """Let a source of JSON lines read documents too. Raises BadInput for one that is in chunks."""
+    """Extend a JSON lines source to also read whole JSON documents, such as arrays.
+
+    Raises BadInput if a document was stored in several chunks.
+    """
 
     def has_document(content: BinaryIO, file: File) -> bool:
         encoding = source.encoding if isinstance(file.place, Path) else None  # chunks are UTF-8
         return isinstance(_values(content, file.name, encoding), DocumentItems)
 
     assert source.reader is not None
-    found = of_each(cluster, list(filter(_may_be_cut, files)), has_document)
-    reader = whole_json if isinstance(found, Exception) or any(found) else splittable_json
+    documents = inspect_files(cluster, list(filter(_may_be_cut, files)), has_document)
+    reader = whole_json if isinstance(documents, Exception) or any(documents) else splittable_json
     return replace(source, reader=partial(reader, line_reader=source.reader))
 
 
 def _may_be_cut(file: File) -> bool:
-    """Whether this is a local file, which a job may cut, or the first of several chunks."""
+    """Return True for a local file, which a job may split, or for a file's first chunk."""
     if isinstance(file.place, Path):
         return file.place.is_file()
     name, lines_before = origin_of(file.name)
@@ -52,7 +55,7 @@ def whole_json(
     line_reader: Callable[..., Iterator[Any]],
     **options: Any,
 ) -> Iterator[Any]:
-    """Pass the lines or the items of a file to a reader of JSON lines. Raises BadRow."""
+    """Read a JSON file by passing its lines or array items to a JSON lines reader."""
     yield from line_reader(_values(fd, url), 0, url, params, **options)
 
 
@@ -60,7 +63,7 @@ def whole_json(
 def splittable_json(
     fd: BinaryIO, _size: int, url: str, params: object, **options: Any
 ) -> Iterator[Any]:
-    """Like `whole_json`, but a job may cut local files at line ends."""
+    """Read a JSON file like `whole_json`, but allow the job to split files between lines."""
     return whole_json(fd, 0, url, params, **options)
 
 

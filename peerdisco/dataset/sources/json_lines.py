@@ -1,7 +1,7 @@
-"""The readers of a dataset's JSON lines, where no function gets the values as they are.
+"""Fast columnar readers for JSON lines, used when no Python function needs the raw rows.
 
-They parse a block of lines at a time, and build only the values of wanted keys. What `json_reader`
-makes of a line defines the result.
+The readers parse a block of lines at a time, and decode only the required keys. Their results must
+be the same as those of `json_reader`.
 """
 
 from __future__ import annotations
@@ -27,24 +27,31 @@ from peerdisco.dataflow.row_watcher import at_lines, skipping_watcher
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataflow.texts.json_documents import DocumentItems
 from peerdisco.dataset.sources.source import Source
-from peerdisco.dataset.tables.rows import Chunk, chunk_of, fitted
-from peerdisco.dataset.tables.schemas import Wanted, conformed, is_wanted, lowered, narrowed
+from peerdisco.dataset.tables.rows import Chunk, convert_to_schema, rows_to_chunk
+from peerdisco.dataset.tables.schemas import (
+    RequiredColumns,
+    conformed,
+    is_wanted,
+    lowercase_names,
+    narrow_schema,
+)
 from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import json_lines, json_problem, json_reader
 from peerdisco.native import types_of
 
 T = TypeVar("T")
 
-BLOCK_BYTES, BLOCK_LINES = 1 << 20, 1 << 14
+BLOCK_BYTES = 1 << 20
+BLOCK_LINES = 1 << 14
 KEYS_MAX = 256
-"""Lines with more keys among them are parsed whole."""
+"""The maximum number of distinct keys for selective parsing. Beyond it, lines are fully parsed."""
 
 
 @reads(ReaderKind.LINES)
 def json_chunks(
-    fd: BinaryIO, _size: int, url: str, _params: object, *, wanted: Wanted
+    fd: BinaryIO, _size: int, url: str, _params: object, *, wanted: RequiredColumns
 ) -> Iterator[Chunk]:
-    """Yield the values of the wanted columns, whose types are not known yet. Raises BadRow."""
+    """Parse JSON lines, and yield chunks with the Python values of the `wanted` columns."""
     return _blocks(fd, url, _Parser(wanted).chunk)
 
 
@@ -52,7 +59,7 @@ ALL_CHUNKS = partial(json_chunks, wanted=None)
 
 
 def is_json(source: Source | None) -> bool:
-    """Whether a source reads JSON lines whose types are learnt."""
+    """Return True if the source reads JSON without a declared schema."""
     return source is not None and _line_reader(source) in (json_reader, ALL_CHUNKS)
 
 
@@ -77,32 +84,38 @@ def json_tables(
     schema: pa.Schema,
     columns: Sequence[str] | None,
 ) -> Iterator[pa.RecordBatch]:
-    """Yield these columns of a schema, or all. Raises BadRow."""
-    own = narrowed(schema, None if columns is None else lowered(columns))
-    checked = schema if skipping_watcher() else own
-    names = lowered(checked.names)
-    usual, exact = _Parser(names), _Parser(names, exact_number)
-    texts = [field.name for field in checked if field.type == pa.string()]
-    if any(pa.types.is_decimal(one) for kind in checked.types for one in types_within(kind)):
-        usual = exact
+    """Parse JSON lines into Arrow batches with a declared schema.
+
+    Only `columns` are returned, unless that is None. Raises BadRow for an invalid line.
+    """
+    required = narrow_schema(schema, None if columns is None else lowercase_names(columns))
+    checked = schema if skipping_watcher() else required
+    names = lowercase_names(checked.names)
+    parser = _Parser(names)
+    exact_parser = _Parser(names, exact_number)
+    string_columns = [field.name for field in checked if field.type == pa.string()]
+    if any(pa.types.is_decimal(inner) for kind in checked.types for inner in types_within(kind)):
+        parser = exact_parser
 
     def batch(lines: list[bytes]) -> pa.RecordBatch:
         try:
-            chunk = usual.chunk(lines)
-            if any(float in types_of(chunk.columns.get(name, [])) for name in texts):
-                chunk = exact.chunk(lines)
-            table = fitted(chunk, schema, checked, has_json=True)
+            chunk = parser.chunk(lines)
+            if any(float in types_of(chunk.columns.get(name, [])) for name in string_columns):
+                chunk = exact_parser.chunk(lines)
+            table = convert_to_schema(chunk, schema, checked, has_json=True)
         except BadQuery as error:
             raise BadRow(str(error)) from None
-        return batches_of(conformed(table, own).combine_chunks())[0]
+        return batches_of(conformed(table, required).combine_chunks())[0]
 
     return _blocks(fd, url, batch)
 
 
 def _blocks(fd: BinaryIO, url: str, convert: Callable[[list[bytes]], T]) -> Iterator[T]:
-    """Convert the lines in blocks; halving a block that fails finds its bad lines."""
+    """Convert a file's lines in blocks, bisecting any failing block to find its bad lines."""
     name, before = origin_of(url)
-    watcher, lines, count = skipping_watcher(), json_lines(fd, name), 1
+    watcher = skipping_watcher()
+    lines = json_lines(fd, name)
+    count = 1
     unit = "item" if isinstance(fd, DocumentItems) else "line"
     block: list[bytes] = []
     numbers: list[int] = []
@@ -113,26 +126,30 @@ def _blocks(fd: BinaryIO, url: str, convert: Callable[[list[bytes]], T]) -> Iter
         return numbers[row] if row < len(numbers) else before + 1
 
     with at_lines(url, line_of):
-        while whole := list(islice(lines, count)):
-            size, waiting = sum(map(len, whole)), [whole]
+        while next_lines := list(islice(lines, count)):
+            size = sum(map(len, next_lines))
+            waiting = [next_lines]
             count = max(1, min(8 * count, BLOCK_LINES, BLOCK_BYTES * count // max(1, size)))
             while waiting:
                 block = waiting.pop()
                 numbers.clear()
                 try:
-                    made = convert(block)
+                    result = convert(block)
                 except (BadRow, ValueError, RecursionError) as error:
-                    if half := len(block) // 2:
+                    half = len(block) // 2
+                    if half:
                         waiting += block[half:], block[:half]
                         continue
-                    is_misfit = isinstance(error, BadRow)
-                    problem, remedy = (str(error), "") if is_misfit else _problem(error)
+                    is_invalid_value = isinstance(error, BadRow)
+                    problem, remedy = (str(error), "") if is_invalid_value else _problem(error)
                     if watcher is None:
                         message = f"{name}, {unit} {before + 1}: {problem}. {remedy}"
-                        raise (BadQuery if is_misfit else BadRow)(message.strip(". ")) from error
+                        raise (BadQuery if is_invalid_value else BadRow)(
+                            message.strip(". ")
+                        ) from error
                     watcher.set_aside(BadRow(problem), block[0], file=name, line=before + 1)
                 else:
-                    yield made
+                    yield result
                 before += len(block)
 
 
@@ -144,39 +161,46 @@ def _problem(error: Exception) -> tuple[str, str]:
 
 
 class _Parser:
-    """Parses lines whole until it knows their keys; from then on it skips the unwanted values."""
+    """A JSON lines parser that skips unwanted values once it has seen which keys occur."""
 
-    def __init__(self, wanted: Wanted, parse_float: Callable[[str], Any] | None = None) -> None:
-        self._wanted, self._parse_float = wanted, parse_float
+    def __init__(
+        self, wanted: RequiredColumns, parse_float: Callable[[str], Any] | None = None
+    ) -> None:
+        self._wanted = wanted
+        self._parse_float = parse_float
         self._whole = msgspec.json.Decoder(float_hook=parse_float)
         self._keys: dict[str, str] = {}
-        """The attribute for each key so far."""
+        """The attribute name in the generated row class for each JSON key seen so far."""
         self._by_keys: msgspec.json.Decoder[Any] | None = None
 
     def chunk(self, lines: list[bytes]) -> Chunk:
-        """Raises ValueError, RecursionError and BadQuery."""
+        """Parse a block of JSON lines into columns of Python values.
+
+        Raises ValueError, RecursionError or BadQuery for invalid input.
+        """
         if self._by_keys is not None:
             with suppress(ValueError, TypeError, RecursionError, msgspec.DecodeError):
-                return self._of_known_keys(self._by_keys, lines)
+                return self._parse_known_keys(self._by_keys, lines)
         values = [self._value(line) for line in lines if not line.isspace()]
         if len(self._keys) <= KEYS_MAX:
-            self._learn({key: None for one in values if type(one) is dict for key in one})
-        return chunk_of(values, self._wanted)
+            self._add_keys({key: None for value in values if type(value) is dict for key in value})
+        return rows_to_chunk(values, self._wanted)
 
     def _value(self, line: bytes) -> Any:
         try:
             return self._whole.decode(line)
-        except (ValueError, msgspec.DecodeError):  # Python also takes NaN and lone surrogates
+        # The standard library also accepts NaN and lone surrogates.
+        except (ValueError, msgspec.DecodeError):
             return json.loads(line, parse_float=self._parse_float)
 
-    def _of_known_keys(self, decoder: msgspec.json.Decoder[Any], lines: list[bytes]) -> Chunk:
+    def _parse_known_keys(self, decoder: msgspec.json.Decoder[Any], lines: list[bytes]) -> Chunk:
         for line in filterfalse(bytes.isascii, lines):
-            line.decode()  # what is skipped is not checked
+            line.decode()  # Validate the UTF-8, which msgspec does not do for skipped values.
         rows = list(map(decoder.decode, lines))
         wanted = (pair for pair in self._keys.items() if is_wanted(pair[0], self._wanted))
         return Chunk({key: list(map(attrgetter(name), rows)) for key, name in wanted}, len(rows))
 
-    def _learn(self, keys: dict[str, None]) -> None:
+    def _add_keys(self, keys: dict[str, None]) -> None:
         if keys.keys() <= self._keys.keys():
             return
         self._keys = {key: f"f{number}" for number, key in enumerate(self._keys | keys)}
@@ -186,7 +210,7 @@ class _Parser:
             for key, name in self._keys.items()
         ]
         if len(fields) <= KEYS_MAX:
-            with suppress(ValueError):  # msgspec takes no key that needs an escape
+            with suppress(ValueError):  # msgspec rejects keys that need escaping.
                 names = {name: key for key, name in self._keys.items()}
                 row = msgspec.defstruct(
                     "Row", fields, rename=names, forbid_unknown_fields=True, gc=False

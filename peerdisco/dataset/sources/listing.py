@@ -1,4 +1,4 @@
-"""`Listing`: the parts that a table had when a query read it.
+"""Tracking of the part files that a table contained when a query read it.
 
 A write that has read its own target may remove only those parts. The query must therefore read
 exactly the listed parts, instead of leaving the expansion of the tag to the nodes.
@@ -18,7 +18,7 @@ from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import Input, ProtectedEntry, find_inputs
 from peerdisco.client.jobs.output import committed_parts, parts_by_table
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
-from peerdisco.dataset.sources.files import pinned
+from peerdisco.dataset.sources.files import pin_files
 from peerdisco.spec.table_changes import parsed
 from peerdisco.spec.written_output import is_tag, shown
 from peerdisco_common.rest.file_names import file_name
@@ -31,13 +31,13 @@ _TAG_NAME = re.compile(r"[\w@:-]+")
 
 @dataclass(frozen=True)
 class Listing:
-    """One version of a tag or a folder.
+    """The part files of one version of a table, which is a tag or a folder.
 
     Attributes:
         table: The `table_id` of the tag or folder.
-        paths: The paths of all its parts, including those that the query has skipped.
-        version: The version that the user has asked for; None for the version that was current.
-        changed_columns: How its columns differ from those that the query was built with, if so.
+        paths: The paths of all part files, including files that the query skips.
+        version: The version that the user requested, or None for the current version.
+        changed_columns: A description of any column changes since the query was built.
     """
 
     table: str
@@ -47,7 +47,7 @@ class Listing:
 
 
 def table_id(location: str) -> str:
-    """Return the same string for all spellings of one tag or folder."""
+    """Return a canonical identifier for a tag or folder, however its location is written."""
     if is_tag(location):
         return TAG + parse_tag(location).name
     if is_foreign(location):
@@ -56,7 +56,7 @@ def table_id(location: str) -> str:
 
 
 def list_version(cluster: Cluster, tag: object, version: int) -> tuple[Entries, Listing]:
-    """Return the entries and the listing of a tag's version. Raises BadInput and NotFound."""
+    """Return the job inputs and the file listing for an earlier version of a tag."""
     if isinstance(version, bool) or not isinstance(version, int):
         raise TypeError(f"version is a number that `peerdisco ddfs history` lists; got {version!r}")
     tag = _as_url(tag)
@@ -75,13 +75,13 @@ def list_version(cluster: Cluster, tag: object, version: int) -> tuple[Entries, 
 def read_entries(
     cluster: Cluster, name: str, token: str | None = None, version: int | None = None
 ) -> Entries:
-    """Return the entries of a tag as inputs of a job. Raises NotFound and TokenNeeded."""
+    """Return a tag's entries as job inputs, or raise NotFound or TokenNeeded."""
     tag = cluster.tag(name, token=token or default_token(write=False), version=version)
     return [ProtectedEntry(urls, name) for urls in tag.urls] if tag.read_protected else tag.urls
 
 
 class Lister:
-    """Lists the tables that the sources of one action read.
+    """Records the current files of the tables that one dataset action reads.
 
     Args:
         target: The only table of interest. None stands for all tables, since the result of
@@ -93,9 +93,9 @@ class Lister:
         self._target = target and table_id(target)
         self._tags: dict[str, Entries] = {}
 
-    def pin(self, given: Sequence[Input]) -> tuple[Sequence[Input], list[Listing]]:
-        """Replace these tables among some inputs by their parts; also return their listings."""
-        inputs, listings = self._pin_folders(given)
+    def pin(self, original: Sequence[Input]) -> tuple[Sequence[Input], list[Listing]]:
+        """Expand the relevant tables into part files, and return the new inputs and listings."""
+        inputs, listings = self._pin_folders(original)
         if self._target and not is_tag(self._target):
             return inputs, listings
         visited: dict[str, None] = {}
@@ -107,8 +107,8 @@ class Lister:
         ]
         return (expanded if tags else inputs), [*listings, *tags]
 
-    def _pin_folders(self, given: Sequence[Input]) -> tuple[Sequence[Input], list[Listing]]:
-        inputs = pinned(self._cluster, given)
+    def _pin_folders(self, original: Sequence[Input]) -> tuple[Sequence[Input], list[Listing]]:
+        inputs = pin_files(self._cluster, original)
         if self._target and is_tag(self._target):
             return inputs, []
         roots = [root for root in self._by_folder(inputs) if self._target in (None, table_id(root))]
@@ -117,14 +117,14 @@ class Lister:
         # The source is listed again after the folders. A part that is committed in between is then
         # read. In the other order it would count as listed, and be removed without being read.
         parts = {root: frozenset(committed_parts(root)) for root in roots}
-        inputs = pinned(self._cluster, given)
+        inputs = pin_files(self._cluster, original)
         read = self._by_folder(inputs)
         return inputs, [
             Listing(table_id(root), parts[root].union(read.get(root, ()))) for root in roots
         ]
 
     def _by_folder(self, inputs: Sequence[Input]) -> dict[str, list[str]]:
-        """Return the paths of the parts among some inputs, by the folder of their table."""
+        """Group the part files among the inputs by the folder of their table."""
         places = find_inputs(self._cluster, inputs)
         paths = [str(place.absolute()) for place in places if isinstance(place, Path)]
         urls = [place[0] for place in places if not isinstance(place, Path)]
@@ -139,10 +139,10 @@ class Lister:
         token: str | None,
     ) -> Iterator[Input]:
         """Replace tags by their entries, as the nodes would, and record their names."""
-        for given in inputs:
-            url = str(given) if isinstance(given, str | Path) else next(iter(given), "")
+        for entry in inputs:
+            url = str(entry) if isinstance(entry, str | Path) else next(iter(entry), "")
             if not istag(url):
-                yield given
+                yield entry
                 continue
             tag = parse_tag(url)
             if tag.name in ancestors:
@@ -156,10 +156,12 @@ class Lister:
             )
 
 
-def _as_url(given: object) -> Any:
-    """Turn the bare name of a tag into its URL, as `pinned` does not for a protected tag."""
-    is_name = isinstance(given, str) and _TAG_NAME.fullmatch(given) and not os.path.exists(given)
-    return f"{TAG}{given}" if is_name else given
+def _as_url(location: object) -> Any:
+    """Convert a bare tag name to a `tag://` URL, and return any other input unchanged."""
+    is_name = (
+        isinstance(location, str) and _TAG_NAME.fullmatch(location) and not os.path.exists(location)
+    )
+    return f"{TAG}{location}" if is_name else location
 
 
 def _is_table(entries: Entries) -> bool:

@@ -1,4 +1,4 @@
-"""The source of Parquet files: the columns of all their footers and folders, on the client."""
+"""Client-side schema discovery for Parquet sources, from file footers and folder names."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from peerdisco.dataflow.columns.value_ranges import empty_columns
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, check_declared, declared_schema
-from peerdisco.dataset.sources.drift import Drift, stamps_of
+from peerdisco.dataset.sources.drift import Drift, fingerprint_files
 from peerdisco.dataset.sources.far_times import Nanoseconds
-from peerdisco.dataset.sources.files import File, of_each, warn_of_folders
+from peerdisco.dataset.sources.files import File, inspect_files, warn_of_folders
 from peerdisco.dataset.sources.source import Source
-from peerdisco.dataset.tables.schemas import lowered, names_of, unified
+from peerdisco.dataset.tables.schemas import lowercase_names, unify_schemas, visible_names
 from peerdisco.dataset.tables.uniting import unite_files
 from peerdisco.functions.readers import parquet_reader
 from peerdisco.spec.table_folders import partition_values
@@ -32,10 +32,15 @@ from peerdisco.spec.table_folders import partition_values
 def parquet_source(
     cluster: Cluster, source: Source, files: Sequence[File], declared: Columns
 ) -> Source:
-    """Give a source the reader and the columns of its Parquet files. Raises BadInput, BadQuery."""
-    stamps = stamps_of(files)
+    """Return the source with a Parquet reader and the combined schema of its files.
+
+    Raises BadInput for an invalid file, and BadQuery if column types conflict.
+    """
+    fingerprints = fingerprint_files(files)
     source = _with_columns(cluster, source, files, declared)
-    warn_of_folders(source.name, files, () if source.stored is None else names_of(source.schema))
+    warn_of_folders(
+        source.name, files, () if source.stored is None else visible_names(source.schema)
+    )
     if source.stored is None:
         return source
 
@@ -43,20 +48,23 @@ def parquet_source(
         current = _with_columns(cluster, replace(source, stored=None), files, declared)
         return None if current.stored is None else current.schema
 
-    return replace(source, drift=Drift(source.schema, stamps, find_columns))
+    return replace(source, drift=Drift(source.schema, fingerprints, find_columns))
 
 
 def _with_columns(
     cluster: Cluster, source: Source, files: Sequence[File], declared: Columns
 ) -> Source:
     reader, kinds = with_partition_types(parquet_reader, [file.name for file in files])
-    texts = [name for name, kind in kinds.items() if kind == TEXT or declared.get(name) is str]
-    reader = partial(reader, text_partitions=texts, allow_missing_columns=True)
+    string_partitions = [
+        name for name, kind in kinds.items() if kind == TEXT or declared.get(name) is str
+    ]
+    reader = partial(reader, text_partitions=string_partitions, allow_missing_columns=True)
     folders: dict[str, dict[str, Any]] = {}
 
     def schema_of(content: Any, file: File) -> pa.Schema:
-        content.seek(0, io.SEEK_END)  # without ranges, only a task can read it
-        constants = partition_values(file.name, texts)
+        # This fails if the file is not seekable. Then only a task can read it.
+        content.seek(0, io.SEEK_END)
+        constants = partition_values(file.name, string_partitions)
 
         def note(added: Mapping[str, Any]) -> None:
             folders[file.name] = dict(added)
@@ -64,42 +72,55 @@ def _with_columns(
         read = partial(read_parquet, is_needed=lambda _: False, on_added=note)
         return next(read(content, file.name, None, constants, 1)).schema
 
-    found, own = of_each(cluster, files, schema_of), declared_schema(declared)
-    known = [] if isinstance(found, Exception) else [*{n: 0 for one in found for n in one.names}]
-    if isinstance(found, Exception):
-        schema = own if declared else None
+    schemas = inspect_files(cluster, files, schema_of)
+    overrides = declared_schema(declared)
+    if isinstance(schemas, Exception):
+        schema = overrides if declared else None
         read = Read(decoding.tables, False, schema, declared=tuple(declared))
         return replace(source, read=read, reader=reader, schema=schema)
+    known = list(dict.fromkeys(name for file_schema in schemas for name in file_schema.names))
     check_declared(source.name, declared, known)
-    # Names that differ in case between files are one column, which is called as in its first.
-    spelled = {name.lower(): name for name in (*reversed(known), *declared)}
+    # Names that differ only in case are one column, named as in the first file that has it.
+    canonical = {name.lower(): name for name in (*reversed(known), *declared)}
 
-    def fitted(one: pa.Schema) -> pa.Schema:
-        is_clear = len(lowered(one.names)) == len(one)
-        fields = (f.with_name(spelled[f.name.lower()]) if is_clear else f for f in one)
-        return pa.schema(own.field(f.name) if f.name in declared else f for f in fields)
+    def normalize(file_schema: pa.Schema) -> pa.Schema:
+        is_unambiguous = len(lowercase_names(file_schema.names)) == len(file_schema)
+        fields = (
+            field.with_name(canonical[field.name.lower()]) if is_unambiguous else field
+            for field in file_schema
+        )
+        return pa.schema(
+            overrides.field(field.name) if field.name in declared else field for field in fields
+        )
 
-    def find_empty_columns() -> list[set[str]]:
-        empty = of_each(cluster, files, lambda content, _: empty_columns(metadata_of(content)))
-        if isinstance(empty, Exception):
-            raise empty
-        return empty
-
-    schema = unite_files(list(map(fitted, found)), find_empty_columns)
-    schema = unified([schema, own]) if declared else schema
-    stored = pa.schema(one for one in schema if one.name not in declared)
+    find_empty_columns = partial(_find_empty_columns, cluster, files)
+    schema = unite_files(list(map(normalize, schemas)), find_empty_columns)
+    schema = unify_schemas([schema, overrides]) if declared else schema
+    stored = pa.schema(field for field in schema if field.name not in declared)
     read = Read(decoding.tables, False, schema, declared=tuple(declared))
-    if fine := tuple(one.name for one in stored if in_microseconds(one.type) != one.type):
-        guess = Nanoseconds(schema, fine)
+    nanosecond_columns = tuple(
+        field.name for field in stored if in_microseconds(field.type) != field.type
+    )
+    if nanosecond_columns:
+        guess = Nanoseconds(schema, nanosecond_columns)
         read = replace(read, decode=guess.tables, guess=guess)
     others = [name for name in known if name not in schema.names]
     return replace(
         source,
         read=read,
-        reader=reader if declared else partial(reader, compact=True),  # errors name stored types
+        # With declared types, errors should name the stored types, not compact ones.
+        reader=reader if declared else partial(reader, compact=True),
         schema=schema,
         stored=stored,
         selects=True,
         spellings=others,
         folders=folders if all(folders.values()) else {},
     )
+
+
+def _find_empty_columns(cluster: Cluster, files: Sequence[File]) -> list[set[str]]:
+    """Return the names of the columns that contain only nulls, for each Parquet file."""
+    empty = inspect_files(cluster, files, lambda content, _: empty_columns(metadata_of(content)))
+    if isinstance(empty, Exception):
+        raise empty
+    return empty

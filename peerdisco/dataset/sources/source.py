@@ -1,4 +1,4 @@
-"""`Source`: what a dataset reads, on the client: a job's inputs, their reader and their columns."""
+"""The client's description of what a dataset reads: inputs, reader and schema."""
 
 from __future__ import annotations
 
@@ -18,35 +18,42 @@ from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.drift import Drift
-from peerdisco.dataset.sources.files import File, files_of, pinned
+from peerdisco.dataset.sources.files import File, list_files, pin_files
 from peerdisco.dataset.sources.listing import Lister, Listing
-from peerdisco.dataset.sources.statistics import Statistics, lines_of, of_files, of_footers
-from peerdisco.dataset.tables.schemas import Wanted, is_wanted, names_of
+from peerdisco.dataset.sources.statistics import (
+    Statistics,
+    estimate_lines,
+    statistics_from_files,
+    statistics_from_footers,
+)
+from peerdisco.dataset.tables.schemas import RequiredColumns, is_wanted, visible_names
 
 LISTED_MAX = 4096
-"""A source with more files counts as large, without a look at them."""
+"""A source with more files than this is assumed to be large, and is not inspected."""
 
 
 @dataclass(frozen=True)
 class Source:
-    """One named input of a query's job.
+    """The files or items that a query reads, which become one named input of its job.
 
     Attributes:
-        schema: The columns, if they are known; `read` has them only if it gives such tables.
-        stored: The columns of Parquet files whose statistics have the types of `schema`.
-        selects: Whether the reader takes `columns`.
-        spellings: The names that some files have for its columns, in another letter case.
-        is_files: Whether `inputs` are the user's, and may be patterns, folders or tags.
-        is_stored: Whether its files stay where they are, and are not uploaded for each action.
-        statistics: None until a join needs them.
-        bounds: Comparisons that hold for all rows which the query uses.
-        folders: The values that each file gets from its folders, by its name.
-        skipped: Says which files `inputs` leaves out for these values.
-        may_widen: Whether some types are guessed from a part of its rows.
-        drift: Finds out whether its files still have the columns that `read` has found.
-        listings: The versions of the tables that its rows come from, once these are fixed.
-        is_from_csv: Whether some of its types were inferred from CSV.
-        with_strings: For CSV, returns the source again, with the named columns as strings.
+        schema: The columns, if they are known. `read.schema` is set only if the reader produces
+            tables with that schema.
+        stored: The Parquet columns whose statistics can be used to skip row groups.
+        selects: Whether the reader accepts a `columns` argument.
+        spellings: Variants of the column names, in another letter case, that some files use.
+        is_files: Whether `inputs` come from the user, and may be patterns, folders or tags.
+        is_stored: Whether the files are read in place, instead of being uploaded for each action.
+        statistics: Size estimates, which are collected only if a join needs them.
+        bounds: Comparisons that all rows used by the query satisfy.
+        folders: The partition values of each file, keyed by file name.
+        skipped: A description of the files that partition pruning has removed from `inputs`.
+        may_widen: Whether some types were inferred from only a sample of the rows.
+        drift: Detects whether the files' columns have changed since `read` was called.
+        listings: The table versions that the rows come from, once the file list is fixed.
+        is_from_csv: Whether some types were inferred from CSV.
+        with_strings: For CSV, a function that rebuilds the source with the named columns as
+            strings.
     """
 
     name: str
@@ -70,68 +77,74 @@ class Source:
     is_from_csv: bool = False
     with_strings: Callable[[Sequence[str]], Source] | None = None
 
-    def reader_for(self, wanted: Wanted) -> Callable[..., Any] | None:
+    def reader_for(self, wanted: RequiredColumns) -> Callable[..., Any] | None:
         if not self.selects or self.reader is None:
             return self.reader
         names = [*self._columns(wanted), *(n for n in self.spellings if is_wanted(n, wanted))]
         reader = partial(self.reader, columns=None if wanted is None else names)
         return partial(reader, skip_unless=self.bounds) if self.bounds else reader
 
-    def _columns(self, wanted: Wanted) -> list[str]:
-        return [name for name in names_of(self.schema) if is_wanted(name, wanted)]
+    def _columns(self, wanted: RequiredColumns) -> list[str]:
+        return [name for name in visible_names(self.schema) if is_wanted(name, wanted)]
 
-    def described(self, wanted: Wanted) -> str:
+    def describe(self, wanted: RequiredColumns) -> str:
         if self.schema is None:
             return f"read {self.name}"
         limited = ", ".join(dict.fromkeys(name for name, _, _ in self.bounds))
         skips = (self.skipped, limited and f"skip row groups by {limited}")
-        skipping = "".join(f"; {one}" for one in skips if one)
+        skipping = "".join(f"; {skip}" for skip in skips if skip)
         return f"read {self.name}: {', '.join(self._columns(wanted)) or 'no column'}{skipping}"
 
-    def listed(self, cluster: Cluster, lister: Lister | None = None) -> Source:
-        """The source with the files that it has now: all steps of one action see the same.
+    def with_fixed_files(self, cluster: Cluster, lister: Lister | None = None) -> Source:
+        """Return the source with a fixed file list, so that a whole action sees the same files.
 
-        With a `lister` it also records their tables' versions. It warns if columns have changed.
+        With a `lister`, the versions of the tables are recorded too. This warns if the columns have
+        changed since `read` was called.
         """
         if not self.is_files:
             return self
-        inputs, listings = lister.pin(self.inputs) if lister else (pinned(cluster, self.inputs), [])
-        if self.drift and (changes := self.drift.describe(cluster, inputs)):
+        inputs, listings = (
+            lister.pin(self.inputs) if lister else (pin_files(cluster, self.inputs), [])
+        )
+        changes = self.drift.describe(cluster, inputs) if self.drift else ""
+        if changes:
             warn(
                 f"the columns of {self.name} have changed since read was called: {changes}. This "
                 "dataset still has the earlier columns. Call read again"
             )
-            listings = [replace(one, changed_columns=changes) for one in listings]
+            listings = [replace(listing, changed_columns=changes) for listing in listings]
         return replace(self, inputs=inputs, drift=None, listings=[*self.listings, *listings])
 
-    def measured(self, cluster: Cluster, compared: Collection[str]) -> Source:
-        """The source with its statistics, which have the extremes of the `compared` columns."""
+    def with_statistics(self, cluster: Cluster, compared: Collection[str]) -> Source:
+        """Return the source with statistics, including value ranges of the `compared` columns."""
         if self.statistics is not None:
             return self
-        files = files_of(cluster, self.inputs, LISTED_MAX + 1)
+        files = list_files(cluster, self.inputs, LISTED_MAX + 1)
         if len(files) > LISTED_MAX:
-            found = Statistics()
+            statistics = Statistics()
         elif self.stored is not None:
-            found = of_footers(cluster, files, self.schema, compared)
+            statistics = statistics_from_footers(cluster, files, self.schema, compared)
         else:
-            found = of_files(cluster, files)
-        return replace(self, statistics=found)
+            statistics = statistics_from_files(cluster, files)
+        return replace(self, statistics=statistics)
 
     def rows(self, cluster: Cluster) -> float:
-        """About how many rows it has, for display; 0 if that is unknown."""
+        """Estimate the number of rows for progress displays, or return 0 if it is unknown."""
         if not self.is_files or self.stored is not None:
-            known = self.measured(cluster, ()).statistics if self.is_files else self.statistics
+            known = (
+                self.with_statistics(cluster, ()).statistics if self.is_files else self.statistics
+            )
             return known.rows if known and known.is_counted else 0
-        files = files_of(cluster, self.inputs)
-        return len(files) if self.read.decode is decoding.files else lines_of(cluster, files)
+        files = list_files(cluster, self.inputs)
+        return len(files) if self.read.decode is decoding.files else estimate_lines(cluster, files)
 
     def may_lack_tasks(self, cluster: Cluster) -> bool:
-        """Whether a job may have no task for it: an empty local text is not uploaded."""
-        first = files_of(cluster, self.inputs, 1) if self.is_files else self.inputs
+        """Return True if the source might produce no task, as an empty local text file does."""
+        first = list_files(cluster, self.inputs, 1) if self.is_files else self.inputs
         if not first or not isinstance(first[0], File) or not isinstance(first[0].place, Path):
             return not first
         try:
             with first[0].place.open("rb") as file:
                 return not utf8(text_of(file)).read(1)
-        except ValueError:  # it is no text
+        except ValueError:  # The file is not text.
             return False

@@ -1,6 +1,6 @@
-"""`Statistics`: how many rows a source has and what is in them, as far as a quick look tells.
+"""Cheap estimates of a source's row count, column widths and value ranges.
 
-They only guide the planner, so a wrong figure costs time and never changes a result.
+Statistics only guide the planner. A wrong estimate can slow a query, but never changes its result.
 """
 
 from __future__ import annotations
@@ -18,28 +18,32 @@ from pyarrow import parquet
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.dataflow.formats import text_of
-from peerdisco.dataset.sources.files import File, of_each
+from peerdisco.dataset.sources.files import File, inspect_files
 
 T = TypeVar("T")
 
-FILES_MAX, ROW_GROUPS_MAX = 16, 4
-"""How many files of a source are opened, and at how many row groups of each is looked."""
+FILES_MAX = 16
+ROW_GROUPS_MAX = 4
+"""The number of files to sample per source, and of row groups to sample per file."""
 HEAD_BYTES = 2 << 20
-"""How much of a text is read to estimate its lines."""
+"""The number of bytes to read from a text file in order to estimate its line count."""
 ROW_BYTES = 100
-"""The size of a row in a format that does not count its rows."""
+"""The assumed size of a row, for formats that do not store a row count."""
 DISTINCT_BYTES_MIN = 4
-"""What a row takes at least, if the dictionary of its column has a value for each."""
+"""The minimum stored size per row of a dictionary-encoded column with all-distinct values."""
 OTHERS = ""
-"""Stands for the columns whose names are unknown."""
+"""A placeholder name for all columns whose names are unknown."""
 
 
 class Column(NamedTuple):
-    """The bytes of one value; and for numbers and times the extremes, by `as_number`.
+    """Statistics about one column.
 
     Attributes:
-        is_discrete: Whether there are no values between whole numbers.
-        repeats: Whether it is stored in so few bytes that it cannot have a value for each row.
+        width: The average size of a value, in bytes.
+        least: The minimum of a numeric or temporal column, as converted by `as_number`.
+        most: The maximum, in the same form.
+        is_discrete: Whether the values are integers or dates.
+        repeats: Whether the column is stored so compactly that it must contain duplicates.
     """
 
     width: float
@@ -50,7 +54,7 @@ class Column(NamedTuple):
 
     @property
     def span(self) -> float | None:
-        """How many values lie between its extremes, if that is known."""
+        """The number of possible values from the minimum to the maximum, or None if unknown."""
         if not self.is_discrete or self.least is None or self.most is None:
             return None
         return self.most - self.least + 1
@@ -58,9 +62,10 @@ class Column(NamedTuple):
 
 @dataclass(frozen=True)
 class Statistics:
-    """The rows of a source, its columns by their names in lower case, and the size of its files.
+    """A source's estimated row count, column statistics and total file size.
 
-    The default stands for a source that cannot be seen from here, which counts as large.
+    Columns are keyed by lowercase name. The defaults describe a source that the client cannot
+    inspect, which is assumed to be large.
     """
 
     rows: float = 1e10
@@ -69,27 +74,28 @@ class Statistics:
     file_bytes: float = math.inf
 
 
-def of_size(size: float, rows: int | None = None) -> Statistics:
-    """The statistics of so many bytes, and perhaps rows."""
+def statistics_from_size(size: float, rows: int | None = None) -> Statistics:
+    """Build source statistics from a size in bytes and an optional row count."""
     if rows is None:
         return Statistics(size / ROW_BYTES, file_bytes=size)
     return Statistics(rows, {OTHERS: Column(size / max(1, rows))}, is_counted=True, file_bytes=size)
 
 
-def of_files(cluster: Cluster, files: Sequence[File]) -> Statistics:
-    """The statistics of files of which only the size is known."""
-    some = _spread(files, FILES_MAX)
-    sizes = of_each(cluster, some, lambda content, _: content.seek(0, io.SEEK_END))
+def statistics_from_files(cluster: Cluster, files: Sequence[File]) -> Statistics:
+    """Estimate source statistics from the sizes of a sample of the files."""
+    sample = _sample_evenly(files, FILES_MAX)
+    sizes = inspect_files(cluster, sample, lambda content, _: content.seek(0, io.SEEK_END))
     if isinstance(sizes, Exception):
         return Statistics()
-    return of_size(sum(sizes) * len(files) / max(1, len(some)))
+    return statistics_from_size(sum(sizes) * len(files) / max(1, len(sample)))
 
 
-def lines_of(cluster: Cluster, files: Sequence[File]) -> float:
-    """About how many lines texts have, by the beginnings of some; 0 if they cannot be read."""
+def estimate_lines(cluster: Cluster, files: Sequence[File]) -> float:
+    """Estimate the total line count of text files from a sample, or return 0 on failure."""
 
     def lines(content: Any, file: File) -> float:
-        size, _ = content.seek(0, io.SEEK_END), content.seek(0)
+        size = content.seek(0, io.SEEK_END)
+        content.seek(0)
         try:
             text = text_of(content, file.name)
             head = text.read(HEAD_BYTES)
@@ -98,49 +104,59 @@ def lines_of(cluster: Cluster, files: Sequence[File]) -> float:
         is_whole = len(head) < HEAD_BYTES
         return float(head.count(b"\n") * (1 if is_whole else size / max(1, content.tell())))
 
-    some = _spread(files, FILES_MAX)
-    found = of_each(cluster, some, lines)
-    if isinstance(found, Exception) or math.isnan(sum(found)):
+    sample = _sample_evenly(files, FILES_MAX)
+    counts = inspect_files(cluster, sample, lines)
+    if isinstance(counts, Exception) or math.isnan(sum(counts)):
         return 0
-    return sum(found) * len(files) / max(1, len(some))
+    return sum(counts) * len(files) / max(1, len(sample))
 
 
-def of_footers(
+def statistics_from_footers(
     cluster: Cluster, files: Sequence[File], schema: pa.Schema, compared: Collection[str]
 ) -> Statistics:
-    """The statistics of Parquet files, with the extremes of the `compared` columns."""
-    some = _spread(files, FILES_MAX)
-    found = of_each(
-        cluster, some, lambda one, _: (parquet.read_metadata(one), one.seek(0, io.SEEK_END))
+    """Estimate source statistics from a sample of Parquet footers.
+
+    The minimum and maximum are collected only for the `compared` columns.
+    """
+    sample = _sample_evenly(files, FILES_MAX)
+    inspected = inspect_files(
+        cluster,
+        sample,
+        lambda content, _: (parquet.read_metadata(content), content.seek(0, io.SEEK_END)),
     )
-    if isinstance(found, Exception):
+    if isinstance(inspected, Exception):
         return Statistics()
-    footers = [footer for footer, _ in found]
+    footers = [footer for footer, _ in inspected]
     sizes: dict[str, int] = {}
     values: dict[str, list[Any]] = {}
-    rows_seen, coded = 0, set()
+    rows_seen = 0
+    dictionary_encoded = set()
     for footer in footers:
         names = [footer.schema.column(n).path.lower() for n in range(footer.num_columns)]
-        for group in map(footer.row_group, _spread(range(footer.num_row_groups), ROW_GROUPS_MAX)):
+        for group in map(
+            footer.row_group, _sample_evenly(range(footer.num_row_groups), ROW_GROUPS_MAX)
+        ):
             rows_seen += group.num_rows
-            for place, name in enumerate(names):
-                chunk, top = group.column(place), name.partition(".")[0]
+            for index, name in enumerate(names):
+                chunk = group.column(index)
+                top = name.partition(".")[0]
                 sizes[top] = sizes.get(top, 0) + chunk.total_uncompressed_size
                 if name in compared:
-                    coded.update([name] * chunk.has_dictionary_page)
+                    if chunk.has_dictionary_page:
+                        dictionary_encoded.add(name)
                     values.setdefault(name, []).extend(_extremes(chunk))
     columns = {}
-    for name, kind in zip(map(str.lower, schema.names), schema.types, strict=True):
+    for name, data_type in zip(map(str.lower, schema.names), schema.types, strict=True):
         stored = sizes.get(name, 0) / max(1, rows_seen)
-        repeats = name in coded and stored < DISTINCT_BYTES_MIN
-        columns[name] = _column(kind, stored, values.get(name, ()))._replace(repeats=repeats)
-    rows = sum(footer.num_rows for footer in footers) * len(files) / max(1, len(some))
-    file_bytes = sum(size for _, size in found) * len(files) / max(1, len(some))
+        repeats = name in dictionary_encoded and stored < DISTINCT_BYTES_MIN
+        columns[name] = _column(data_type, stored, values.get(name, ()))._replace(repeats=repeats)
+    rows = sum(footer.num_rows for footer in footers) * len(files) / max(1, len(sample))
+    file_bytes = sum(size for _, size in inspected) * len(files) / max(1, len(sample))
     return Statistics(rows, columns, is_counted=True, file_bytes=file_bytes)
 
 
 def as_number(value: object) -> float | None:
-    """A value's place on a line, in days for times; None for texts and the like."""
+    """Convert a number to a float, or a date or timestamp to days. Return None otherwise."""
     if isinstance(value, datetime):
         return value.toordinal() + value.hour / 24
     if isinstance(value, date):
@@ -152,20 +168,22 @@ def _extremes(chunk: Any) -> list[float | None]:
     try:
         known = chunk.statistics
         return [as_number(known.min), as_number(known.max)] if known else []
-    except (ValueError, OverflowError, pa.ArrowException):  # Python has no such value
+    except (ValueError, OverflowError, pa.ArrowException):  # Python cannot represent the value.
         return []
 
 
-def _column(kind: pa.DataType, stored_width: float, values: Collection[float | None]) -> Column:
-    is_fixed = pa.types.is_primitive(kind) or pa.types.is_decimal(kind)
-    width = kind.bit_width / 8 if is_fixed and kind != pa.null() else 12 + stored_width
-    numbers = [one for one in values if one is not None and abs(one) < float("inf")]
-    is_discrete = pa.types.is_integer(kind) or pa.types.is_date(kind)
+def _column(
+    data_type: pa.DataType, stored_width: float, values: Collection[float | None]
+) -> Column:
+    is_fixed = pa.types.is_primitive(data_type) or pa.types.is_decimal(data_type)
+    width = data_type.bit_width / 8 if is_fixed and data_type != pa.null() else 12 + stored_width
+    numbers = [value for value in values if value is not None and abs(value) < float("inf")]
+    is_discrete = pa.types.is_integer(data_type) or pa.types.is_date(data_type)
     return Column(width, min(numbers, default=None), max(numbers, default=None), is_discrete)
 
 
-def _spread(items: Sequence[T], count: int) -> list[T]:
-    """At most so many items at equal distances, with the first and the last."""
+def _sample_evenly(items: Sequence[T], count: int) -> list[T]:
+    """Return up to `count` evenly spaced items, including the first and the last."""
     if len(items) <= count:
         return list(items)
     return [items[number * (len(items) - 1) // (count - 1)] for number in range(count)]

@@ -1,1 +1,1 @@
-"""DuckDB as the parser and evaluator of expressions."""
+"""Parsing, validation and evaluation of SQL expressions with DuckDB."""

@@ -1,4 +1,4 @@
-"""Refuses dates without quotes, which SQL would compute: `2026-03-05` is 2018."""
+"""Detection of unquoted dates in SQL, which would evaluate `2026-03-05` to 2018."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ _QUOTED_OR_COMMENT = re.compile(
 )
 _JOINED_NUMBERS = re.compile(r"(?<![\w.$/-])\d++(?:[-/.]\d++)++(?![eE_])")
 
-_YEAR, _MONTH, _DAY = r"(19|20)\d\d", r"(0?[1-9]|1[0-2])", r"(0?[1-9]|[12]\d|3[01])"
+_YEAR = r"(19|20)\d\d"
+_MONTH = r"(0?[1-9]|1[0-2])"
+_DAY = r"(0?[1-9]|[12]\d|3[01])"
 _DAY_AND_MONTH = rf"({_DAY}-{_MONTH}|{_MONTH}-{_DAY})"
 _FULL_DATE = re.compile(rf"({_YEAR}|9999)-{_MONTH}-{_DAY}|{_DAY_AND_MONTH}-{_YEAR}")
 _SHORT_DATE = re.compile(rf"{_YEAR}-1[0-2]|1[0-2]-{_YEAR}|{_DAY_AND_MONTH}-\d\d")
@@ -33,7 +35,7 @@ def check_dates_are_quoted(text: str) -> None:
 
 
 def _is_date(match: re.Match[str]) -> bool:
-    """Whether numbers that are joined by `-`, `/` or `.` without spaces are meant as a date."""
+    """Return True if numbers joined by `-`, `/` or `.` without spaces are probably a date."""
     separators = set(re.findall(r"\D", match[0]))
     if len(separators) > 1 or match[0].count(".") == 1:
         return False

@@ -1,4 +1,4 @@
-"""The conditions of filters: their parts, the bounds they imply, and whether they can raise."""
+"""Analysis of filter conditions: splitting them, deriving bounds, and checking for errors."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ from peerdisco.dataset.sql.engine import Query, Stream, planning_engine
 from peerdisco.dataset.sql.expressions import (
     Expression,
     Tree,
+    find_uses,
     names_a_column,
-    nodes_of,
-    parsed,
-    printed,
-    uses_in,
+    parse_tree,
+    tree_to_sql,
+    walk_tree,
 )
-from peerdisco.dataset.tables.schemas import field_of
+from peerdisco.dataset.tables.schemas import find_field
 from peerdisco.errors import BadQuery
 
 COMPARED_COLUMNS_MAX = 8
-"""With more columns, a condition counts as one that may raise: each doubles the trial's rows."""
+"""A condition on more columns is assumed to be able to fail. Each column doubles the test rows."""
 
 CONJUNCTS_MAX = 32
-"""A condition with more parts stays whole, since each is examined by itself."""
+"""A condition with more `and` operands than this is not split, to limit planning time."""
 CONSTANTS_MAX = 256
-"""How many constants stay converted, since several rules ask for the same bounds."""
+"""The number of converted constants to cache, since several rules derive the same bounds."""
 
 _COMPARISONS = {
     "COMPARE_EQUAL": ("=", "="),
@@ -43,78 +43,82 @@ _COMPARISONS = {
     "COMPARE_GREATERTHAN": (">", "<"),
     "COMPARE_GREATERTHANOREQUALTO": (">=", "<="),
 }
-"""The operator of each comparison, and that with its sides swapped."""
+"""The SQL operator of each comparison, and the operator to use if its operands are swapped."""
 _LOGIC = ("CONJUNCTION_AND", "CONJUNCTION_OR", "OPERATOR_NOT")
 _TESTS = re.compile(r"COMPARE_\w+|OPERATOR_IS_(NOT_)?NULL")
 _TOTAL_FUNCTIONS = re.compile(
     r"!?~~\*?|starts_with|ends_with|contains|prefix|suffix|lower|upper|length|year|month|day"
 )
-"""These have a value for all their arguments; the first are `like` and `ilike`."""
+"""Functions that never raise an error. The `~~` operators are `like` and `ilike`."""
 _DAYS_MAX = 100_000_000
-"""The days from 1970 that the timestamps of SQL reach, roughly."""
+"""The approximate range of SQL timestamps, in days before and after 1970."""
 _PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 
 
 def conjuncts(condition: Expression) -> list[Expression]:
-    """The conditions that `and` joins in one."""
-    trees = list(_joined(parsed(condition.text), "CONJUNCTION_AND"))
+    """Split a condition into the operands of its top-level `and`."""
+    trees = list(_flatten(parse_tree(condition.text), "CONJUNCTION_AND"))
     if not 1 < len(trees) <= CONJUNCTS_MAX:
         return [condition]
-    # What is shown comes from the user's text, which has no secret values.
+    # Derive the display text from the user's SQL, which omits secret parameter values.
     shown = [f"a part of {condition.shown}"] * len(trees)
     with suppress(BadQuery):
-        written = list(_joined(parsed(condition.shown), "CONJUNCTION_AND"))
-        shown = list(map(printed, written)) if len(written) == len(trees) else shown
+        written = list(_flatten(parse_tree(condition.shown), "CONJUNCTION_AND"))
+        shown = list(map(tree_to_sql, written)) if len(written) == len(trees) else shown
     return [_part(condition, tree, text) for tree, text in zip(trees, shown, strict=True)]
 
 
 def conjunction(conditions: Sequence[Expression]) -> Expression:
-    """The condition that all of these hold."""
+    """Combine conditions into one expression with `and`."""
     return Expression(
-        " AND ".join(f"({one.text})" for one in conditions),
-        " and ".join(f"({n.shown})" if " or " in n.shown.lower() else n.shown for n in conditions),
-        tuple(name for one in conditions for name in one.columns),
-        uses=tuple(use for one in conditions for use in one.uses),
+        " AND ".join(f"({condition.text})" for condition in conditions),
+        " and ".join(
+            f"({part.shown})" if " or " in part.shown.lower() else part.shown for part in conditions
+        ),
+        tuple(name for condition in conditions for name in condition.columns),
+        uses=tuple(use for condition in conditions for use in condition.uses),
     )
 
 
 def is_negation(condition: Expression) -> bool:
-    """Whether a condition says what its rows are not, as `<>` and `not like` do."""
-    tree = parsed(condition.text)
+    """Return True if the condition is a negation, such as `<>` or `not like`."""
+    tree = parse_tree(condition.text)
     return "NOT" in tree["type"] or tree.get("function_name", "").startswith("!")
 
 
 def _part(whole: Expression, tree: Tree, shown: str) -> Expression:
-    uses = tuple(uses_in(tree, ()))
+    uses = tuple(find_uses(tree, ()))
     columns = tuple(dict.fromkeys(use.column for use in uses))
-    return replace(whole, text=printed(tree), shown=shown, columns=columns, uses=uses)
+    return replace(whole, text=tree_to_sql(tree), shown=shown, columns=columns, uses=uses)
 
 
-def _joined(node: Tree, *operators: str) -> Iterator[Tree]:
+def _flatten(node: Tree, *operators: str) -> Iterator[Tree]:
     if node["type"] in operators:
         for child in node["children"]:
-            yield from _joined(child, *operators)
+            yield from _flatten(child, *operators)
     else:
         yield node
 
 
 def may_raise(condition: Expression, schema: pa.Schema) -> bool:
-    """Whether some row of a schema might make a condition raise; True if in doubt.
+    """Return True unless the condition is known to raise no error for any row of the schema.
 
-    Comparisons raise only where SQL converts an operand, and a conversion that can fail at all
-    fails for the extremes of a type. So each comparison is tried on these.
+    A comparison can fail only when SQL casts an operand, and a cast that can fail at all fails for
+    the extreme values of its type. Each comparison is therefore tested on those values.
     """
-    tests = list(_joined(parsed(condition.text), *_LOGIC))
-    fields = {one.name: one for one in (field_of(schema, name) for name in condition.columns)}
-    extremes = {name: _extremes(one.type) for name, one in fields.items()}
-    is_known = all(one is not None for one in extremes.values())
+    tests = list(_flatten(parse_tree(condition.text), *_LOGIC))
+    fields = {
+        field.name: field for field in (find_field(schema, name) for name in condition.columns)
+    }
+    extremes = {name: _extremes(field.type) for name, field in fields.items()}
+    is_known = all(extreme is not None for extreme in extremes.values())
     if not (is_known and all(map(_only_compares, tests)) and len(fields) <= COMPARED_COLUMNS_MAX):
         return True
     return _raises(tests, extremes)
 
 
 def _only_compares(node: Tree) -> bool:
-    inner = list(nodes_of(list(node.values())))
+    inner = list(walk_tree(list(node.values())))
     if names_a_column(node) or all(map(_is_constant, (node, *inner))):
         return True
     function = "" if node.get("schema") else node.get("function_name", "")
@@ -133,34 +137,46 @@ def _operands(part: Any) -> Iterator[Tree]:
             yield from _operands(child)
 
 
-def _extremes(kind: pa.DataType) -> pa.Array | None:
-    """Two values of a type that no other type holds unless it holds all; None for other types."""
-    if types.is_boolean(kind):
+def _extremes(data_type: pa.DataType) -> pa.Array | None:
+    """Return the two values of a type that are hardest to cast, or None if it is unsupported."""
+    if types.is_boolean(data_type):
         return pa.array([False, True])
-    if kind in (pa.string(), pa.binary()):
-        return pa.array(["", "no number"], kind)
-    if types.is_floating(kind):
-        return pa.array([math.nan, math.inf], kind)
-    if types.is_decimal128(kind):
-        return pa.array([Decimal((n, (9,) * kind.precision, -kind.scale)) for n in (0, 1)], kind)
-    if types.is_unsigned_integer(kind):
-        return pa.array([0, (1 << kind.bit_width) - 1], kind)
-    if types.is_integer(kind):
-        return pa.array([-1 << kind.bit_width - 1, (1 << kind.bit_width - 1) - 1], kind)
-    if types.is_date32(kind):
-        return pa.array([2 - (1 << 31), (1 << 31) - 2], kind)  # the next ones are infinite
-    if types.is_timestamp(kind):
-        most = min(_DAYS_MAX * 86_400 * _PER_SECOND[kind.unit], (1 << 63) - (1 << 50))
-        return pa.array([-most, most], kind)
+    if data_type in (pa.string(), pa.binary()):
+        return pa.array(["", "no number"], data_type)
+    if types.is_floating(data_type):
+        return pa.array([math.nan, math.inf], data_type)
+    if types.is_decimal128(data_type):
+        return pa.array(
+            [Decimal((sign, (9,) * data_type.precision, -data_type.scale)) for sign in (0, 1)],
+            data_type,
+        )
+    if types.is_unsigned_integer(data_type):
+        return pa.array([0, (1 << data_type.bit_width) - 1], data_type)
+    if types.is_integer(data_type):
+        return pa.array(
+            [-1 << data_type.bit_width - 1, (1 << data_type.bit_width - 1) - 1], data_type
+        )
+    if types.is_date32(data_type):
+        return pa.array([2 - (1 << 31), (1 << 31) - 2], data_type)  # The next values mean infinity.
+    if types.is_timestamp(data_type):
+        maximum = min(_DAYS_MAX * 86_400 * _PER_SECOND[data_type.unit], (1 << 63) - (1 << 50))
+        return pa.array([-maximum, maximum], data_type)
     return None
 
 
 def _raises(tests: Sequence[Tree], values: dict[str, Any]) -> bool:
-    """Whether some tests raise for any combination of these values of their columns."""
-    places = zip(*product((0, 1), repeat=len(values)), strict=True)
-    table = pa.table({n: values[n].take(list(at)) for n, at in zip(values, places, strict=True)})
+    """Return True if any test raises an error for some combination of the column values."""
+    combinations = zip(*product((0, 1), repeat=len(values)), strict=True)
+    table = pa.table(
+        {
+            name: values[name].take(list(indexes))
+            for name, indexes in zip(values, combinations, strict=True)
+        }
+    )
     names = [f"test{number}" for number in range(len(tests))]
-    terms = (f"({printed(one)})::BOOLEAN AS {name}" for one, name in zip(tests, names, strict=True))
+    terms = (
+        f"({tree_to_sql(test)})::BOOLEAN AS {name}" for test, name in zip(tests, names, strict=True)
+    )
     schema = pa.schema(dict.fromkeys(names, pa.bool_()))
     query = Query(schema, f"SELECT {', '.join(terms)} FROM t", {"t": Stream(table.schema, [table])})
     try:
@@ -170,20 +186,25 @@ def _raises(tests: Sequence[Tree], values: dict[str, Any]) -> bool:
     return False
 
 
-def bounds(condition: Expression, schema: pa.Schema) -> Iterator[tuple[str, str, Any]]:
-    """Yield comparisons of a column with a value that hold wherever the condition does."""
-    for left, operator, right in _comparisons(parsed(condition.text)):
-        if names_a_column(left) and all(map(_is_constant, nodes_of(right))):
+def implied_bounds(condition: Expression, schema: pa.Schema) -> Iterator[tuple[str, str, Any]]:
+    """Yield the `(column, operator, constant)` comparisons that a condition implies."""
+    for left, operator, right in _comparisons(parse_tree(condition.text)):
+        if names_a_column(left) and all(map(_is_constant, walk_tree(right))):
             with suppress(BadQuery):
-                field = field_of(schema, left["column_names"][0])
-                if (value := _exactly_as(printed(right), field)) is not None:
+                field = find_field(schema, left["column_names"][0])
+                value = _cast_exactly(tree_to_sql(right), field)
+                if value is not None:
                     yield field.name, operator, value
 
 
-def most_of(condition: Expression, rank: str) -> int | None:
-    """The greatest value of a column of integers for which a condition may hold, if it has one."""
-    found = bounds(condition, pa.schema({rank: pa.int64()}))
-    return min((value - (sign == "<") for _, sign, value in found if ">" not in sign), default=None)
+def upper_bound(condition: Expression, rank: str) -> int | None:
+    """Return the largest value of the integer column `rank` that a condition allows, if any."""
+    maxima = (
+        value - 1 if operator == "<" else value
+        for _, operator, value in implied_bounds(condition, pa.schema({rank: pa.int64()}))
+        if ">" not in operator
+    )
+    return min(maxima, default=None)
 
 
 def _comparisons(node: Tree) -> Iterator[tuple[Tree, str, Tree]]:
@@ -205,14 +226,25 @@ def _is_constant(node: Tree) -> bool:
 
 
 @lru_cache(CONSTANTS_MAX)
-def _exactly_as(constant: str, field: pa.Field) -> Any:
-    """A constant as a value of a column; None if the column would be converted to compare it."""
-    engine, view = planning_engine(), {"t": pa.schema([field.with_name("x")])}
-    kind, own = (str(one) for _, one in engine.columns(f"SELECT x, {constant} FROM t", view))
-    is_rounded = own in ("FLOAT", "DOUBLE") and kind not in (own, "DOUBLE")
-    is_parsed = kind == "VARCHAR" != own
-    if is_rounded or is_parsed or field.type.num_fields or kind.endswith(("_NS", "INTERVAL")):
+def _cast_exactly(constant: str, field: pa.Field) -> Any:
+    """Convert a SQL constant to a column's type, or return None if the conversion is inexact."""
+    engine = planning_engine()
+    view = {"t": pa.schema([field.with_name("x")])}
+    column_type, constant_type = (
+        str(sql_type) for _, sql_type in engine.columns(f"SELECT x, {constant} FROM t", view)
+    )
+    is_rounded = constant_type in ("FLOAT", "DOUBLE") and column_type not in (
+        constant_type,
+        "DOUBLE",
+    )
+    is_parsed = column_type == "VARCHAR" != constant_type
+    if (
+        is_rounded
+        or is_parsed
+        or field.type.num_fields
+        or column_type.endswith(("_NS", "INTERVAL"))
+    ):
         return None
-    value = f"CAST({constant} AS {kind})"
+    value = f"CAST({constant} AS {column_type})"
     is_finite = f"{value}::VARCHAR NOT SIMILAR TO '-?(nan|inf|infinity)'"
     return engine.rows(f"SELECT if({value} = {constant} AND {is_finite}, {value}, NULL)")[0][0]

@@ -1,4 +1,4 @@
-"""`Engine`: DuckDB as the evaluator of SQL over streams of Arrow tables."""
+"""A wrapper around DuckDB that runs SQL over streams of Arrow tables."""
 
 from __future__ import annotations
 
@@ -17,54 +17,57 @@ from duckdb.sqltypes import DuckDBPyType
 
 from peerdisco.dataset.sql.types import (
     CODED_TEXT,
-    fed,
-    fed_name,
-    fed_schema,
-    fed_type,
-    own_name,
-    restored,
+    from_duckdb_array,
+    from_duckdb_name,
+    to_duckdb_array,
+    to_duckdb_name,
+    to_duckdb_schema,
+    to_duckdb_type,
     with_encodings,
 )
-from peerdisco.dataset.tables.schemas import conformed, empty, fitting
+from peerdisco.dataset.tables.schemas import conformed, empty_table, report_invalid_values
 from peerdisco.errors import BadQuery
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco_common.bounded import BoundedDict
 
-BATCH_ROWS, BATCH_BYTES = 1 << 16, 8 << 20
-"""The size of the tables that pass from step to step."""
+BATCH_ROWS = 1 << 16
+BATCH_BYTES = 8 << 20
+"""The maximum size of the tables that pass between steps, in rows and in bytes."""
 STATEMENTS_MAX = 1024
-"""Of how many statements an engine remembers the columns, which take milliseconds to find."""
+"""The number of statements whose result columns are cached. Each lookup takes milliseconds."""
 SQL_BYTES_DEFAULT = 1 << 30
-SQL_SHARE_MIN, SQL_SHARE_MAX = 1 / 6, 1 / 3
-"""DuckDB's share of a task's `memory`."""
-BUFFERED_SHARE, OTHER_BYTES = 3 / 8, 140 << 20
-"""What a task takes beside DuckDB's buffers: for its outputs and spools, and for batches."""
+SQL_FRACTION_MIN = 1 / 6
+SQL_FRACTION_MAX = 1 / 3
+"""The minimum and maximum fraction of a task's `memory` that DuckDB may use."""
+BUFFERED_FRACTION = 3 / 8
+OTHER_BYTES = 140 << 20
+"""The memory that a task needs outside DuckDB: a fraction for buffers, plus a fixed amount."""
 MAPPED_FACTOR = 1.6
-"""How much DuckDB maps for each byte of its limit, which counts neither slack nor all texts."""
+"""The ratio of DuckDB's actual memory use to its limit, which omits slack and some strings."""
 LIMIT_BYTES_PER_ROW = 4 << 10
-"""With a small limit, batches have fewer rows: SQL may widen them, and several are held at once."""
+"""The memory to allow per row of a batch, so that a small memory limit gives smaller batches."""
 
 _NOT_SPILLED = "failed to offload data block"
-"""DuckDB reports a full disk as a lack of memory, with these words."""
+"""The text by which a DuckDB out-of-memory error reveals that the disk is full."""
 _Columns = list[tuple[pa.Field, DuckDBPyType]]
 
 _OPTIMIZERS = "expression_rewriter unused_columns column_lifetime common_subexpressions top_n"
-"""The others would reorder the user's steps, or scan a stream twice."""
+"""The DuckDB optimizers that stay enabled. Others could reorder steps or scan a stream twice."""
 _LOOPS = ("asof_loop_join_threshold", "nested_loop_join_threshold", "merge_join_threshold")
-"""DuckDB takes every stream for tiny, and below these sizes would compare all pairs of rows."""
+"""Thresholds that are set to 0, since DuckDB assumes streams are tiny and would pick loop joins."""
 _MACROS = """
 CREATE MACRO sortable(x) AS x, (x INTERVAL) AS normalized_interval(x);
 CREATE MACRO in_days(x) AS if(year(x) = 0 AND month(x) = 0,
     TIMESTAMP 'epoch' + x - TIMESTAMP 'epoch', x)
 """
-"""An interval counts days apart from hours. `create_sort_key` would put 30 hours before 1 day."""
+"""SQL macros that normalize intervals. Otherwise, 30 hours would sort before 1 day."""
 
 
 class Stream(NamedTuple):
-    """Tables that can be read once, and their bytes if those are known.
+    """A sequence of Arrow tables that a query reads once, with its size in bytes if known.
 
-    The engine gives them the `schema`, so they need not have it. That is faster for a source, whose
-    texts and decimals then reach DuckDB as they are encoded (`types.with_encodings`).
+    The engine casts the tables to `schema`. Strings and decimals from a source can therefore reach
+    DuckDB in their stored encoding, which is faster (see `types.with_encodings`).
     """
 
     schema: pa.Schema
@@ -73,7 +76,7 @@ class Stream(NamedTuple):
 
 
 class Query(NamedTuple):
-    """A statement that has not run yet, with the streams that it reads by their names."""
+    """A SQL statement, its result schema, and the input streams that it reads by name."""
 
     schema: pa.Schema
     text: str
@@ -85,46 +88,55 @@ class Query(NamedTuple):
 
     @property
     def as_input(self) -> str:
-        """A subquery with durations in days and a rest; through Arrow, days have become hours."""
-        names = [quoted(f.name) for f in self.schema if pa.types.is_duration(fed_type(f.type))]
+        """The statement as a subquery, with durations normalized to days plus a remainder.
+
+        This is needed because passing through Arrow converts days to hours.
+        """
+        durations = (
+            field for field in self.schema if pa.types.is_duration(to_duckdb_type(field.type))
+        )
+        names = [quoted(field.name) for field in durations]
         terms = ", ".join(f"in_days({name}) AS {name}" for name in names)
         return f"(SELECT * REPLACE ({terms}) FROM ({self.text}))" if names else f"({self.text})"  # noqa: S608
 
 
 def quoted(name: str) -> str:
-    """A name as an identifier of SQL."""
-    return '"' + fed_name(name).replace('"', '""') + '"'
+    """Quote a column name as a SQL identifier."""
+    return '"' + to_duckdb_name(name).replace('"', '""') + '"'
 
 
 def literal(text: str) -> str:
-    """A text as a constant of SQL."""
+    """Quote a string as a SQL literal."""
     return "'" + text.replace("'", "''").replace("\0", "' || chr(0) || '") + "'"
 
 
 def batch_rows(sample: pa.Table) -> int:
-    """How many rows like these make a batch."""
-    if not (size := sample.nbytes) or not len(sample):
+    """Return the number of rows per batch, based on the average row size in `sample`."""
+    size = sample.nbytes
+    if not size or not len(sample):
         return BATCH_ROWS
     for column in sample.columns:
-        if column.type == CODED_TEXT:  # a result has the texts themselves
+        if column.type == CODED_TEXT:  # Query results contain the decoded strings.
             size += sum(
-                len(c) * c.dictionary.nbytes // (len(c.dictionary) or 1) for c in column.chunks
+                len(chunk) * chunk.dictionary.nbytes // (len(chunk.dictionary) or 1)
+                for chunk in column.chunks
             )
     return int(max(1, min(BATCH_ROWS, BATCH_BYTES * len(sample) // size)))
 
 
 def sql_bytes(task_bytes: int) -> int:
-    """The limit with which DuckDB spills before a task with this `memory`, or none, runs out."""
+    """Return DuckDB's memory limit for a task with `task_bytes` of memory (0 if unlimited)."""
     if not task_bytes:
         return SQL_BYTES_DEFAULT
-    left = (task_bytes * (1 - BUFFERED_SHARE) - OTHER_BYTES) / MAPPED_FACTOR
-    return int(max(task_bytes * SQL_SHARE_MIN, min(left, task_bytes * SQL_SHARE_MAX)))
+    left = (task_bytes * (1 - BUFFERED_FRACTION) - OTHER_BYTES) / MAPPED_FACTOR
+    return int(max(task_bytes * SQL_FRACTION_MIN, min(left, task_bytes * SQL_FRACTION_MAX)))
 
 
 class Engine:
-    """A database without tables. It starts no thread, so the caller's reads the streams.
+    """An in-memory DuckDB connection that runs SQL over Arrow streams.
 
-    Its methods raise BadQuery, MemoryError and OSError.
+    It starts no threads, so input streams are read on the caller's thread. Its methods raise
+    BadQuery for SQL errors, MemoryError if memory runs out, and OSError for disk errors.
     """
 
     def __init__(self) -> None:
@@ -134,7 +146,8 @@ class Engine:
             "autoinstall_known_extensions": False,
             "python_enable_replacements": False,
         }
-        self._folder, self._rows_max = os.curdir, BATCH_ROWS
+        self._folder = os.curdir
+        self._rows_max = BATCH_ROWS
         self._known_columns: BoundedDict[Hashable, _Columns] = BoundedDict(STATEMENTS_MAX)
         self._database = duckdb.connect(config=settings)
         known = (name for (name,) in self._database.execute("FROM duckdb_optimizers()").fetchall())
@@ -145,43 +158,47 @@ class Engine:
         )
 
     def limit(self, memory_bytes: int, folder: str) -> None:
-        """Spill into a folder beyond so much memory. The folder cannot change once it is used."""
+        """Set DuckDB's memory limit and spill folder. The folder cannot change after first use."""
         self._folder = folder
         self._rows_max = max(1, min(BATCH_ROWS, memory_bytes // LIMIT_BYTES_PER_ROW))
         self._database.execute(f"SET memory_limit = '{memory_bytes}B'")
         self._database.execute("SET temp_directory = ?", [folder])
 
     def rows(self, text: str, *parameters: object) -> list[tuple[Any, ...]]:
-        """Run a statement that reads no table."""
+        """Run a SQL statement that reads no input tables, and return all its rows."""
         with self._cursor() as cursor:
             return list(cursor.execute(text, parameters).fetchall())
 
     def columns(self, text: str, schemas: Mapping[str, pa.Schema]) -> _Columns:
-        """The columns of a statement over tables of these schemas, with their types in SQL."""
+        """Return the Arrow field and DuckDB type of each column that a statement produces."""
         key = (
             text,
             tuple(
-                (name, fed_schema(one).serialize().to_pybytes()) for name, one in schemas.items()
+                (name, to_duckdb_schema(schema).serialize().to_pybytes())
+                for name, schema in schemas.items()
             ),
         )
-        if (found := self._known_columns.get(key)) is None:
-            self._known_columns.put(key, found := self._columns(text, schemas))
-        return list(found)
+        columns = self._known_columns.get(key)
+        if columns is None:
+            columns = self._columns(text, schemas)
+            self._known_columns.put(key, columns)
+        return list(columns)
 
     def _columns(self, text: str, schemas: Mapping[str, pa.Schema]) -> _Columns:
         with self._cursor() as cursor:
             for name, schema in schemas.items():
-                cursor.register(name, empty(fed_schema(schema)).to_reader())
+                cursor.register(name, empty_table(to_duckdb_schema(schema)).to_reader())
             relation = cursor.sql(text)
             kinds = relation.types
             schema = relation.limit(0).to_arrow_table().schema
-            fields = (field.with_name(own_name(field.name)) for field in schema)
+            fields = (field.with_name(from_duckdb_name(field.name)) for field in schema)
             return list(zip(fields, kinds, strict=True))
 
     def run(self, query: Query) -> Iterator[pa.Table]:
-        """Yield a query's rows. What its streams raise is raised as it is."""
+        """Run a query and yield its result tables. Input stream errors propagate unchanged."""
         failures: list[BaseException] = []
-        readers, rows = {}, self._rows_max
+        readers = {}
+        rows = self._rows_max
         for name, stream in query.streams.items():
             tables = iter(stream.tables)
             first = list(islice(tables, 1))
@@ -193,7 +210,7 @@ class Engine:
                 for name, reader in readers.items():
                     cursor.register(name, reader)
                 for batch in cursor.sql(query.text).to_arrow_reader(rows):
-                    yield _restored(batch, query.schema)
+                    yield _restore_types(batch, query.schema)
         except Exception:
             if not failures:
                 raise
@@ -206,8 +223,9 @@ class Engine:
             with self._database.cursor() as cursor:
                 cursor.execute("SET enable_progress_bar = false")
                 yield cursor
-        except (duckdb.Error, OSError) as error:  # within a stream, Arrow makes an OSError of all
-            message = str(error).partition("\nLINE ")[0].strip()  # the excerpt is not the user's
+        except (duckdb.Error, OSError) as error:  # Arrow wraps any error in a stream in an OSError.
+            # Drop the excerpt of our generated SQL.
+            message = str(error).partition("\nLINE ")[0].strip()
             if _NOT_SPILLED in message or (
                 message.startswith("IO Error") and says_no_space(message)
             ):
@@ -224,36 +242,36 @@ class Engine:
 def _reader(
     schema: pa.Schema, tables: Iterable[pa.Table], failures: list[BaseException]
 ) -> pa.RecordBatchReader:
-    fed_as = fed_schema(schema)
-    is_plain = fed_as == schema
+    target = to_duckdb_schema(schema)
+    is_plain = target == schema
 
-    def as_fed(batch: pa.RecordBatch) -> pa.RecordBatch:
-        return pa.RecordBatch.from_arrays(list(map(fed, batch.columns)), schema=fed_as)
+    def convert(batch: pa.RecordBatch) -> pa.RecordBatch:
+        return pa.RecordBatch.from_arrays(list(map(to_duckdb_array, batch.columns)), schema=target)
 
     def batches() -> Iterator[pa.RecordBatch]:
         try:
             for table in filter(len, tables):
-                given = conformed(table, schema).to_batches()
-                yield from given if is_plain else map(as_fed, given)
+                parts = conformed(table, schema).to_batches()
+                yield from parts if is_plain else map(convert, parts)
         except (Exception, KeyboardInterrupt, SystemExit) as error:
             failures.append(error)
             raise OSError("a step before this one has failed") from None
 
-    return pa.RecordBatchReader.from_batches(fed_as, batches())
+    return pa.RecordBatchReader.from_batches(target, batches())
 
 
-def _restored(batch: pa.RecordBatch, schema: pa.Schema) -> pa.Table:
+def _restore_types(batch: pa.RecordBatch, schema: pa.Schema) -> pa.Table:
     if batch.schema.equals(schema, check_metadata=True):
         return pa.Table.from_batches([batch])
     arrays = []
     for field, array in zip(schema, batch.columns, strict=True):
-        with fitting(field):
-            arrays.append(restored(array, field.type))
+        with report_invalid_values(field):
+            arrays.append(from_duckdb_array(array, field.type))
     return pa.Table.from_arrays(arrays, schema=schema)
 
 
 def planning_engine() -> Engine:
-    """The engine with which this process parses and checks SQL."""
+    """Return this process's shared DuckDB engine for parsing and validating SQL."""
     return _engine_of(os.getpid())
 
 

@@ -1,6 +1,7 @@
-"""SQL expressions: what they refer to, and whether a task that sees some rows can evaluate them.
+"""Client-side parsing and validation of SQL expressions.
 
-DuckDB parses and prints them; this module only looks at its syntax trees, on the client.
+This module finds the columns that an expression uses, and rejects constructs that a task cannot
+evaluate from its own rows, such as subqueries. DuckDB parses and prints the syntax trees.
 """
 
 from __future__ import annotations
@@ -20,11 +21,12 @@ from peerdisco.errors import BadQuery
 
 Tree = dict[str, Any]
 
-ORDER, JOIN = "order by", "join on"
-"""Stand in `Use.within` for an order, and for the keys of a join."""
+ORDER = "order by"
+JOIN = "join on"
+"""Markers in `Use.within` for a column that is used as a sort key or as a join key."""
 
-REMEMBERED_MAX = 128
-"""How many syntax trees and divisions are remembered, from a method's call until the planning."""
+CACHED_MAX = 128
+"""The number of syntax trees and split aggregates to cache for reuse during planning."""
 
 _REFUSED = {
     "WINDOW": "a window belongs in with_columns, select or filter, and not in agg, a key, an order "
@@ -46,26 +48,41 @@ _DIVISIBLE = ("count_star", "count", "sum", "min", "max", "avg", "mean")
 
 @dataclass(frozen=True)
 class Sql:
-    """SQL with values, as `sql` returns it."""
+    """A SQL expression together with its parameter values, as returned by `sql`."""
 
     text: str
     values: Mapping[str, Any]
 
 
 def sql(text: str, /, **values: Any) -> Sql:
-    """SQL in which each `$name` stands for a value, as in `sql("city = $c", c="O'Fallon")`.
+    """Create a SQL expression with `$name` parameters.
 
-    A dataset takes it wherever it takes SQL. A value is never read as SQL, whatever it contains.
+    Dataset methods accept the result wherever they accept a SQL string. Parameter values are never
+    interpreted as SQL, so they need no quoting and cannot cause SQL injection.
+
+    Args:
+        text: The SQL expression.
+        values: The value of each `$name` parameter.
+
+    Returns:
+        The expression together with its values.
+
+    Example:
+        >>> import peerdisco
+        >>> cities = peerdisco.from_items(["Oslo", "O'Fallon"])
+        >>> cities.filter(peerdisco.sql("value = $city", city="O'Fallon")).count()
+        1
     """
     return Sql(text, values)
 
 
 class Use(NamedTuple):
-    """One place where an expression names a column.
+    """One reference to a column in a SQL expression.
 
     Attributes:
-        keys: What it takes from the column, as in `home.city`; None for any item.
-        within: The functions and operators around it, the innermost first, in lower case.
+        keys: The path of nested fields, such as `("city",)` for `home.city`. None in the path
+            stands for any item.
+        within: The lowercase names of the enclosing functions and operators, innermost first.
     """
 
     column: str
@@ -75,16 +92,17 @@ class Use(NamedTuple):
 
 @dataclass(frozen=True)
 class Expression:
-    """A checked expression.
+    """A parsed and validated SQL expression.
 
     Attributes:
-        text: The expression with its values, ready to be a part of a statement.
-        shown: As the user wrote it, without the values, which may be secret.
+        text: The SQL with parameter values substituted, ready to be used in a statement.
+        shown: The SQL as the user wrote it, without parameter values, which may be secret.
         columns: The names that may refer to columns.
-        is_column: Whether it is only the name of a column.
-        unnests: Whether it may make several rows of one.
-        order: For a term of an order, its direction and the place of nulls.
-        is_random: Whether it gives another value each time.
+        is_column: Whether the expression is just a column name.
+        unnests: Whether the expression may turn one row into several rows.
+        order: For a sort term, its direction and null ordering, such as "ASC NULLS LAST".
+        uses: Every column reference in the expression.
+        is_random: Whether the value differs on each evaluation.
     """
 
     text: str
@@ -99,13 +117,13 @@ class Expression:
 
 @dataclass(frozen=True)
 class Division:
-    """Aggregates that tasks compute in part, before the shuffle.
+    """Aggregate expressions, split so that tasks can compute partial results before a shuffle.
 
     Attributes:
-        calls: The function of each distinct aggregate, and the text that follows its name.
-        results: The expressions, in which `peerdisco: aggregate N` stands for a call.
-        is_plain: Whether they only count, add and compare columns. Then parts with different
-            types give what the whole gives.
+        calls: The function name and argument SQL of each distinct aggregate call.
+        results: The expressions, with each call replaced by the column `peerdisco: aggregate N`.
+        is_plain: Whether the calls are only `count`, `sum`, `min` and `max` of plain columns. If
+            so, partial results can be merged even if tasks inferred different types.
     """
 
     calls: tuple[tuple[str, str], ...]
@@ -114,54 +132,60 @@ class Division:
 
 
 def column(name: str) -> Expression:
-    """The expression for a column. Raises BadQuery and TypeError."""
+    """Return an expression that refers to the column `name`."""
     if not isinstance(name, str):
         raise TypeError(f"expected the name of a column; got {name!r:.100}")
     return Expression(quoted(name), name, (name,), is_column=True, uses=(Use(name),))
 
 
-def expression(given: str | Sql, *, aggregates: bool = False) -> Expression:
-    """Parse and check an expression. Raises BadQuery and TypeError."""
-    given = as_sql(given)
-    return checked(parsed(given.text), given, aggregates=aggregates)
+def expression(source: str | Sql, *, aggregates: bool = False) -> Expression:
+    """Parse and validate a SQL expression, raising BadQuery if it is invalid or unsupported."""
+    source = as_sql(source)
+    return check_expression(parse_tree(source.text), source, aggregates=aggregates)
 
 
-def order_terms(given: str | Sql) -> list[Expression]:
-    """Parse what may follow `ORDER BY`. Raises BadQuery and TypeError."""
-    given = as_sql(given)
-    node = _statement(f"SELECT 1 ORDER BY {given.text}", given.text)["statements"][0]["node"]
+def order_terms(source: str | Sql) -> list[Expression]:
+    """Parse the terms of an `ORDER BY` clause, raising BadQuery if they are invalid."""
+    source = as_sql(source)
+    node = _parse_statement(f"SELECT 1 ORDER BY {source.text}", source.text)["statements"][0][
+        "node"
+    ]
     if len(node["modifiers"]) > 1:
-        raise BadQuery(f"{given.text!r} is more than an order: limit(n) gives the first rows")
+        raise BadQuery(f"{source.text!r} is more than an order: limit(n) gives the first rows")
     terms = []
-    for one in node["modifiers"][0]["orders"]:
-        if one["expression"]["class"] in ("CONSTANT", "PARAMETER"):
-            raise BadQuery(f"{given.text!r} orders by a constant: name a column, as in 'n desc'")
-        terms.append(checked(one["expression"], given, order=direction(one)))
+    for term in node["modifiers"][0]["orders"]:
+        if term["expression"]["class"] in ("CONSTANT", "PARAMETER"):
+            raise BadQuery(f"{source.text!r} orders by a constant: name a column, as in 'n desc'")
+        terms.append(check_expression(term["expression"], source, order=direction(term)))
     return terms
 
 
 def direction(term: Tree) -> str:
-    """The `Expression.order` for a term of a syntax tree."""
+    """Return the direction and null ordering of a parsed sort term, such as "ASC NULLS LAST"."""
     nulls = "FIRST" if term["null_order"] == "NULLS FIRST" else "LAST"
     return f"{'DESC' if term['type'] == 'DESCENDING' else 'ASC'} NULLS {nulls}"
 
 
-def as_sql(given: object) -> Sql:
-    """A text as SQL without values. Raises TypeError for anything else, and BadQuery."""
-    if not isinstance(given, str | Sql):
-        raise TypeError(f"expected SQL, as a string or sql(...); got {given!r:.100}")
-    found = Sql(given, {}) if isinstance(given, str) else given
-    check_dates_are_quoted(found.text)
-    return found
+def as_sql(value: object) -> Sql:
+    """Convert a string or `Sql` argument to `Sql`, raising BadQuery for unquoted dates."""
+    if not isinstance(value, str | Sql):
+        raise TypeError(f"expected SQL, as a string or sql(...); got {value!r:.100}")
+    source = Sql(value, {}) if isinstance(value, str) else value
+    check_dates_are_quoted(source.text)
+    return source
 
 
-def checked(
-    tree: Tree, given: Sql, *, aggregates: bool = False, order: str = "", is_window: bool = False
+def check_expression(
+    tree: Tree, source: Sql, *, aggregates: bool = False, order: str = "", is_window: bool = False
 ) -> Expression:
-    """The expression for the syntax tree of some SQL, or of a part of it. Raises BadQuery."""
+    """Validate a SQL syntax tree and convert it to an `Expression`.
+
+    Raises BadQuery if the tree contains something that tasks cannot evaluate independently.
+    """
     columns: dict[str, None] = {}
-    unnests, is_random = False, _is_random(tree)
-    for node in nodes_of(tree):
+    unnests = False
+    is_random = _is_random(tree)
+    for node in walk_tree(tree):
         function = node.get("function_name", "").lower()
         path = node.get("column_names") or node.get("qualified_name", {}).get("path", [])[:-1]
         columns |= dict.fromkeys(path[:1])  # `name.lower()` refers to a column, too
@@ -173,7 +197,7 @@ def checked(
         if (
             is_until_today
             or function in _CLOCK_FUNCTIONS
-            or (_CLOCKS.fullmatch(word) and quoted(word) not in given.text.lower())
+            or (_CLOCKS.fullmatch(word) and quoted(word) not in source.text.lower())
         ):
             problem = "each task would read its own clock: pass the time, as in sql('$t', t=now)"
         is_macro = function in _functions("aggregate") and function in _functions("macro")
@@ -185,45 +209,60 @@ def checked(
                 "window, as in sum(x) over ()"
             )
         if problem:
-            raise BadQuery(f"cannot use {given.text!r}: {problem}")
-    whole = replaced(tree, lambda node: _value(node, given))
-    text = printed(replaced(whole, _drawing_once) if is_random else whole)
-    shown = " ".join(given.text.split())
-    uses = tuple(uses_in(tree, (ORDER,) if order else ()))
+            raise BadQuery(f"cannot use {source.text!r}: {problem}")
+    whole = replace_nodes(tree, lambda node: _substitute_parameter(node, source))
+    text = tree_to_sql(replace_nodes(whole, _bind_random_operand) if is_random else whole)
+    shown = " ".join(source.text.split())
+    uses = tuple(find_uses(tree, (ORDER,) if order else ()))
     return Expression(
-        text, shown, tuple(columns), names_a_column(tree), unnests, order, uses, is_random
+        text=text,
+        shown=shown,
+        columns=tuple(columns),
+        is_column=names_a_column(tree),
+        unnests=unnests,
+        order=order,
+        uses=uses,
+        is_random=is_random,
     )
 
 
 def _is_random(tree: Tree) -> bool:
-    return any(node.get("function_name", "").lower() in _RANDOM for node in nodes_of(tree))
+    return any(node.get("function_name", "").lower() in _RANDOM for node in walk_tree(tree))
 
 
-def _drawing_once(node: Tree) -> Tree | None:
-    """Give a random operand a name, where DuckDB would copy it: `case x when …`, and macros."""
+def _bind_random_operand(node: Tree) -> Tree | None:
+    """Rewrite a `case` expression or macro call so that a random operand is evaluated once.
+
+    DuckDB would otherwise duplicate the operand. Returns None if no rewrite is needed.
+    """
     function = node.get("function_name", "").lower()
-    operands = [one["when_expr"].get("left") for one in node.get("case_checks", ())]
+    operands = [check["when_expr"].get("left") for check in node.get("case_checks", ())]
     operands = operands[:1] if operands[1:] and operands[0] == operands[1] else []
     if function in _functions("macro") - _functions("aggregate") - _functions("unnest"):
-        operands = [one["expression"] for one in node["arguments"]]
-    operand = next((one for one in operands if _is_random(one) and one["class"] != "LAMBDA"), None)
+        operands = [argument["expression"] for argument in node["arguments"]]
+    operand = next(
+        (operand for operand in operands if _is_random(operand) and operand["class"] != "LAMBDA"),
+        None,
+    )
     if operand is None:
         return None
     name = quoted(f"peerdisco: drawn {operand['query_location']}")
-    body = replaced(node, lambda one: parsed(name) if one == operand else None)
-    own, rest = (printed(replaced(one, _drawing_once)) for one in (operand, body))
-    return parsed(f"list_transform([{own}], lambda {name}: {rest})[1]")
+    body = replace_nodes(node, lambda child: parse_tree(name) if child == operand else None)
+    operand_sql, body_sql = (
+        tree_to_sql(replace_nodes(tree, _bind_random_operand)) for tree in (operand, body)
+    )
+    return parse_tree(f"list_transform([{operand_sql}], lambda {name}: {body_sql})[1]")
 
 
-def uses_in(part: Any, within: tuple[str, ...]) -> Iterator[Use]:
-    """The places where an expression names a column."""
+def find_uses(part: Any, within: tuple[str, ...]) -> Iterator[Use]:
+    """Yield every column reference in a SQL syntax tree."""
     if isinstance(part, list):
         for child in part:
-            yield from uses_in(child, within)
+            yield from find_uses(child, within)
     elif isinstance(part, dict) and "class" in part:
         yield from _uses_in_node(part, within)
     elif isinstance(part, dict):
-        yield from uses_in(list(part.values()), (ORDER, *within) if "orders" in part else within)
+        yield from find_uses(list(part.values()), (ORDER, *within) if "orders" in part else within)
 
 
 def _uses_in_node(node: Tree, within: tuple[str, ...]) -> Iterator[Use]:
@@ -234,68 +273,78 @@ def _uses_in_node(node: Tree, within: tuple[str, ...]) -> Iterator[Use]:
         inner, key = inner["children"]
         literal = key.get("literal", {})
         keys.insert(0, literal["text"] if literal.get("kind") == "STRING" else None)
-        yield from uses_in(key, ("index", *within))
-    if path := inner.get("column_names"):
+        yield from find_uses(key, ("index", *within))
+    path = inner.get("column_names")
+    if path:
         yield Use(path[0], (*path[1:], *keys), within)
     elif keys:
-        yield from uses_in(inner, (word, *within))
+        yield from find_uses(inner, (word, *within))
     elif node["class"] == "WINDOW":
         yield from _uses_in_window(node, word)
     elif node.get("syntax_type") == "SINGLE_ARROW":
-        yield from uses_in([node["lhs"], node["expr"]], ("->", *within))
+        yield from find_uses([node["lhs"], node["expr"]], ("->", *within))
     elif word == "lambda":
-        parameters = {use.column.lower() for use in uses_in(node["lhs"], ())}
-        yield from (u for u in uses_in(node["expr"], within) if u.column.lower() not in parameters)
+        parameters = {use.column.lower() for use in find_uses(node["lhs"], ())}
+        yield from (
+            use for use in find_uses(node["expr"], within) if use.column.lower() not in parameters
+        )
     else:
-        if path := node.get("qualified_name", {}).get("path", [])[:-1]:  # as in `name.lower()`
+        path = node.get("qualified_name", {}).get("path", [])[:-1]
+        if path:  # as in `name.lower()`
             yield Use(path[0], tuple(path[1:]), (word, *within))
         if word in _BY_ORDER:
-            yield from uses_in(node["arguments"][1:], (ORDER, *within))
-        yield from uses_in(list(node.values()), (word, *within))
+            yield from find_uses(node["arguments"][1:], (ORDER, *within))
+        yield from find_uses(list(node.values()), (word, *within))
 
 
 def _uses_in_window(node: Tree, word: str) -> Iterator[Use]:
     subtracts = any(re.fullmatch(r"EXPR_\w+_RANGE", node[bound]) for bound in ("start", "end"))
     arguments = node["arguments"]
     yield from (Use(name, (), (word,)) for name in node["qualified_name"]["path"][:-1][:1])
-    yield from uses_in(arguments, (word,))
-    yield from uses_in(node["partitions"], ())
-    yield from uses_in(node["orders"], ("-",) if subtracts or word == "fill" else (ORDER,))
-    yield from uses_in([node["arg_orders"], arguments[1:] * (word in _BY_ORDER)], (ORDER,))
-    yield from uses_in([node["filter_expr"], node["start_expr"], node["end_expr"]], ("frame",))
+    yield from find_uses(arguments, (word,))
+    yield from find_uses(node["partitions"], ())
+    yield from find_uses(node["orders"], ("-",) if subtracts or word == "fill" else (ORDER,))
+    sort_arguments = arguments[1:] if word in _BY_ORDER else []
+    yield from find_uses([node["arg_orders"], sort_arguments], (ORDER,))
+    yield from find_uses([node["filter_expr"], node["start_expr"], node["end_expr"]], ("frame",))
 
 
-def _value(node: Tree, given: Sql) -> Tree | None:
+def _substitute_parameter(node: Tree, source: Sql) -> Tree | None:
     if node["class"] != "PARAMETER":
         return None
-    if (name := node["identifier"]) not in given.values:
-        raise BadQuery(f"{given.text!r} needs a value for ${name}: pass sql(text, {name}=...)")
-    value = given.values[name]
-    if getattr(value, "nanosecond", 0):  # of pandas, which DuckDB would cut off
-        return parsed(f"'{value.isoformat()}'::TIMESTAMP{'TZ' * bool(value.tzinfo)}_NS")
+    name = node["identifier"]
+    if name not in source.values:
+        raise BadQuery(f"{source.text!r} needs a value for ${name}: pass sql(text, {name}=...)")
+    value = source.values[name]
+    if getattr(value, "nanosecond", 0):  # DuckDB would truncate a pandas timestamp.
+        return parse_tree(f"'{value.isoformat()}'::TIMESTAMP{'TZ' if value.tzinfo else ''}_NS")
     value = sorted(value, key=repr) if isinstance(value, set | frozenset) else value
     try:
-        return parsed(str(duckdb.ConstantExpression(value)))
+        return parse_tree(str(duckdb.ConstantExpression(value)))
     except (duckdb.Error, BadQuery):
         raise BadQuery(f"SQL has no value for {name}={value!r:.100}") from None
 
 
-@lru_cache(REMEMBERED_MAX)
-def divided(results: tuple[Expression, ...]) -> Division | None:
-    """Take the aggregates out of expressions; None unless all can be computed in parts."""
+@lru_cache(CACHED_MAX)
+def split_aggregates(results: tuple[Expression, ...]) -> Division | None:
+    """Extract the aggregate calls for partial aggregation, or return None if any is unsuitable."""
     calls: dict[str, Tree] = {}
 
     def reference(node: Tree) -> Tree | None:
         if node.get("function_name", "").lower() not in _functions("aggregate"):
             return None
-        calls[text := printed(node)] = node
-        return parsed(quoted(f"peerdisco: aggregate {list(calls).index(text)}"))
+        text = tree_to_sql(node)
+        calls[text] = node
+        return parse_tree(quoted(f"peerdisco: aggregate {list(calls).index(text)}"))
 
-    texts = tuple(printed(replaced(parsed(one.text), reference)) for one in results)
-    found, is_plain = [], True
+    texts = tuple(
+        tree_to_sql(replace_nodes(parse_tree(result.text), reference)) for result in results
+    )
+    partial_calls = []
+    is_plain = True
     for text, node in calls.items():
         function = node["function_name"].lower().replace("mean", "avg")
-        arguments = [one["expression"] for one in node["arguments"]]
+        arguments = [argument["expression"] for argument in node["arguments"]]
         has_options = node["distinct"] or node["schema"] or node["export_state"]
         if (
             function not in _DIVISIBLE
@@ -304,17 +353,17 @@ def divided(results: tuple[Expression, ...]) -> Division | None:
             or arguments[1:]
         ):
             return None
-        found.append((function, text[text.index("(") :]))
+        partial_calls.append((function, text[text.index("(") :]))
         is_plain &= function != "avg" and not node["filter"] and all(map(names_a_column, arguments))
-    return Division(tuple(found), texts, is_plain) if found else None
+    return Division(tuple(partial_calls), texts, is_plain) if partial_calls else None
 
 
 def names_a_column(node: Tree) -> bool:
-    """Whether an expression is only the name of a column."""
+    """Return True if the syntax tree is just a column name."""
     return len(node.get("column_names", ())) == 1
 
 
-def _statement(text: str, shown: str) -> Tree:
+def _parse_statement(text: str, shown: str) -> Tree:
     tree: Tree = json.loads(_serialized(text))
     if tree["error"] or len(tree["statements"]) != 1 or "\0" in text:
         raise BadQuery(
@@ -324,20 +373,21 @@ def _statement(text: str, shown: str) -> Tree:
     return tree
 
 
-@lru_cache(REMEMBERED_MAX)
+@lru_cache(CACHED_MAX)
 def _serialized(text: str) -> str:
     return str(planning_engine().rows("SELECT json_serialize_sql(?)", text)[0][0])
 
 
 @cache
 def _frame() -> Tree:
-    return _statement("SELECT 1", "")
+    return _parse_statement("SELECT 1", "")
 
 
-def parsed(text: str) -> Tree:
-    """The syntax tree of one expression. Raises BadQuery."""
-    node = _statement(f"SELECT {text}", text)["statements"][0]["node"]
-    frame, selected = _frame()["statements"][0]["node"], node.get("select_list", [])
+def parse_tree(text: str) -> Tree:
+    """Parse a single SQL expression into a syntax tree, raising BadQuery if it is invalid."""
+    node = _parse_statement(f"SELECT {text}", text)["statements"][0]["node"]
+    frame = _frame()["statements"][0]["node"]
+    selected = node.get("select_list", [])
     if node != frame | {"select_list": selected} or len(selected) != 1 or selected[0]["alias"]:
         raise BadQuery(
             f"{text!r} is not one expression: name each result by a keyword, as in "
@@ -346,8 +396,8 @@ def parsed(text: str) -> Tree:
     return dict(selected[0])
 
 
-def printed(tree: Tree) -> str:
-    """The SQL of a syntax tree."""
+def tree_to_sql(tree: Tree) -> str:
+    """Convert an expression's syntax tree back to SQL."""
     statement = _frame()["statements"][0]
     statement = statement | {"node": statement["node"] | {"select_list": [tree | {"alias": ""}]}}
     whole = json.dumps(_frame() | {"statements": [statement]})
@@ -355,29 +405,32 @@ def printed(tree: Tree) -> str:
     return text.removeprefix("SELECT ")
 
 
-def nodes_of(part: Any) -> Iterator[Tree]:
-    """An expression and all those within it."""
+def walk_tree(part: Any) -> Iterator[Tree]:
+    """Yield every expression node of a syntax tree, parents before children."""
     if isinstance(part, dict) and "class" in part:
         yield part
     if isinstance(part, dict | list):
         for child in part.values() if isinstance(part, dict) else part:
-            yield from nodes_of(child)
+            yield from walk_tree(child)
 
 
-def replaced(part: Any, replacement: Callable[[Tree], Tree | None]) -> Any:
-    """A copy of a syntax tree, with other nodes where `replacement` returns one."""
+def replace_nodes(part: Any, replacement: Callable[[Tree], Tree | None]) -> Any:
+    """Copy a syntax tree, substituting each node for which `replacement` returns a new node."""
     if isinstance(part, list):
-        return [replaced(child, replacement) for child in part]
+        return [replace_nodes(child, replacement) for child in part]
     if not isinstance(part, dict):
         return part
     if "class" in part and (other := replacement(part)) is not None:
         return other | {"alias": part["alias"]}
-    return {key: replaced(child, replacement) for key, child in part.items()}
+    return {key: replace_nodes(child, replacement) for key, child in part.items()}
 
 
 @cache
 def _functions(kind: str) -> frozenset[str]:
-    """The names of what may `aggregate` or `unnest`, macros included; or of each `macro`."""
+    """Return the names of DuckDB's functions of one kind: "aggregate", "unnest" or "macro".
+
+    The first two kinds include the macros that call such a function.
+    """
     rows = planning_engine().rows(
         "SELECT DISTINCT function_name, macro_definition FROM duckdb_functions() "
         "WHERE function_type IN ('aggregate', 'macro')"
@@ -385,7 +438,7 @@ def _functions(kind: str) -> frozenset[str]:
     calls = [(name, re.findall(r'(\w+)"?\(', body)) for name, body in rows if body]
     if kind == "macro":
         return frozenset(name for name, _ in calls)
-    found = {"unnest", "unlist"} if kind == "unnest" else {name for name, body in rows if not body}
-    while more := {name for name, called in calls if found.intersection(called)} - found:
-        found |= more
-    return frozenset(found)
+    names = {"unnest", "unlist"} if kind == "unnest" else {name for name, body in rows if not body}
+    while more := {name for name, called in calls if names.intersection(called)} - names:
+        names |= more
+    return frozenset(names)

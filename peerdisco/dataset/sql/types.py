@@ -1,8 +1,8 @@
-"""How the types of columns reach DuckDB and come back unchanged.
+"""Conversion of Arrow types for DuckDB, so that columns survive the round trip unchanged.
 
-A value that DuckDB would change or refuse is *hidden* in a struct, whose only field is named after
-its type. SQL can carry it anywhere, and the type of a result shows where it went. `uses.py` refuses
-SQL that would look inside.
+A value that DuckDB would alter or reject is *hidden*: wrapped in a struct whose only field is named
+after the original type. SQL can move such a value around, and the result type shows where to unwrap
+it. `uses.py` rejects SQL that would compute with a hidden value.
 """
 
 from __future__ import annotations
@@ -32,135 +32,163 @@ from peerdisco.dataflow.columns.widening import SQL_DIGITS_MAX
 from peerdisco.errors import BadQuery
 
 TYPES_MAX = 1024
-"""For how many types a process remembers what DuckDB gets."""
+"""The number of type conversions that each process caches."""
 AS_TEXT = ("UUID", "JSON", "ENUM(", "BIT", "BIGNUM", "VARIANT", "TIME WITH")
-"""Types of SQL that would not come back from Arrow as they went."""
+"""SQL types that are cast to strings, because they would not survive a round trip via Arrow."""
 CODED_TEXT = pa.dictionary(pa.int32(), pa.string())
-"""Texts as Parquet's reader gives its dictionaries."""
+"""The type of the dictionary-encoded strings that the Parquet reader produces."""
 
 _TEXT_ENCODINGS = (CODED_TEXT, pa.string_view(), pa.large_string())
 _GARBLED = ("BIT", "BIGNUM", "VARIANT", "TIME WITH")
-_HIDDEN, _RENAMED = "peerdisco: hidden ", "peerdisco: field "
+_HIDDEN = "peerdisco: hidden "
+_RENAMED = "peerdisco: field "
 
 
-def is_hidden(kind: pa.DataType) -> bool:
-    """Whether DuckDB lacks a type, or would take its values for the numbers that store them."""
-    if types.is_decimal(kind):
-        return types.is_decimal256(kind) or not 0 <= kind.scale <= kind.precision
-    is_number = is_extension(kind) and types.is_primitive(kind.storage_type)
-    return bool(is_number or kind == pa.duration("ns"))
+def is_hidden(data_type: pa.DataType) -> bool:
+    """Return True if DuckDB lacks this Arrow type or would misinterpret its values."""
+    if types.is_decimal(data_type):
+        return types.is_decimal256(data_type) or not 0 <= data_type.scale <= data_type.precision
+    is_number = is_extension(data_type) and types.is_primitive(data_type.storage_type)
+    return bool(is_number or data_type == pa.duration("ns"))
 
 
-def unnameable(kind: pa.DataType) -> list[str]:
-    """The fields of a struct that SQL cannot name, or cannot tell from another."""
-    names = [field.name for field in kind] if types.is_struct(kind) else []
+def unnameable_fields(data_type: pa.DataType) -> list[str]:
+    """Return the struct field names that are invalid in SQL, or that differ only in case."""
+    names = [field.name for field in data_type] if types.is_struct(data_type) else []
     counts = Counter(map(str.lower, names))
     return [name for name in names if not name or "\0" in name or counts[name.lower()] > 1]
 
 
 @lru_cache(TYPES_MAX)
-def fed_type(kind: pa.DataType) -> pa.DataType:
-    """The type in which DuckDB gets the values of another."""
-    if kind == JSON:
+def to_duckdb_type(data_type: pa.DataType) -> pa.DataType:
+    """Return the Arrow type in which values of `data_type` are passed to DuckDB."""
+    if data_type == JSON:
         return pa.json_()
-    if is_hidden(kind):
-        name = _HIDDEN + blake2b(pa.schema({"": kind}).serialize(), digest_size=8).hexdigest()
-        return pa.struct({name: _carrier(kind)})
-    if is_extension(kind):
-        return fed_type(kind.storage_type)
-    if odd := set(unnameable(kind)):
-        names = (_renamed(field.name) if field.name in odd else field.name for field in kind)
-        return pa.struct(zip(names, map(fed_type, inner_types(kind)), strict=True))
-    return with_inner_types(kind, list(map(fed_type, inner_types(kind))))
+    if is_hidden(data_type):
+        name = _HIDDEN + blake2b(pa.schema({"": data_type}).serialize(), digest_size=8).hexdigest()
+        return pa.struct({name: _storage_type(data_type)})
+    if is_extension(data_type):
+        return to_duckdb_type(data_type.storage_type)
+    odd = set(unnameable_fields(data_type))
+    if odd:
+        names = (
+            _escape_name(field.name) if field.name in odd else field.name for field in data_type
+        )
+        return pa.struct(zip(names, map(to_duckdb_type, inner_types(data_type)), strict=True))
+    return with_inner_types(data_type, list(map(to_duckdb_type, inner_types(data_type))))
 
 
-def _carrier(kind: pa.DataType) -> pa.DataType:
-    if is_extension(kind):
-        return kind.storage_type
-    if types.is_decimal256(kind):
-        return pa.binary(kind.byte_width)
-    return pa.decimal128(SQL_DIGITS_MAX) if types.is_decimal128(kind) else pa.int64()
+def _storage_type(data_type: pa.DataType) -> pa.DataType:
+    if is_extension(data_type):
+        return data_type.storage_type
+    if types.is_decimal256(data_type):
+        return pa.binary(data_type.byte_width)
+    return pa.decimal128(SQL_DIGITS_MAX) if types.is_decimal128(data_type) else pa.int64()
 
 
-def fed_schema(schema: pa.Schema) -> pa.Schema:
-    """The schema in which DuckDB gets tables."""
-    return pa.schema((fed_name(field.name), fed_type(field.type)) for field in schema)
+def to_duckdb_schema(schema: pa.Schema) -> pa.Schema:
+    """Return the schema in which tables of `schema` are passed to DuckDB."""
+    return pa.schema((to_duckdb_name(field.name), to_duckdb_type(field.type)) for field in schema)
 
 
-def with_encodings(schema: pa.Schema, given: pa.Schema) -> pa.Schema:
-    """A schema with those types of another that are the same to SQL, and need no conversion."""
-    if schema == given:
+def with_encodings(schema: pa.Schema, actual: pa.Schema) -> pa.Schema:
+    """Return `schema` with the encodings from `actual` that DuckDB can read without a cast."""
+    if schema == actual:
         return schema
-    kinds = {field.name: field.type for field in given}
-    return pa.schema(
-        field.with_type(kind) if _encodes(kind := kinds.get(field.name), field.type) else field
-        for field in schema
+    encodings = {field.name: field.type for field in actual}
+    fields = []
+    for field in schema:
+        encoding = encodings.get(field.name)
+        fields.append(field.with_type(encoding) if _encodes(encoding, field.type) else field)
+    return pa.schema(fields)
+
+
+def _encodes(actual: pa.DataType | None, data_type: pa.DataType) -> bool:
+    if actual is not None and (types.is_decimal32(actual) or types.is_decimal64(actual)):
+        return bool(
+            data_type == pa.decimal128(actual.precision, actual.scale) and not is_hidden(data_type)
+        )
+    return data_type == pa.string() and actual in _TEXT_ENCODINGS
+
+
+def to_duckdb_array(array: Any) -> Any:
+    """Convert an Arrow array to the type in which it is passed to DuckDB."""
+    original = array.type
+    target = to_duckdb_type(original)
+    if target == original:
+        return array
+    if original == JSON:
+        return pa.ExtensionArray.from_storage(target, array.storage)
+    if is_hidden(original):
+        return nested(target, [array.view(_storage_type(original))], array.is_null())
+    if is_extension(original):
+        return to_duckdb_array(array.storage)
+    return with_inner_arrays(array, list(map(to_duckdb_array, inner_arrays(array))), target)
+
+
+def from_duckdb_array(array: Any, data_type: pa.DataType) -> Any:
+    """Convert an array from DuckDB back to its original type, raising Misfit on failure."""
+    if to_duckdb_type(data_type) == data_type or array.null_count == len(array):
+        return converted(array, data_type)
+    if is_hidden(data_type):
+        if not types.is_struct(array.type):  # see `uses.computable_schema`
+            return converted(array, data_type)
+        array = inner_arrays(array)[0].cast(_storage_type(data_type))
+        if not is_extension(data_type):
+            return array.view(data_type)
+    if is_extension(data_type):
+        return pa.ExtensionArray.from_storage(
+            data_type, from_duckdb_array(array, data_type.storage_type)
+        )
+    inner = list(map(from_duckdb_array, inner_arrays(array), inner_types(data_type)))
+    return with_inner_arrays(array, inner, data_type)
+
+
+def result_type(
+    result: pa.DataType, sql_type: DuckDBPyType, input_types: Collection[Any]
+) -> pa.DataType:
+    """Return the Arrow type of a SQL result, restoring types that were wrapped for DuckDB.
+
+    `input_types` are all types in the columns that the statement reads. Raises BadQuery if the
+    result cannot be represented.
+    """
+    if str(sql_type) == "JSON" and JSON in input_types:
+        return JSON
+    if str(sql_type).startswith(_GARBLED) and not str(sql_type).endswith("]"):
+        raise BadQuery(
+            f"a {sql_type} within a list or a struct would be garbled: cast it to varchar"
+        )
+    inner = inner_types(result)
+    if not inner:
+        return result
+    if types.is_struct(result) and result[0].name.startswith(_HIDDEN):
+        return next(
+            original
+            for original in input_types
+            if is_hidden(original) and to_duckdb_type(original)[0].name == result[0].name
+        )
+    children = [child for _, child in sql_type.children if isinstance(child, DuckDBPyType)]
+    result = with_inner_types(result, list(map(result_type, inner, children, repeat(input_types))))
+    if types.is_struct(result):
+        return pa.struct(field.with_name(from_duckdb_name(field.name)) for field in result)
+    is_object = types.is_map(result) and result.key_type == pa.string()
+    return (
+        object_of(result.item_type)
+        if is_object and object_of(result.item_type) in input_types
+        else result
     )
 
 
-def _encodes(given: pa.DataType | None, kind: pa.DataType) -> bool:
-    if given is not None and (types.is_decimal32(given) or types.is_decimal64(given)):
-        return bool(kind == pa.decimal128(given.precision, given.scale) and not is_hidden(kind))
-    return kind == pa.string() and given in _TEXT_ENCODINGS
+def to_duckdb_name(name: str) -> str:
+    """Escape a column name that DuckDB would reject, and return other names unchanged."""
+    return _escape_name(name) if not name or "\0" in name else name
 
 
-def fed(array: Any) -> Any:
-    """Give an array its `fed_type`."""
-    if (kind := fed_type(own := array.type)) == own:
-        return array
-    if own == JSON:
-        return pa.ExtensionArray.from_storage(kind, array.storage)
-    if is_hidden(own):
-        return nested(kind, [array.view(_carrier(own))], array.is_null())
-    if is_extension(own):
-        return fed(array.storage)
-    return with_inner_arrays(array, list(map(fed, inner_arrays(array))), kind)
-
-
-def restored(array: Any, kind: pa.DataType) -> Any:
-    """Undo `fed` for what DuckDB has returned. Raises Misfit."""
-    if fed_type(kind) == kind or array.null_count == len(array):
-        return converted(array, kind)
-    if is_hidden(kind):
-        if not types.is_struct(array.type):  # see `uses.computable`
-            return converted(array, kind)
-        array = inner_arrays(array)[0].cast(_carrier(kind))
-        if not is_extension(kind):
-            return array.view(kind)
-    if is_extension(kind):
-        return pa.ExtensionArray.from_storage(kind, restored(array, kind.storage_type))
-    inner = list(map(restored, inner_arrays(array), inner_types(kind)))
-    return with_inner_arrays(array, inner, kind)
-
-
-def result_type(made: pa.DataType, kind: DuckDBPyType, read: Collection[Any]) -> pa.DataType:
-    """The type for a result, given those within the columns that it has `read`. Raises BadQuery."""
-    if str(kind) == "JSON" and JSON in read:
-        return JSON
-    if str(kind).startswith(_GARBLED) and not str(kind).endswith("]"):
-        raise BadQuery(f"a {kind} within a list or a struct would be garbled: cast it to varchar")
-    if not (inner := inner_types(made)):
-        return made
-    if types.is_struct(made) and made[0].name.startswith(_HIDDEN):
-        return next(one for one in read if is_hidden(one) and fed_type(one)[0].name == made[0].name)
-    kinds = [one for _, one in kind.children if isinstance(one, DuckDBPyType)]
-    made = with_inner_types(made, list(map(result_type, inner, kinds, repeat(read))))
-    if types.is_struct(made):
-        return pa.struct(field.with_name(own_name(field.name)) for field in made)
-    is_object = types.is_map(made) and made.key_type == pa.string()
-    return object_of(made.item_type) if is_object and object_of(made.item_type) in read else made
-
-
-def fed_name(name: str) -> str:
-    """The name under which DuckDB gets a column."""
-    return _renamed(name) if not name or "\0" in name else name
-
-
-def _renamed(name: str) -> str:
+def _escape_name(name: str) -> str:
     return _RENAMED + name.encode().hex()
 
 
-def own_name(name: str) -> str:
-    """The name of a column or a field that DuckDB has returned."""
+def from_duckdb_name(name: str) -> str:
+    """Restore the original name of a column or field that was escaped for DuckDB."""
     is_renamed = name.startswith(_RENAMED)
     return bytes.fromhex(name.removeprefix(_RENAMED)).decode() if is_renamed else name

@@ -1,6 +1,6 @@
-"""Takes the window functions out of expressions, since their rows must first be brought together.
+"""Extraction of window functions from SQL expressions.
 
-Next: `plan/windows.py`, which makes steps of them.
+A window needs a shuffle first, so `plan/windows.py` turns each extracted call into a plan step.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from peerdisco.dataset.sql.expressions import (
     Sql,
     Tree,
     as_sql,
-    checked,
+    check_expression,
     direction,
     names_a_column,
-    parsed,
-    printed,
-    replaced,
+    parse_tree,
+    replace_nodes,
+    tree_to_sql,
 )
-from peerdisco.dataset.tables.schemas import HIDDEN, lowered
+from peerdisco.dataset.tables.schemas import HIDDEN, lowercase_names
 
 RANKS = ("row_number", "rank", "dense_rank", "rank_dense")
 _BY_PEERS = ("rank", "dense_rank", "rank_dense", "percent_rank", "cume_dist")
@@ -32,16 +32,16 @@ _LISTING = ("row_number", "ntile", "list", "array_agg", "string_agg", "group_con
 
 @dataclass(frozen=True)
 class WindowCall:
-    """One `function(…) over (…)`.
+    """One window function call, such as `sum(x) over (partition by shop)`.
 
     Attributes:
-        name: The column that stands for it.
-        keys: The columns of its `partition by`.
-        order: The terms of its `order by`.
-        sees_ties: Whether its result depends on the order of rows that tie.
-        takes_order: Whether it names no order, and its result shows that of its rows.
-        needs_order: Whether it even means nothing unless they have one.
-        is_rank: Whether it only counts what comes before a row.
+        name: The hidden column that holds the result.
+        keys: The `partition by` columns.
+        order: The `order by` terms.
+        sees_ties: Whether the result depends on the order of tied rows.
+        takes_order: Whether the call has no `order by`, but its result depends on the row order.
+        needs_order: Whether such a call is meaningless on unordered rows, as `lag` is.
+        is_rank: Whether the function is `row_number`, `rank` or `dense_rank`.
     """
 
     name: str
@@ -55,10 +55,11 @@ class WindowCall:
 
 
 class Windows:
-    """The window functions of the expressions of one method's call.
+    """Collects the window functions from the expressions of one `Dataset` method call.
 
     Attributes:
-        terms: The columns to make first: keys that are expressions, and random terms of orders.
+        calls: The window function calls found so far.
+        terms: Columns to compute before the windows: computed keys and random sort terms.
     """
 
     def __init__(self) -> None:
@@ -67,43 +68,44 @@ class Windows:
 
     @property
     def columns(self) -> frozenset[str]:
-        """Those that the windows read, in lower case."""
-        every = (*self.terms.values(), *(one.expression for one in self.calls))
-        return lowered(name for one in every for name in one.columns)
+        """The lowercase names of the columns that the window functions read."""
+        expressions = (*self.terms.values(), *(call.expression for call in self.calls))
+        return lowercase_names(name for expression in expressions for name in expression.columns)
 
-    def without(self, given: str | Sql) -> Expression:
-        """An expression in which a column stands for each window. Raises BadQuery and TypeError."""
-        whole = as_sql(given)
+    def extract(self, source: str | Sql) -> Expression:
+        """Parse SQL, recording each window function and replacing it with a column reference."""
+        whole = as_sql(source)
 
-        def taken(node: Tree) -> Tree | None:
+        def extract_call(node: Tree) -> Tree | None:
             if node["class"] != "WINDOW":
                 return None
             self.calls.append(self._call(node, whole))
-            return parsed(quoted(self.calls[-1].name))
+            return parse_tree(quoted(self.calls[-1].name))
 
-        return checked(replaced(parsed(whole.text), taken), whole)
+        return check_expression(replace_nodes(parse_tree(whole.text), extract_call), whole)
 
-    def _call(self, node: Tree, given: Sql) -> WindowCall:
+    def _call(self, node: Tree, source: Sql) -> WindowCall:
         keys = [
-            one if names_a_column(one) else self._term(one, given) for one in node["partitions"]
+            key if names_a_column(key) else self._term(key, source) for key in node["partitions"]
         ]
         orders = [
-            one | {"expression": self._term(one["expression"], given)}
-            if checked(one["expression"], given).is_random
-            else one
-            for one in node["orders"]
+            term | {"expression": self._term(term["expression"], source)}
+            if check_expression(term["expression"], source).is_random
+            else term
+            for term in node["orders"]
         ]
-        function, bounds = node["function_name"].lower(), (node["start"], node["end"])
+        function = node["function_name"].lower()
+        bounds = (node["start"], node["end"])
         counts_rows = any(bound.endswith("_ROWS") for bound in bounds)
         is_unordered = not (orders or node["arg_orders"])
         needs_order = is_unordered and (counts_rows or function in _NEIGHBOURS)
         return WindowCall(
             f"{HIDDEN}window {len(self.calls)}",
-            checked(node | {"partitions": keys, "orders": orders}, given, is_window=True),
+            check_expression(node | {"partitions": keys, "orders": orders}, source, is_window=True),
             tuple(
-                {one["column_names"][0].lower(): one["column_names"][0] for one in keys}.values()
+                {key["column_names"][0].lower(): key["column_names"][0] for key in keys}.values()
             ),
-            tuple(self._order_term(one, given) for one in orders),
+            tuple(self._order_term(order, source) for order in orders),
             sees_ties=function not in _BY_PEERS and (counts_rows or function not in _COMMUTATIVE),
             takes_order=needs_order or (is_unordered and function in _LISTING),
             needs_order=needs_order,
@@ -111,16 +113,17 @@ class Windows:
         )
 
     @staticmethod
-    def _order_term(term: dict[str, Any], given: Sql) -> Expression:
-        made = checked(term["expression"], given, order=direction(term))
-        return replace(made, shown=printed(term["expression"]))
+    def _order_term(term: dict[str, Any], source: Sql) -> Expression:
+        expression = check_expression(term["expression"], source, order=direction(term))
+        return replace(expression, shown=tree_to_sql(term["expression"]))
 
-    def _term(self, node: Tree, given: Sql) -> Tree:
-        term = replace(checked(node, given), shown=printed(node))
-        known = (name for name, one in self.terms.items() if one.text == term.text)
-        if term.is_random or (name := next(known, "")) == "":
+    def _term(self, node: Tree, source: Sql) -> Tree:
+        term = replace(check_expression(node, source), shown=tree_to_sql(node))
+        known = (name for name, existing in self.terms.items() if existing.text == term.text)
+        name = "" if term.is_random else next(known, "")
+        if not name:
             name = HIDDEN + term.shown
-            while name.lower() in lowered(self.terms):
+            while name.lower() in lowercase_names(self.terms):
                 name += "'"
             self.terms[name] = term
-        return parsed(quoted(name))
+        return parse_tree(quoted(name))

@@ -1,1 +1,1 @@
-"""Columns and their types, and rows as objects, tables and frames."""
+"""Schemas, and conversion between Python rows, Arrow tables and data frames."""

@@ -19,7 +19,7 @@ from peerdisco.dataflow.columns.json_types import NO_KEYS
 from peerdisco.dataflow.columns.nesting import inner_types, is_list, types_within, with_inner_types
 from peerdisco.dataflow.columns.round_trip import convert_reversibly
 from peerdisco.dataflow.columns.widening import NoCommonType, common_type
-from peerdisco.dataset.tables.schemas import UNKNOWN, common_of, conformed, lowered
+from peerdisco.dataset.tables.schemas import UNKNOWN, common_column_type, conformed, lowercase_names
 from peerdisco.errors import BadQuery
 
 PLACEHOLDER_TYPES = (pa.string(), pa.float64())
@@ -44,44 +44,46 @@ class Evolution:
     string_columns: tuple[str, ...] = ()
 
     def apply(self, table: pa.Schema, rows: pa.Schema) -> pa.Schema:
-        """Return the schema of a table after rows are added. Raises BadQuery."""
+        """Return a table's schema after new rows are added, raising BadQuery if they do not fit."""
         incoming = {field.name.lower(): field for field in rows}
         fields = []
         for field in table:
-            given = incoming.pop(field.name.lower(), field)
-            fields.append(field.with_type(self._column_type(field, given.type)))
+            new_field = incoming.pop(field.name.lower(), field)
+            fields.append(field.with_type(self._column_type(field, new_field.type)))
         self._check_new([field.name for field in incoming.values()], table.names)
         return pa.schema([*fields, *incoming.values()])
 
-    def _column_type(self, column: pa.Field, given: pa.DataType) -> pa.DataType:
+    def _column_type(self, column: pa.Field, new_type: pa.DataType) -> pa.DataType:
         if column.name in self.empty_columns:
-            wider = _common(column.type, given)
-            return given if wider is None else wider
-        return common_of(column.name, [column.type, self._type(column.name, column.type, given)])
+            wider = _common(column.type, new_type)
+            return new_type if wider is None else wider
+        return common_column_type(
+            column.name, [column.type, self._type(column.name, column.type, new_type)]
+        )
 
-    def _type(self, path: str, stored: pa.DataType, given: pa.DataType) -> pa.DataType:
-        both = stored, given
-        if stored == given or types.is_null(given):
+    def _type(self, path: str, stored: pa.DataType, new_type: pa.DataType) -> pa.DataType:
+        both = stored, new_type
+        if stored == new_type or types.is_null(new_type):
             return stored
         if types.is_null(stored):
-            return given
+            return new_type
         if all(map(types.is_struct, both)):
-            return self._struct_type(path, stored, given)
+            return self._struct_type(path, stored, new_type)
         if all(map(is_list, both)) or all(map(types.is_map, both)):
-            pairs = zip(inner_types(stored), inner_types(given), strict=True)
+            pairs = zip(inner_types(stored), inner_types(new_type), strict=True)
             return with_inner_types(stored, [self._type(path, *pair) for pair in pairs])
         may_widen = self.is_allowed or stored == NO_KEYS
         is_fixed = any(f"{fixed}.".startswith(f"{path}.") for fixed in self.fixed_paths)
-        return _widen(stored, given) if may_widen and not is_fixed else stored
+        return _widen(stored, new_type) if may_widen and not is_fixed else stored
 
-    def _struct_type(self, path: str, stored: pa.DataType, given: pa.DataType) -> pa.DataType:
-        incoming = {field.name: field.type for field in given}
+    def _struct_type(self, path: str, stored: pa.DataType, new_struct: pa.DataType) -> pa.DataType:
+        incoming = {field.name: field.type for field in new_struct}
         fields = {}
         for field in stored:
-            given_type = incoming.pop(field.name, field.type)
-            fields[field.name] = self._type(f"{path}.{field.name}", field.type, given_type)
+            new_type = incoming.pop(field.name, field.type)
+            fields[field.name] = self._type(f"{path}.{field.name}", field.type, new_type)
         for name in incoming:
-            if name.lower() in lowered(fields):
+            if name.lower() in lowercase_names(fields):
                 raise BadQuery(
                     f"the field {name!r} of {path!r} has another letter case in the table. "
                     "Nothing was written. Spell the field as the table does"
@@ -99,7 +101,7 @@ class Evolution:
 
 
 def has_untyped_values(schema: pa.Schema) -> bool:
-    """Return True if a column, a struct field or a list's items still wait for their type."""
+    """Return True if any column, struct field or list item has no concrete type yet."""
     return any(
         inner in (pa.null(), NO_KEYS) for kind in schema.types for inner in types_within(kind)
     )
@@ -111,38 +113,39 @@ def missing_columns(table: pa.Schema, rows: pa.Schema) -> list[str]:
 
 
 def _missing_fields(
-    stored: Iterable[pa.Field], given: Iterable[pa.Field], prefix: str
+    stored: Iterable[pa.Field], new_fields: Iterable[pa.Field], prefix: str
 ) -> Iterator[str]:
-    given_types = {field.name.lower(): field.type for field in given}
+    new_types = {field.name.lower(): field.type for field in new_fields}
     for field in stored:
-        given_type = given_types.get(field.name.lower())
-        if given_type is None:
+        new_type = new_types.get(field.name.lower())
+        if new_type is None:
             yield prefix + field.name
-        elif types.is_struct(field.type) and types.is_struct(given_type):
-            yield from _missing_fields(field.type, given_type, f"{prefix}{field.name}.")
+        elif types.is_struct(field.type) and types.is_struct(new_type):
+            yield from _missing_fields(field.type, new_type, f"{prefix}{field.name}.")
 
 
 def fit_rows(rows: pa.Table, schema: pa.Schema, evolution: Evolution) -> pa.Table:
-    """Convert rows to the schema that `evolution` has returned for them. Raises BadQuery."""
+    """Convert new rows to the table's schema, raising BadQuery if a value would change."""
     fields = {field.name.lower(): field for field in schema}
-    for number, given in enumerate(rows.schema):
-        field = fields.get(given.name.lower())
-        if field is None or field.type == given.type:
+    for number, new_field in enumerate(rows.schema):
+        field = fields.get(new_field.name.lower())
+        if field is None or field.type == new_field.type:
             continue
         if field.name in evolution.string_columns and rows[number].null_count < len(rows):
             raise BadQuery(
-                f"the column {field.name!r} is {given.type}, and string in the target. A value "
+                f"the column {field.name!r} is {new_field.type}, and string in the target. A value "
                 "inferred from CSV may have lost its text, as 1.10 does. Nothing was written. "
                 f"Read it with schema={{{field.name!r}: str}}, or cast it with with_columns"
             )
-        is_widening = _common(field.type, given.type) == field.type
+        is_widening = _common(field.type, new_field.type) == field.type
         convert = converted if is_widening else convert_reversibly
         try:
             rows = rows.set_column(number, field, convert(rows[number], field.type))
         except Misfit as misfit:
             raise BadQuery(
-                f"the column {field.name!r} is {given.type}, and {field.type} in the target, which "
-                f"cannot hold {misfit}. Nothing was written. {_remedy(field, given, evolution)}"
+                f"the column {field.name!r} is {new_field.type}, and {field.type} in the target, "
+                f"which cannot hold {misfit}. Nothing was written. "
+                f"{_remedy(field, new_field, evolution)}"
             ) from None
     return conformed(rows, schema)
 
@@ -150,13 +153,13 @@ def fit_rows(rows: pa.Table, schema: pa.Schema, evolution: Evolution) -> pa.Tabl
 def fit_batches(
     schema: pa.Schema, evolution: Evolution, batches: Iterator[pa.RecordBatch]
 ) -> Iterator[pa.Table]:
-    """Apply `fit_rows` to the batches that a source reads."""
+    """Convert each record batch to the target table's schema. See `fit_rows`."""
     for batch in batches:
         yield fit_rows(pa.Table.from_batches([batch]), schema, evolution)
 
 
-def _remedy(stored: pa.Field, given: pa.Field, evolution: Evolution) -> str:
-    if _widen(stored.type, given.type) == stored.type:
+def _remedy(stored: pa.Field, new_field: pa.Field, evolution: Evolution) -> str:
+    if _widen(stored.type, new_field.type) == stored.type:
         reason = "evolve_schema=True has no wider type for both"
     elif evolution.is_allowed:
         reason = "evolve_schema=True cannot widen the column without changing its stored values"
@@ -165,10 +168,10 @@ def _remedy(stored: pa.Field, given: pa.Field, evolution: Evolution) -> str:
     return f"Convert it with with_columns, or rewrite the table with another type; {reason}"
 
 
-def _widen(stored: pa.DataType, given: pa.DataType) -> pa.DataType:
-    """Return a type for both in which the stored values stay as they are; else `stored`."""
-    wider = _common(stored, given)
-    if wider is None or types.is_boolean(stored) or common_type(stored, given) == stored:
+def _widen(stored: pa.DataType, new_type: pa.DataType) -> pa.DataType:
+    """Return a common type that preserves the stored values, or `stored` if there is none."""
+    wider = _common(stored, new_type)
+    if wider is None or types.is_boolean(stored) or common_type(stored, new_type) == stored:
         return stored
     if types.is_decimal(wider) and _whole_digits(wider) < _whole_digits(stored):
         return stored
@@ -181,9 +184,9 @@ def _whole_digits(kind: pa.DataType) -> int:
     return len(str(1 << kind.bit_width))
 
 
-def _common(stored: pa.DataType, given: pa.DataType) -> pa.DataType | None:
+def _common(stored: pa.DataType, new_type: pa.DataType) -> pa.DataType | None:
     try:
-        common_type(stored, given)
-        return common_type(stored, given, for_sql=True)
+        common_type(stored, new_type)
+        return common_type(stored, new_type, for_sql=True)
     except NoCommonType:
         return None

@@ -1,7 +1,8 @@
-"""`Shape`: what the values of a field of JSON have been, and the type that holds them all.
+"""Type inference for JSON values.
 
-A type cannot be widened step by step here: 1 would become 1.0, or an object get null for the keys
-of others, before a later row shows that the field must stay JSON. Shapes merge in any order.
+A `Shape` summarizes the values seen in one field, and the Arrow type is chosen only after all
+shapes are merged. Widening the type row by row would lose information: 1 could become 1.0 before a
+later row shows that the field must stay JSON. Shapes can be merged in any order.
 """
 
 from __future__ import annotations
@@ -20,35 +21,39 @@ from pyarrow import compute
 
 from peerdisco.dataflow.columns.json_types import JSON, object_of
 from peerdisco.dataflow.columns.nesting import types_within
-from peerdisco.dataset.tables.rows import guessed_array
-from peerdisco.dataset.tables.schemas import common_of
+from peerdisco.dataset.tables.rows import infer_array
+from peerdisco.dataset.tables.schemas import common_column_type
 from peerdisco.native import types_of
 
 KEYS_MAX = 4096
-"""Beyond so many, the keys of an object are data whatever else holds, and are forgotten."""
-FIELDS_MAX, ALIKE_RATIO, UNLIKE_RATIO = 200, 5, 15
-"""More keys than FIELDS_MAX are data if they are so many times those of any one object.
+"""Objects with more distinct keys than this are always treated as maps instead of structs."""
+FIELDS_MAX = 200
+ALIKE_RATIO = 5
+UNLIKE_RATIO = 15
+"""Thresholds for treating JSON objects as maps instead of structs.
 
-The larger ratio is for values of several types, with which SQL could no longer compute.
+There must be more than `FIELDS_MAX` distinct keys, and `ALIKE_RATIO` times more than in the largest
+object. `UNLIKE_RATIO` applies if the values have mixed types, which SQL cannot compute with.
 """
 
 _FLOAT_INTEGERS = range(-(2**53), 2**53 + 1)
-_SIGNED, _UNSIGNED = range(-(2**63), 2**63), range(2**64)
+_SIGNED = range(-(2**63), 2**63)
+_UNSIGNED = range(2**64)
 _ARRAYS = {str: pa.string(), float: pa.float64(), bool: pa.bool_(), int: pa.int64()}
 _SIMPLE = {"text": pa.string(), "float": pa.float64(), "boolean": pa.bool_()}
 
 
 class Shape(msgspec.Struct, omit_defaults=True):
-    """The values at one place of some rows.
+    """A summary of the values seen in one JSON field, from which its type is inferred.
 
     Attributes:
-        kinds: Words for those of JSON, such as `text` and `object`.
-        limits: Which of `float`, `signed` and `unsigned` do not hold all its integers.
-        items: The items of its arrays.
-        fields: The values in its objects by their keys, in the order in which these first came.
-        unnamed: Those values whose keys are forgotten.
-        width: The most keys of one object.
-        others: For what functions return and JSON lacks, each type as a schema of Arrow.
+        kinds: The kinds of JSON value seen, such as `text` and `object`.
+        limits: The types among `float`, `signed` and `unsigned` that cannot hold all the integers.
+        items: The shape of the items of arrays.
+        fields: The shape of each object field, in order of first appearance.
+        unnamed: The merged shape of all object values, once there are too many keys to track.
+        width: The largest number of keys in a single object.
+        others: The Arrow types of non-JSON values from Python functions, as serialized schemas.
     """
 
     kinds: set[str] = set()
@@ -60,7 +65,7 @@ class Shape(msgspec.Struct, omit_defaults=True):
     others: set[bytes] = set()
 
     def merge(self, other: Shape) -> Shape:
-        """Add the values of another shape, which stays as it is. Returns `self`."""
+        """Merge another shape into this shape in place, and return `self`."""
         self.kinds |= other.kinds
         self.limits |= other.limits
         self.others |= other.others
@@ -72,13 +77,14 @@ class Shape(msgspec.Struct, omit_defaults=True):
         for key, shape in other.fields.items():
             self.fields.setdefault(key, Shape()).merge(shape)
         if self.kinds and (self.unnamed is not None or len(self.fields) > KEYS_MAX):
-            self.unnamed, self.fields = self._of_any_key(), {}
+            self.unnamed = self._of_any_key()
+            self.fields = {}
         return self
 
     def type(self, name: str) -> pa.DataType:
-        """The type for all its values, in the column `name`. Raises BadQuery."""
-        others = (pa.ipc.read_schema(pa.py_buffer(one))[0].type for one in sorted(self.others))
-        return common_of(name, [self._own_type(name), *others])
+        """Return an Arrow type that holds all the values seen. `name` is used in errors."""
+        others = (pa.ipc.read_schema(pa.py_buffer(data))[0].type for data in sorted(self.others))
+        return common_column_type(name, [self._own_type(name), *others])
 
     def _own_type(self, name: str) -> pa.DataType:
         match sorted(self.kinds):
@@ -106,73 +112,86 @@ class Shape(msgspec.Struct, omit_defaults=True):
             item = self._of_any_key().type(name)
             if JSON not in types_within(item) or has_more_keys(UNLIKE_RATIO):
                 return object_of(JSON if item == pa.null() else item)
-        return pa.struct((key, one.type(f"{name}.{key}")) for key, one in self.fields.items())
+        return pa.struct((key, shape.type(f"{name}.{key}")) for key, shape in self.fields.items())
 
     def _of_any_key(self) -> Shape:
-        return merged([*self.fields.values(), self.unnamed or Shape()])
+        return merge_shapes([*self.fields.values(), self.unnamed or Shape()])
 
 
-def merged(shapes: Iterable[Shape]) -> Shape:
-    """A new shape with the values of all."""
+def merge_shapes(shapes: Iterable[Shape]) -> Shape:
+    """Merge the summaries of several sets of JSON values into a new summary."""
     return reduce(Shape.merge, shapes, Shape())
 
 
 def shape_and_array(name: str, values: Sequence[Any]) -> tuple[Shape, Any]:
-    """The shape of a column, and its array if that loses nothing whatever the final type is."""
-    own, *others = types_of(values) - {type(None)} or {type(None)}
-    if own in _ARRAYS and not others:
+    """Return the shape of a column's values, and an Arrow array of them if that is lossless.
+
+    The array is None if the conversion must wait until the column's final type is known.
+    """
+    value_type, *others = types_of(values) - {type(None)} or {type(None)}
+    if value_type in _ARRAYS and not others:
         with suppress(OverflowError, UnicodeEncodeError):
-            array = pa.array(values, _ARRAYS[own])
-            ends = compute.min_max(array).as_py().values() if own is int else [own()]
-            return shape_of(name, list(ends)), array
-    shape = shape_of(name, values)
-    return shape, None if shape.kinds else guessed_array(name, values)
+            array = pa.array(values, _ARRAYS[value_type])
+            ends = compute.min_max(array).as_py().values() if value_type is int else [value_type()]
+            return infer_shape(name, list(ends)), array
+    shape = infer_shape(name, values)
+    return shape, None if shape.kinds else infer_array(name, values)
 
 
-def shape_of(name: str, values: Sequence[Any]) -> Shape:
-    """The shape of some values in the column `name`. Raises BadQuery."""
+def infer_shape(name: str, values: Sequence[Any]) -> Shape:
+    """Summarize the types and structure of the values in the column `name`."""
     classes = types_of(values)
-    return merged(
-        _of_class(name, own, values if len(classes) == 1 else [v for v in values if type(v) is own])
-        for own in classes - {type(None)}
+    return merge_shapes(
+        _shape_of_class(
+            name,
+            value_type,
+            values
+            if len(classes) == 1
+            else [value for value in values if type(value) is value_type],
+        )
+        for value_type in classes - {type(None)}
     )
 
 
-def _of_class(name: str, own: type, values: Sequence[Any]) -> Shape:
-    if own is str:
+def _shape_of_class(name: str, value_type: type, values: Sequence[Any]) -> Shape:
+    if value_type is str:
         return Shape({"text" if _is_unicode(values) else "surrogates"})
-    if own is int:
+    if value_type is int:
         ends = min(values), max(values)
         ranges = {"float": _FLOAT_INTEGERS, "signed": _SIGNED, "unsigned": _UNSIGNED}
-        limits = {word for word, held in ranges.items() if not all(end in held for end in ends)}
+        limits = {
+            word for word, allowed in ranges.items() if not all(end in allowed for end in ends)
+        }
         return Shape({"integer"}, limits)
-    if own in (float, bool):
-        return Shape({"float" if own is float else "boolean"})
-    if own is list:
-        return Shape({"array"}, items=shape_of(name, list(chain.from_iterable(values))))
-    if own is dict and types_of(keys := list(chain.from_iterable(values))) <= {str}:
-        return _of_objects(name, values) if _is_unicode(keys) else Shape({"surrogates"})
-    if own is np.ndarray and not any(one.dtype.hasobject for one in values):
-        values = list({(one.dtype, one.ndim): one for one in values}.values())
-    kind = guessed_array(name, values).type
+    if value_type in (float, bool):
+        return Shape({"float" if value_type is float else "boolean"})
+    if value_type is list:
+        return Shape({"array"}, items=infer_shape(name, list(chain.from_iterable(values))))
+    if value_type is dict:
+        keys = list(chain.from_iterable(values))
+        if types_of(keys) <= {str}:
+            return _shape_of_objects(name, values) if _is_unicode(keys) else Shape({"surrogates"})
+    if value_type is np.ndarray and not any(value.dtype.hasobject for value in values):
+        values = list({(value.dtype, value.ndim): value for value in values}.values())
+    kind = infer_array(name, values).type
     return Shape(others={pa.schema({"": kind}).serialize().to_pybytes()})
 
 
-def _of_objects(name: str, objects: Sequence[dict[str, Any]]) -> Shape:
+def _shape_of_objects(name: str, objects: Sequence[dict[str, Any]]) -> Shape:
     by_key = defaultdict(list)
     for key, value in chain.from_iterable(map(dict.items, objects)):
         by_key[key].append(value)
     shape = Shape({"object"}, width=max(map(len, objects)))
     if len(by_key) > KEYS_MAX:
-        shape.unnamed = shape_of(name, list(chain.from_iterable(by_key.values())))
+        shape.unnamed = infer_shape(name, list(chain.from_iterable(by_key.values())))
     else:
-        shape.fields = {key: shape_of(f"{name}.{key}", some) for key, some in by_key.items()}
+        shape.fields = {key: infer_shape(f"{name}.{key}", values) for key, values in by_key.items()}
     return shape
 
 
-def _is_unicode(texts: Sequence[str]) -> bool:
+def _is_unicode(strings: Sequence[str]) -> bool:
     try:
-        "".join(texts).encode()
+        "".join(strings).encode()
     except UnicodeEncodeError:
         return False
     return True

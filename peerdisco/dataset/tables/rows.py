@@ -1,4 +1,4 @@
-"""Rows as Python objects and as tables. Next: `batches.py`."""
+"""Conversion between rows of Python objects and Arrow tables."""
 
 from __future__ import annotations
 
@@ -24,59 +24,66 @@ from peerdisco.dataset.sql.engine import batch_rows
 from peerdisco.dataset.tables.schemas import (
     FILLER,
     VALUE,
-    Wanted,
+    RequiredColumns,
     conformed,
-    fitting,
     is_wanted,
-    names_of,
-    unified,
+    report_invalid_values,
+    unify_schemas,
+    visible_names,
 )
 from peerdisco.errors import BadQuery
 from peerdisco.native import types_of
 from peerdisco.program import enums
 
 OBJECTS_MAX = 1 << 14
-"""The most rows that are Python objects at a time, so that they stay in the processor's cache."""
+"""The maximum number of rows to hold as Python objects at once, so that they fit the CPU cache."""
 PICKLES = pa.schema([("peerdisco: pickles", pa.large_binary())])
-"""Objects on their way from one function to another."""
-CELLS_MAX, CELLS_RATIO = 1 << 24, 100
-"""A chunk is refused with more cells, if these are so many times its values: its keys are data."""
+"""The schema of tables that carry pickled Python objects between functions."""
+CELLS_MAX = 1 << 24
+CELLS_RATIO = 100
+"""Limits that reject huge, sparse chunks, which arise when dictionary keys are really data."""
 
 
 class Chunk(ManyRecords):
-    """Some rows, as the Python values of each column.
+    """A group of rows, stored as one list of Python values per column.
 
     Attributes:
-        bare: The first row that was no dictionary, and has become the column `value`.
-        kept: For each row whether it is in a sample; None for all. The others only show types.
+        bare: The first row that was not a dictionary, and was put into the column `value`.
+        kept: A mask of the rows that are in a sample, or None for all rows. The other rows are used
+            only for type inference.
     """
 
     def __init__(
         self, columns: dict[str, Any], count: int, bare: object = None, kept: Any = None
     ) -> None:
-        self.columns, self.count, self.bare, self.kept = columns, count, bare, kept
+        self.columns = columns
+        self.count = count
+        self.bare = bare
+        self.kept = kept
 
     def sample(self) -> Chunk:
-        """The rows that are `kept`."""
+        """Return a chunk with only the rows that the sample mask selects."""
         kept = self.kept.tolist()
-        return Chunk({n: list(compress(v, kept)) for n, v in self.columns.items()}, sum(kept))
+        return Chunk(
+            {name: list(compress(values, kept)) for name, values in self.columns.items()}, sum(kept)
+        )
 
     def __len__(self) -> int:
         return self.count
 
 
-def rows_of(table: pa.Table) -> Iterator[Any]:
-    """Yield each row as a dictionary, or bare if the only column is `value`."""
-    names = names_of(table.schema)
+def iter_rows(table: pa.Table) -> Iterator[Any]:
+    """Yield each row as a dictionary, or as a plain value if the only column is `value`."""
+    names = visible_names(table.schema)
     for start in range(0, len(table), OBJECTS_MAX):
         part = table.slice(start, OBJECTS_MAX)
-        values = [values_in(part, name) for name in names]
+        values = [column_values(part, name) for name in names]
         rows = zip(*values, strict=True) if names else repeat((), len(part))
         yield from values[0] if names == [VALUE] else map(dict, map(zip, repeat(names), rows))
 
 
-def values_in(table: pa.Table, name: str) -> list[Any]:
-    """The values of a column in Python. Raises BadQuery."""
+def column_values(table: pa.Table, name: str) -> list[Any]:
+    """Return a column as a Python list, raising BadQuery if Python cannot represent a value."""
     try:
         return values_of(table[name])
     except (ValueError, OverflowError) as error:
@@ -86,27 +93,38 @@ def values_in(table: pa.Table, name: str) -> list[Any]:
         ) from None
 
 
-def in_tables(rows: Iterable[Any], convert: Callable[[list[Any]], pa.Table]) -> Iterator[pa.Table]:
-    """Convert rows a chunk at a time, each as it was when its function gave it."""
-    pairs, count = zip(rows, repeat(None)), 1
+def convert_in_chunks(
+    rows: Iterable[Any], convert: Callable[[list[Any]], pa.Table]
+) -> Iterator[pa.Table]:
+    """Convert rows to tables in growing chunks, copying rows so that later mutation is harmless."""
+    pairs = zip(rows, repeat(None))
+    count = 1
     while chunk := take_chunk(pairs, count):
         table = convert(columns(chunk)[0])
         yield table
         count = min(8 * count, batch_rows(table), OBJECTS_MAX)  # later rows may be larger
 
 
-def chunk_of(rows: Sequence[Any], wanted: Wanted = None) -> Chunk:
-    """Take the wanted columns of rows. Raises BadQuery."""
-    kinds, bare = types_of(rows), None
-    if kinds == {str}:
+def rows_to_chunk(rows: Sequence[Any], wanted: RequiredColumns = None) -> Chunk:
+    """Transpose rows into lists of values for the `wanted` columns.
+
+    Raises BadQuery if a key is not a string, or if the rows have too many distinct keys.
+    """
+    row_types = types_of(rows)
+    bare = None
+    if row_types == {str}:
         return Chunk({VALUE: rows} if is_wanted(VALUE, wanted) else {}, len(rows), rows[0])
-    if kinds != {dict}:
-        given, rows = rows, list(map(_as_mapping, rows))
-        pairs = zip(given, rows, strict=True)
-        bare = next((one for one, row in pairs if one is not None and row.get(VALUE) is one), None)
+    if row_types != {dict}:
+        originals = rows
+        rows = list(map(_as_mapping, rows))
+        pairs = zip(originals, rows, strict=True)
+        bare = next(
+            (item for item, row in pairs if item is not None and row.get(VALUE) is item), None
+        )
     keys = map(column_name, dict.fromkeys(chain.from_iterable(rows)))
     names = [name for name in keys if is_wanted(name, wanted)]
-    if (cells := len(names) * len(rows)) > CELLS_MAX and cells > CELLS_RATIO * sum(map(len, rows)):
+    cells = len(names) * len(rows)
+    if cells > CELLS_MAX and cells > CELLS_RATIO * sum(map(len, rows)):
         raise BadQuery(
             f"{len(rows)} rows have {len(names)} different keys, such as {names[-1]!r}, and each "
             "would be a column: put them into one with map(lambda row: {'data': row})"
@@ -116,58 +134,65 @@ def chunk_of(rows: Sequence[Any], wanted: Wanted = None) -> Chunk:
     )
 
 
-def table_of(chunk: Chunk, likely: Iterable[pa.Field] = ()) -> pa.Table:
-    """Make a table with the types that the values show. Raises BadQuery.
+def chunk_to_table(chunk: Chunk, likely: Iterable[pa.Field] = ()) -> pa.Table:
+    """Convert a chunk of Python values to an Arrow table, inferring the column types.
 
-    Types that values never show are taken from `likely`, for columns that fit them as they are.
+    Types that cannot be inferred, such as maps, are taken from `likely` if the values fit them
+    exactly. Raises BadQuery if a column has no common type.
     """
-    kinds = {field.name: field.type for field in likely if is_never_guessed(field.type)}
+    kinds = {field.name: field.type for field in likely if is_never_inferred(field.type)}
     arrays = {}
     for name, values in chunk.columns.items():
         array = exact_array(values, kinds[name]) if name in kinds else None
-        arrays[name] = guessed_array(name, values) if array is None else array
+        arrays[name] = infer_array(name, values) if array is None else array
     return pa.table(arrays or {FILLER: pa.nulls(len(chunk))})
 
 
-def is_never_guessed(kind: pa.DataType) -> bool:
-    """Whether an array of a type's values would get another type, or none."""
+def is_never_inferred(data_type: pa.DataType) -> bool:
+    """Return True if type inference could not recover this Arrow type from Python values."""
     return any(
-        one == pa.uint64()
-        or pa.types.is_map(one)
-        or is_extension(one)
-        or (one is not kind and getattr(one, "unit", "") == "ns")
-        for one in types_within(kind)
+        inner == pa.uint64()
+        or pa.types.is_map(inner)
+        or is_extension(inner)
+        or (inner is not data_type and getattr(inner, "unit", "") == "ns")
+        for inner in types_within(data_type)
     )
 
 
-def exact_array(values: list[Any], kind: pa.DataType) -> Any:
-    """An array that gives these very values back; None if one of this type would not."""
+def exact_array(values: list[Any], data_type: pa.DataType) -> Any:
+    """Convert values to an Arrow array of the given type, or return None if any would change."""
     with suppress(Misfit):
-        array = array_as(values, kind)
+        array = array_as(values, data_type)
         if repr(values_of(array)) == repr(values):
             return array
     return None
 
 
-def fitted(
-    some: Any, declared: pa.Schema | None, read: pa.Schema, *, has_json: bool = False
+def convert_to_schema(
+    batch: Any, declared: pa.Schema | None, read: pa.Schema, *, has_json: bool = False
 ) -> pa.Table:
-    """The columns `read` of a chunk or a table. Raises BadQuery, also for one not `declared`."""
-    is_chunk = isinstance(some, Chunk)
+    """Convert a chunk or table to the schema `read`.
+
+    Raises BadQuery if a value does not fit, or if a column is not in `declared` (unless that is
+    None).
+    """
+    is_chunk = isinstance(batch, Chunk)
     if declared is not None:
-        names = list(some.columns) if is_chunk else names_of(some.schema)
-        names += [VALUE] * (is_chunk and some.bare is not None)
+        names = list(batch.columns) if is_chunk else visible_names(batch.schema)
+        if is_chunk and batch.bare is not None:
+            names.append(VALUE)
         for name in (name for name in names if name not in declared.names):
-            bare = f"{shown(some.bare)} is no dictionary, and " * (name == VALUE and is_chunk)
+            is_bare = name == VALUE and is_chunk
+            bare = f"{shown(batch.bare)} is no dictionary, and " if is_bare else ""
             raise BadQuery(
                 f"{bare}schema= has no column {name!r}: it has {', '.join(declared.names)}"
             )
     if not is_chunk:
-        return conformed(some, read)
+        return conformed(batch, read)
     arrays = []
     for field in read:
-        with fitting(field):
-            values = some.columns.get(field.name) or [None] * len(some)
+        with report_invalid_values(field):
+            values = batch.columns.get(field.name) or [None] * len(batch)
             arrays.append(array_as(values, field.type, has_json=has_json))
     return pa.Table.from_arrays(arrays, schema=read)
 
@@ -181,18 +206,18 @@ def _as_mapping(row: Any) -> Mapping[str, Any]:
 
 
 def column_name(key: object) -> str:
-    """The key of a row as the name of its column. Raises BadQuery."""
+    """Return a row's key as a column name, raising BadQuery if it is not a string."""
     if not isinstance(key, str):
         raise BadQuery(f"the keys of a row name its columns, so they are strings; got {shown(key)}")
     return key
 
 
-def guessed_array(name: str, values: Any) -> Any:
-    """An array of the type that a column's values show. Raises BadQuery."""
+def infer_array(name: str, values: Any) -> Any:
+    """Convert a column's values to an Arrow array, raising BadQuery if no type fits them all."""
     if isinstance(values, pa.Array | pa.ChunkedArray):
         return values
     if isinstance(values, np.ndarray) and values.ndim > 1:
-        inner = guessed_array(name, values.reshape(-1, *values.shape[2:]))
+        inner = infer_array(name, values.reshape(-1, *values.shape[2:]))
         return pa.FixedSizeListArray.from_arrays(inner, values.shape[1])
     if isinstance(values, np.ndarray) and not values.dtype.hasobject:
         return pa.array(values)
@@ -207,56 +232,62 @@ def guessed_array(name: str, values: Any) -> Any:
         values = without_models(list(values))
         return pa.array(values, pa.string()) if types_of(values) == {str} else array_of(values)
     except ValueError as error:
-        kinds = " and ".join(sorted({type(one).__name__ for one in values if one is not None}))
+        kinds = " and ".join(
+            sorted({type(value).__name__ for value in values if value is not None})
+        )
         raise BadQuery(
             f"the column {name!r} has {kinds}, which fit no one type: {error}. Convert its values "
             "with map, or name its type in schema=; a dictionary gives a row several columns"
         ) from None
 
 
-def pickled(rows: Iterable[Any]) -> Iterator[pa.Table]:
-    """Pack any objects into tables of the schema `PICKLES`."""
-    return in_tables(rows, lambda some: packed(some, len(some)))
+def pickle_rows(rows: Iterable[Any]) -> Iterator[pa.Table]:
+    """Pickle arbitrary Python rows into Arrow tables, so that they can pass between stages."""
+    return convert_in_chunks(rows, lambda batch: pack_objects(batch, len(batch)))
 
 
-def packed(objects: list[Any], rows: int) -> pa.Table:
-    """A table of the schema `PICKLES`, which counts as so many rows."""
+def pack_objects(objects: list[Any], rows: int) -> pa.Table:
+    """Pickle objects into one table cell, padding with nulls so that the table has `rows` rows."""
     return pa.table([[enums.dumps(objects), *repeat(None, rows - 1)]], schema=PICKLES)
 
 
-def unpickled(tables: Iterable[pa.Table]) -> Iterator[Any]:
-    """The objects that `pickled` has packed, in a task of the same query."""
+def unpickle_rows(tables: Iterable[pa.Table]) -> Iterator[Any]:
+    """Yield the Python objects from tables that `pickle_rows` created in the same query."""
     for table in filter(len, tables):
         for data in table[0].drop_null():
             yield from pickle.loads(data.as_py())  # noqa: S301 - of the user's own functions
 
 
-def concatenated(tables: Sequence[pa.Table]) -> pa.Table:
-    """One table of several, whose types may differ. Raises BadQuery."""
+def concatenate(tables: Sequence[pa.Table]) -> pa.Table:
+    """Concatenate tables, widening their types to a common schema if necessary."""
     if len(tables) == 1:
         return tables[0]
-    schema = unified(table.schema for table in tables)
+    schema = unify_schemas(table.schema for table in tables)
     return pa.concat_tables(conformed(table, schema) for table in tables)
 
 
-def in_batches(tables: Iterable[pa.Table], rows: int) -> Iterator[pa.Table]:
-    """Tables of so many rows each; the last may have fewer."""
-    held: list[pa.Table] = []
+def rebatch(tables: Iterable[pa.Table], rows: int) -> Iterator[pa.Table]:
+    """Regroup tables into batches of exactly `rows` rows. The last batch may be smaller."""
+    pending: list[pa.Table] = []
     count = 0
     for table in tables:
-        held.append(table)
-        if (count := count + len(table)) >= rows:
-            whole, end = concatenated(held), count - count % rows
+        pending.append(table)
+        count += len(table)
+        if count >= rows:
+            whole = concatenate(pending)
+            end = count - count % rows
             yield from (whole.slice(start, rows) for start in range(0, end, rows))
-            held, count = [whole[end:]], count - end
+            pending = [whole[end:]]
+            count -= end
     if count:
-        yield concatenated(held)
+        yield concatenate(pending)
 
 
-def beginning(tables: Iterator[pa.Table], most: int) -> tuple[list[pa.Table], int]:
-    """Take tables until they are larger than this, or all; return them and their size."""
-    held, size = [], 0
-    while size <= most and (table := next(tables, None)) is not None:
-        held.append(table)
+def take_bytes(tables: Iterator[pa.Table], bytes_max: int) -> tuple[list[pa.Table], int]:
+    """Read tables until their size exceeds `bytes_max`, and return them with their total size."""
+    pending = []
+    size = 0
+    while size <= bytes_max and (table := next(tables, None)) is not None:
+        pending.append(table)
         size += table.nbytes
-    return held, size
+    return pending, size

@@ -1,4 +1,4 @@
-"""The types of a dataset's columns: how they widen, and how a table is made to have them."""
+"""Helpers for Arrow schemas: looking up columns, merging schemas, and casting tables."""
 
 from __future__ import annotations
 
@@ -14,44 +14,44 @@ from peerdisco.dataflow.columns.widening import NoCommonType, common_type
 from peerdisco.errors import BadQuery
 
 VALUE = "value"
-"""The column of rows that are no dictionaries."""
+"""The name of the column that holds rows that are not dictionaries."""
 HIDDEN = "peerdisco: "
-"""Begins the names of columns that only steps see."""
+"""The name prefix of internal columns, which users never see."""
 FILLER = "peerdisco: no column"
-"""Stands in where no column is needed, since SQL has no tables without any."""
+"""A placeholder column for tables that need no columns, because SQL requires at least one."""
 UNKNOWN = "peerdisco: any column"
-"""Marks a dataset with neither rows nor a schema, which has whatever columns a step asks for."""
+"""A marker column for an empty dataset of unknown schema, in which any column name is valid."""
 
-Wanted = Collection[str] | None
-"""Names in lower case, since SQL ignores the case; None for all columns."""
+RequiredColumns = Collection[str] | None
+"""The lowercase names of the columns that later steps need, or None for all columns."""
 
 WAS_ENUM = b"peerdisco.enum"
-"""Marks a field of text that SQL has made of an ENUM, whose order it has lost."""
+"""A metadata key that marks a string column that was a SQL ENUM, and has lost its sort order."""
 
 
-def lowered(names: Iterable[str]) -> frozenset[str]:
-    """Names as SQL compares them."""
+def lowercase_names(names: Iterable[str]) -> frozenset[str]:
+    """Return the set of names in lowercase, for case-insensitive comparison as in SQL."""
     return frozenset(map(str.lower, names))
 
 
-def names_of(schema: pa.Schema) -> list[str]:
-    """The names of the columns that users see."""
+def visible_names(schema: pa.Schema) -> list[str]:
+    """Return a schema's column names, excluding internal placeholder columns."""
     return [name for name in schema.names if name not in (FILLER, UNKNOWN)]
 
 
-def visible(schema: pa.Schema) -> pa.Schema:
-    """The schema of a result."""
-    fields = [(name, schema.field(name).type) for name in names_of(schema)]
+def visible_schema(schema: pa.Schema) -> pa.Schema:
+    """Return the schema that users see, without placeholder columns or field metadata."""
+    fields = [(name, schema.field(name).type) for name in visible_names(schema)]
     return pa.schema(fields or [(VALUE, pa.null())])
 
 
-def is_wanted(name: str, wanted: Wanted) -> bool:
-    """Whether a column is among the wanted ones."""
+def is_wanted(name: str, wanted: RequiredColumns) -> bool:
+    """Return True if the column is required. `wanted=None` means that all columns are."""
     return wanted is None or name.lower() in wanted
 
 
-def narrowed(schema: pa.Schema, wanted: Wanted) -> pa.Schema:
-    """Leave out the columns that are not wanted."""
+def narrow_schema(schema: pa.Schema, wanted: RequiredColumns) -> pa.Schema:
+    """Return a schema with only the `wanted` columns, or a placeholder column if none remain."""
     fields = [
         field
         for field in schema
@@ -60,105 +60,115 @@ def narrowed(schema: pa.Schema, wanted: Wanted) -> pa.Schema:
     return pa.schema(fields or [(FILLER, pa.null())])
 
 
-def field_of(schema: pa.Schema, name: str) -> pa.Field:
-    """Find a column as SQL does. Raises BadQuery."""
+def find_field(schema: pa.Schema, name: str) -> pa.Field:
+    """Look up a column case-insensitively, raising BadQuery if it does not exist."""
     for field in schema:
         if field.name.lower() == name.lower():
             return field
     raise BadQuery(f"there is no column {name!r}")
 
 
-def unified(schemas: Iterable[pa.Schema]) -> pa.Schema:
-    """The schema that has all these columns and holds all their values. Raises BadQuery."""
-    found: dict[str, pa.Field] = {}
+def unify_schemas(schemas: Iterable[pa.Schema]) -> pa.Schema:
+    """Merge schemas into one that has all their columns, widening types where necessary.
+
+    Raises BadQuery if a column has incompatible types, or if names differ only in case.
+    """
+    fields: dict[str, pa.Field] = {}
     schemas = list(schemas)
     for field in (field for schema in schemas for field in schema):
-        known = found.get(field.name.lower()) or pa.field(field.name, pa.null())
-        if known.name != field.name:
+        merged = fields.get(field.name.lower()) or pa.field(field.name, pa.null())
+        if merged.name != field.name:
             raise BadQuery(
-                f"the columns {known.name!r} and {field.name!r} differ only in their letter case, "
+                f"the columns {merged.name!r} and {field.name!r} differ only in their letter case, "
                 "which SQL ignores: spell them alike, or rename one"
             )
-        known = known.with_type(common_of(field.name, [known.type, field.type]))
+        merged = merged.with_type(common_column_type(field.name, [merged.type, field.type]))
         was_enum = WAS_ENUM in (field.metadata or {})
-        found[field.name.lower()] = known.with_metadata({WAS_ENUM: b""}) if was_enum else known
+        fields[field.name.lower()] = merged.with_metadata({WAS_ENUM: b""}) if was_enum else merged
     if not all(UNKNOWN in schema.names for schema in schemas):
-        found.pop(UNKNOWN, None)
-    return narrowed(pa.schema(list(found.values()) or [(UNKNOWN, pa.null())]), None)
+        fields.pop(UNKNOWN, None)
+    return narrow_schema(pa.schema(list(fields.values()) or [(UNKNOWN, pa.null())]), None)
 
 
-def common_of(name: str, kinds: Iterable[pa.DataType]) -> pa.DataType:
-    """The type of a column with values of all these types. Raises BadQuery."""
-    found = pa.null()
+def common_column_type(name: str, data_types: Iterable[pa.DataType]) -> pa.DataType:
+    """Return a type that can hold values of all the given types, or raise BadQuery."""
+    common = pa.null()
     try:
-        for kind in kinds:
-            found = common_type(found, _plain(kind, is_inner=False), for_sql=True, path=(name,))
+        for data_type in data_types:
+            common = common_type(
+                common, _canonical_type(data_type, is_inner=False), for_sql=True, path=(name,)
+            )
     except NoCommonType as error:
         first, second = error.kinds
         raise BadQuery(
             f"the column {'.'.join(error.path)!r} is {first} in some rows and {second} in others: "
             "convert its values to one type, or name that in schema="
         ) from None
-    return found
+    return common
 
 
-def _plain(kind: pa.DataType, *, is_inner: bool = True) -> pa.DataType:
-    """The one type that stands for all encodings of the same values."""
-    if kind in (pa.large_string(), pa.string_view(), pa.uuid(), pa.json_()):
+def _canonical_type(data_type: pa.DataType, *, is_inner: bool = True) -> pa.DataType:
+    """Normalize an Arrow type, so that different encodings of the same values compare equal."""
+    if data_type in (pa.large_string(), pa.string_view(), pa.uuid(), pa.json_()):
         return pa.string()
-    if kind in (pa.large_binary(), pa.binary_view()) or types.is_fixed_size_binary(kind):
+    if data_type in (pa.large_binary(), pa.binary_view()) or types.is_fixed_size_binary(data_type):
         return pa.binary()
-    if types.is_interval(kind) or (is_inner and kind == pa.duration("ns")):
+    if types.is_interval(data_type) or (is_inner and data_type == pa.duration("ns")):
         return pa.duration("us")  # SQL computes with nanoseconds only in whole columns
-    if kind == pa.bool8():
+    if data_type == pa.bool8():
         return pa.bool_()
-    if types.is_dictionary(kind):
-        return _plain(kind.value_type)
-    if types.is_map(kind):
-        return pa.map_(_plain(kind.key_type), _plain(kind.item_type))
-    if is_list(kind):
-        return pa.list_(_plain(kind.value_type), getattr(kind, "list_size", -1))
-    if types.is_struct(kind):
-        return pa.struct([(field.name, _plain(field.type)) for field in kind])
-    return pa.float32() if types.is_float16(kind) else kind
+    if types.is_dictionary(data_type):
+        return _canonical_type(data_type.value_type)
+    if types.is_map(data_type):
+        return pa.map_(_canonical_type(data_type.key_type), _canonical_type(data_type.item_type))
+    if is_list(data_type):
+        return pa.list_(_canonical_type(data_type.value_type), getattr(data_type, "list_size", -1))
+    if types.is_struct(data_type):
+        return pa.struct([(field.name, _canonical_type(field.type)) for field in data_type])
+    return pa.float32() if types.is_float16(data_type) else data_type
 
 
-def family(kind: pa.DataType) -> str:
-    """A word for the types whose values can equal each other."""
+def type_family(data_type: pa.DataType) -> str:
+    """Return a category name that is the same for types whose values can be compared."""
     checks = types.is_integer, types.is_floating, types.is_decimal, types.is_boolean
-    if any(check(kind) for check in checks):
+    if any(check(data_type) for check in checks):
         return "numbers"
-    if types.is_date(kind) or types.is_timestamp(kind):
-        return "moments"
-    return "durations" if types.is_duration(kind) else str(kind)
+    if types.is_date(data_type) or types.is_timestamp(data_type):
+        return "timestamps"
+    return "durations" if types.is_duration(data_type) else str(data_type)
 
 
 def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:
-    """Give a table exactly this schema, with nulls for missing columns. Raises BadQuery."""
+    """Cast a table to exactly this schema, filling missing columns with nulls.
+
+    Raises BadQuery if a value does not fit its new type.
+    """
     if table.schema.equals(schema, check_metadata=True):
         return table
-    given = dict(zip(table.column_names, table.columns, strict=True))
-    given = {name.lower(): column for name, column in given.items()} | given
+    by_name = dict(zip(table.column_names, table.columns, strict=True))
+    by_name = {name.lower(): column for name, column in by_name.items()} | by_name
     columns = []
     for field in schema:
-        column = given.get(field.name, given.get(field.name.lower()))
+        column = by_name.get(field.name, by_name.get(field.name.lower()))
         if column is None:
             column = pa.nulls(len(table), field.type)
         elif column.type != field.type:
-            with fitting(field):
+            with report_invalid_values(field):
                 column = converted(column, field.type)
         columns.append(column)
     return pa.Table.from_arrays(columns, schema=schema)
 
 
-def empty(schema: pa.Schema) -> pa.Table:
-    """A table without rows."""
-    return pa.Table.from_arrays([pa.nulls(0, kind) for kind in schema.types], schema=schema)
+def empty_table(schema: pa.Schema) -> pa.Table:
+    """Return a table with the given schema and no rows."""
+    return pa.Table.from_arrays(
+        [pa.nulls(0, data_type) for data_type in schema.types], schema=schema
+    )
 
 
 @contextmanager
-def fitting(field: pa.Field) -> Iterator[None]:
-    """Raise BadQuery for a value that does not fit a column."""
+def report_invalid_values(field: pa.Field) -> Iterator[None]:
+    """Turn conversion errors in the `with` block into a BadQuery that names the column."""
     try:
         yield
     except Misfit as misfit:

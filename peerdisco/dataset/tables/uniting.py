@@ -1,4 +1,4 @@
-"""The one schema of several Parquet files, for reading them and for adding to them."""
+"""Merging of the schemas of several Parquet files, for reading a table or appending to it."""
 
 from __future__ import annotations
 
@@ -7,27 +7,29 @@ from collections.abc import Callable, Collection, Sequence
 
 import pyarrow as pa
 
-from peerdisco.dataset.tables.schemas import common_of, unified
+from peerdisco.dataset.tables.schemas import common_column_type, unify_schemas
 from peerdisco.errors import BadQuery
 
 
 def unite_files(
     schemas: Sequence[pa.Schema], find_empty_columns: Callable[[], Sequence[Collection[str]]]
 ) -> pa.Schema:
-    """Return the schema that holds the rows of all files. Raises BadQuery.
+    """Merge the schemas of several Parquet files, raising BadQuery if they are incompatible.
 
     If the types of a column contradict each other, files that contain only nulls in that column
     do not count: an empty CSV column is stored as strings, whatever it was meant to hold. Only
     then is `find_empty_columns` called. It returns the lower-case names for each file.
     """
     try:
-        return unified(schemas)
+        return unify_schemas(schemas)
     except BadQuery:
         disputed = _disputed_columns(schemas)
         if not disputed:
             raise
     files = zip(schemas, find_empty_columns(), strict=True)
-    return unified(_without_types(schema, disputed.intersection(empty)) for schema, empty in files)
+    return unify_schemas(
+        _without_types(schema, disputed.intersection(empty)) for schema, empty in files
+    )
 
 
 def _disputed_columns(schemas: Sequence[pa.Schema]) -> set[str]:
@@ -38,7 +40,7 @@ def _disputed_columns(schemas: Sequence[pa.Schema]) -> set[str]:
     disputed = set()
     for name, types in types_by_column.items():
         try:
-            common_of(name, types)
+            common_column_type(name, types)
         except BadQuery:
             disputed.add(name)
     return disputed

@@ -1,1 +1,1 @@
-"""What `Dataset.write` does on the client. Start with `writing.py`."""
+"""The client side of `Dataset.write`. The entry point is `writing.py`."""

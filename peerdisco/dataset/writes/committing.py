@@ -14,7 +14,7 @@ from peerdisco.client.errors import BadInput, JobError, WriteConflict
 from peerdisco.client.jobs.output import committed_parts
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Result, Run
-from peerdisco.dataset.plan.binding import node_of
+from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.sql_steps import Sort
@@ -30,8 +30,11 @@ from peerdisco.spec.written_output import is_folder, shown
 def commit(
     run: Run, rows: Node, request: Request, layout: Layout | None, change: TableChange
 ) -> Result:
-    """Write the rows, and apply the change. Raises WriteConflict, and what `Run.result` raises."""
-    # Nodes of 0.5.0 would ignore these fields, and know only one spelling of each partition.
+    """Run the job that writes the rows and commits the change to the target table.
+
+    Raises WriteConflict if a concurrent write interferes, or any exception from `Run.result`.
+    """
+    # Nodes of 0.5.0 would ignore these fields, and would not recognize equivalent folder names.
     if change.snapshot or change.checked is not None or change.mode == REPLACE_PARTITIONS:
         change = replace(change, wire=Feature.SAFE_WRITES.since)
     target = request.target
@@ -43,7 +46,8 @@ def commit(
         failure = error.__cause__ if isinstance(error.__cause__, JobError) else error
         message = failure.message if isinstance(failure, JobError) else str(failure)
         if CONFLICT not in message:
-            if not (lost := _removed_while_read(target, change.snapshot, str(failure))):
+            lost = _removed_while_read(target, change.snapshot, str(failure))
+            if not lost:
                 raise
             message = conflict(target, f"{lost} was removed").message
         if isinstance(failure, JobError):
@@ -52,7 +56,7 @@ def commit(
 
 
 def _removed_while_read(target: str, snapshot: TableSnapshot | None, error: str) -> str:
-    """Return a part that an error names, and that another write has deleted from the folder."""
+    """Return the part file named in `error` if another write has deleted it, otherwise ""."""
     if snapshot is not None and is_folder(target):
         with suppress(BadInput):
             removed = sorted(set(snapshot.listed).difference(committed_parts(target)))
@@ -61,30 +65,33 @@ def _removed_while_read(target: str, snapshot: TableSnapshot | None, error: str)
 
 
 def conflict(target: str, difference: str) -> WriteConflict:
-    """Return the error for a conflict that the client has found by itself."""
+    """Build the WriteConflict error for a conflict that the client has detected."""
     return WriteConflict("", f"cannot write the output {shown(target)}: {Misfit(difference)}")
 
 
-def snapshot_of(target: str, listings: Sequence[Listing]) -> TableSnapshot | None:
-    """Combine the listings that a query has made of its target. Raises WriteConflict."""
+def build_snapshot(target: str, listings: Sequence[Listing]) -> TableSnapshot | None:
+    """Return a snapshot of the target's files that the query read, or None if it read none.
+
+    Raises WriteConflict if the target's columns have changed since the query was built.
+    """
     # A query that also reads the current version uses an earlier one like any other source.
-    listings = [one for one in listings if one.version is None] or listings
+    listings = [listing for listing in listings if listing.version is None] or listings
     if not listings:
         return None
     for listing in listings:
         if listing.changed_columns:
             raise conflict(target, f"its columns differ: {listing.changed_columns}")
-    in_any = frozenset.union(*(one.paths for one in listings))
-    in_all = frozenset.intersection(*(one.paths for one in listings))
+    in_any = frozenset.union(*(listing.paths for listing in listings))
+    in_all = frozenset.intersection(*(listing.paths for listing in listings))
     return TableSnapshot(tuple(sorted(in_any)), tuple(sorted(in_any - in_all)))
 
 
-def partitioned(rows: Node, keys: tuple[str, ...]) -> Node:
-    """Add the shuffle by the partition columns, in place of a sort at the end."""
+def add_partition_step(rows: Node, keys: tuple[str, ...]) -> Node:
+    """Add a shuffle by the partition columns, turning a final sort into a per-file sort."""
     if not keys:
         return rows
     if isinstance(rows.step, Sort) and rows.step.count is None:
-        return node_of(Partition(keys, rows.step.order), *rows.inputs)
+        return build_node(Partition(keys, rows.step.order), *rows.inputs)
     node = rows
     while len(node.inputs) == 1 and node.step.shuffle_keys(0) is None:
         node = node.inputs[0]
@@ -93,4 +100,4 @@ def partitioned(rows: Node, keys: tuple[str, ...]) -> Node:
             "partition_by would lose the order of an earlier sort: make a sort the last step "
             "before write, which orders the rows within each file"
         )
-    return node_of(Partition(keys), rows)
+    return build_node(Partition(keys), rows)

@@ -12,23 +12,24 @@ from dataclasses import replace
 
 import pyarrow as pa
 
-from peerdisco.dataset.plan.binding import node_of
+from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.plan.sql_steps import EVERY, Distinct, Project, SqlStep, Step
-from peerdisco.dataset.tables.schemas import lowered
+from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.dataset.writes.table import Table
 
 
 def keep_csv_strings(rows: Node, table: Table) -> Node:
-    """Read as strings the CSV columns that pass unchanged into string columns of the table."""
+    """Disable type inference for CSV columns that are written unchanged to string columns."""
     first, *later = walk(rows)
-    source, read = first.source, first.step
+    source = first.source
+    read = first.step
     is_chain = all(isinstance(node.step, SqlStep) and len(node.inputs) == 1 for node in later)
     if not (is_chain and source and source.with_strings and isinstance(read, Read)):
         return rows
-    used = lowered(name for node in later for name in _computes_with(node.step))
-    guessed = lowered(
+    used = lowercase_names(name for node in later for name in _computes_with(node.step))
+    guessed = lowercase_names(
         field.name
         for field in source.schema or ()
         if field.type not in (pa.string(), pa.null()) or field.name in read.unseen
@@ -40,9 +41,9 @@ def keep_csv_strings(rows: Node, table: Table) -> Node:
     if not names or used.issuperset(EVERY):
         return rows
     source = source.with_strings(names)
-    rows = node_of(replace(source.read, draws=read.draws), source=source)
+    rows = build_node(replace(source.read, draws=read.draws), source=source)
     for node in later:
-        rows = node_of(node.step, rows)
+        rows = build_node(node.step, rows)
     return rows
 
 
@@ -50,7 +51,9 @@ def _computes_with(step: Step) -> Iterable[str]:
     """Return the columns for which a step would give another result if they were strings."""
     if isinstance(step, Project):
         results = step.results.items()
-        computed = [one for name, one in results if not (one.is_column and one.columns == (name,))]
+        computed = [
+            value for name, value in results if not (value.is_column and value.columns == (name,))
+        ]
         return [name for expression in computed for name in expression.columns]
     if isinstance(step, Distinct):
         return [name for expression in step.expressions for name in expression.columns]

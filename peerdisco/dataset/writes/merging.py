@@ -1,4 +1,4 @@
-"""Upserts and `replace_where`: writes that replace single rows, by rewriting the parts with them.
+"""Upserts and `replace_where`, which replace rows by rewriting the files that contain them.
 
 A merge is a sequence of ordinary queries, of which only the last changes the table:
 
@@ -30,8 +30,8 @@ from peerdisco.client.warnings import warn
 from peerdisco.dataflow.columns.folders import noted
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Result, Run
-from peerdisco.dataset.plan.binding import node_of
-from peerdisco.dataset.plan.nodes import Node, has_unseen
+from peerdisco.dataset.plan.binding import build_node
+from peerdisco.dataset.plan.nodes import Node, has_unsampled_column
 from peerdisco.dataset.plan.python_steps import Read, Union
 from peerdisco.dataset.plan.sql_steps import Filter, Sort
 from peerdisco.dataset.results import Rows
@@ -40,8 +40,8 @@ from peerdisco.dataset.sources.filenames import with_filename
 from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.evolution import fit_batches, missing_columns
-from peerdisco.dataset.tables.schemas import HIDDEN, UNKNOWN, lowered
-from peerdisco.dataset.writes.committing import commit, conflict, partitioned, snapshot_of
+from peerdisco.dataset.tables.schemas import HIDDEN, UNKNOWN, lowercase_names
+from peerdisco.dataset.writes.committing import add_partition_step, build_snapshot, commit, conflict
 from peerdisco.dataset.writes.matching import Match, aggregate, match_condition, match_keys
 from peerdisco.dataset.writes.notices import warn_of_missing_columns
 from peerdisco.dataset.writes.request import Request
@@ -54,14 +54,19 @@ from peerdisco.spec.table_changes import in_partitions, parsed
 from peerdisco.spec.wire_versions import Feature
 
 COMMITS_MAX = 8
-"""How often a merge tries to commit while other writes change unrelated parts."""
+"""The maximum number of commit attempts while other writes are changing unrelated files."""
 SHARED_OPTIONS = (
     *("peer", "show", "runner", "owner", "partitions", "split_size", "packages", "wheels"),
     *("memory", "labels", "max_cores", "priority", "backups", "retries", "resumable_for"),
 )
-"""The options that apply to all steps. With `max_failed_inputs`, a rewrite could lose old rows."""
+"""The options that apply to every job of a merge.
 
-_ROWS, _CHECK, _FIND = "-rows", "-check", "-find"
+`max_failed_inputs` is excluded, because skipping a file during the rewrite would lose its rows.
+"""
+
+_ROWS = "-rows"
+_CHECK = "-check"
+_FIND = "-find"
 _FILE = HIDDEN + "file"
 
 
@@ -72,12 +77,15 @@ def merge(
     options: Mapping[str, Any],
     listings: Sequence[Listing],
 ) -> Job:
-    """Run an upsert or a `replace_where`. Raises BadJob, BadQuery and WriteConflict."""
+    """Run an upsert or `replace_where` write, raising WriteConflict if another write interferes."""
     jobs = _Jobs(peer, request.mode, options)
-    read = snapshot_of(request.target, [one for one in listings if one.version is None])
+    read = build_snapshot(
+        request.target, [listing for listing in listings if listing.version is None]
+    )
     table = Table(jobs.cluster, request.target)
     table.check_partitioning(request.partition_by or table.partition_by)
-    if rows.schema is not None and not has_unseen(rows):  # report mistakes before any work
+    # Report mistakes before running any job.
+    if rows.schema is not None and not has_unsampled_column(rows):
         _new_schema(request, table.plan_change(request, rows.schema)[0], rows.schema)
     staged = jobs.stage(rows)
     if UNKNOWN in staged.schema.names and not table.paths_with_rows:
@@ -98,7 +106,7 @@ def _new_schema(request: Request, layout: Layout, rows: pa.Schema) -> pa.Schema:
     if UNKNOWN in rows.names and not layout.target:
         return schema
     if request.condition is not None:
-        node_of(Filter(request.condition), node_of(Read(decoding.tables, False, schema)))
+        build_node(Filter(request.condition), build_node(Read(decoding.tables, False, schema)))
     elif missing := missing_columns(schema, rows):
         names = ", ".join(map(repr, missing))
         raise BadQuery(
@@ -106,16 +114,16 @@ def _new_schema(request: Request, layout: Layout, rows: pa.Schema) -> pa.Schema:
             "Nothing was written. Add the missing columns, for example by a join with the table"
         )
     for name in request.key:
-        if name.lower() not in lowered(schema.names):
+        if name.lower() not in lowercase_names(schema.names):
             raise BadQuery(f"the key {name!r} is no column. There are {', '.join(schema.names)}")
     return schema
 
 
 class _Jobs:
-    """Submits the jobs of one merge.
+    """Submits the jobs of one upsert or `replace_where` write.
 
-    Each job records the failed jobs that the merge resumes. Whichever of them is resumed next, the
-    write keeps its id, and so the tag applies it only once.
+    Each job records the failed jobs that this write resumes. The write therefore keeps its ID
+    whichever job is resumed next, and the tag applies the write only once.
     """
 
     def __init__(self, peer: Peer, mode: str, options: Mapping[str, Any]) -> None:
@@ -123,7 +131,8 @@ class _Jobs:
         self._options = dict(options)
         self.cluster = Run(peer, options).cluster
         self.earlier: tuple[str, ...] = ()
-        if resumed := options.get("resume"):
+        resumed = options.get("resume")
+        if resumed:
             spec = ended_job_spec(self.cluster, getattr(resumed, "name", resumed))
             self.earlier = (*(spec.output_change or TableChange()).earlier, spec.name)
             if not spec.name.partition("@")[0].endswith(_ROWS):
@@ -140,9 +149,9 @@ class _Jobs:
 
     def compute(self, suffix: str, query: Node) -> pa.Table:
         result = self.run(suffix).result(query, output_change=self._label)
-        found = Rows(result.urls, result.schema, result.job).to_arrow()
+        table = Rows(result.urls, result.schema, result.job).to_arrow()
         self.discard(result.job.name)
-        return found
+        return table
 
     def discard(self, job: str) -> None:
         if not self._options.get("runner"):
@@ -160,13 +169,19 @@ class _Merge:
     def __init__(
         self, jobs: _Jobs, request: Request, table: Table, staged: Result, order: Sort | None
     ) -> None:
-        self._jobs, self._request, self._table = jobs, request, table
-        self._staged, self._order = staged, order
+        self._jobs = jobs
+        self._request = request
+        self._table = table
+        self._staged = staged
+        self._order = order
         self._layout, self._change = table.plan_change(request, staged.schema)
         self._schema = _new_schema(request, self._layout, staged.schema)
 
     def run(self, read: TableSnapshot | None) -> Job:
-        """Commit the merge. `read` is what the query for the new rows has listed of the table."""
+        """Commit the merge, retrying after conflicts with unrelated writes.
+
+        `read` lists the target's files that the query for the new rows has read, if any.
+        """
         table = self._table
         match = self._check_new_rows()
         if read is not None:
@@ -181,11 +196,11 @@ class _Merge:
             )
             try:
                 return commit(self._jobs.run(), rows, self._request, self._layout, change).job
-            except WriteConflict as refusal:
+            except WriteConflict as error:
                 current = Table(self._jobs.cluster, self._request.target)
                 if tries == COMMITS_MAX or not self._may_repeat(match, table, current):
                     raise
-                self._jobs.discard(refusal.job)
+                self._jobs.discard(error.job)
             table = current
             tries += 1
 
@@ -193,7 +208,7 @@ class _Merge:
         request = self._request
         warn_of_missing_columns(request.target, self._layout, self._staged.schema)
         read = Read(partial(fit_batches, self._schema, self._layout.evolution), False, self._schema)
-        new_rows = node_of(
+        new_rows = build_node(
             read, source=replace(self._staged.source(), read=read, schema=self._schema)
         )
         compute = partial(self._jobs.compute, _CHECK)
@@ -202,34 +217,35 @@ class _Merge:
         return match_condition(new_rows, request.condition, compute)
 
     def _plan_rows(self, match: Match) -> tuple[tuple[str, ...], Node]:
-        """Return the parts to remove, and the query for the rows that take their place."""
+        """Return the part files to remove, and the query for the rows that replace them."""
         paths = match.candidates(self._table, self._table.paths_with_rows)
         rows = match.new_rows
-        if not match.takes_whole_parts(self._table) and (paths := self._find(match, paths)):
-            source = self._source(paths)
-            rows = node_of(
-                Union(), match.others(node_of(source.read, source=source)), replace(rows)
-            )
+        if not match.takes_whole_parts(self._table):
+            paths = self._find(match, paths)
+            if paths:
+                source = self._source(paths)
+                kept_rows = match.others(build_node(source.read, source=source))
+                rows = build_node(Union(), kept_rows, replace(rows))
         if self._order is not None:
-            rows = node_of(self._order, rows)
-        return tuple(paths), partitioned(rows, self._layout.partition_by)
+            rows = build_node(self._order, rows)
+        return tuple(paths), add_partition_step(rows, self._layout.partition_by)
 
     def _find(self, match: Match, paths: Sequence[str]) -> list[str]:
-        """Return those parts that do contain a match."""
+        """Scan the candidate files, and return those that really contain a matching row."""
         if not paths:
             return []
         source = with_filename(self._source(paths), _FILE)
-        matches = match.matching(node_of(source.read, source=source))
-        found = self._jobs.compute(_FIND, aggregate(matches, (_FILE,), {"rows": "count(*)"}))
-        names = {file.rpartition("/")[2] for file in found[_FILE].to_pylist()}
+        matches = match.matching(build_node(source.read, source=source))
+        counts = self._jobs.compute(_FIND, aggregate(matches, (_FILE,), {"rows": "count(*)"}))
+        names = {file.rpartition("/")[2] for file in counts[_FILE].to_pylist()}
         return [path for path in paths if path.rpartition("/")[2] in names]
 
     def _source(self, paths: Sequence[str]) -> Source:
-        """Return a source that reads some parts with the table's new schema."""
+        """Return a source that reads the given part files with the table's new schema."""
         partition_by = self._table.partition_by
         return Source(
             self._request.target,
-            [self._table.files[path].given for path in paths],
+            [self._table.files[path].job_input for path in paths],
             Read(decoding.tables, False, self._schema),
             partial(parquet_reader, text_partitions=partition_by, allow_missing_columns=True),
             self._schema,
@@ -239,7 +255,7 @@ class _Merge:
         )
 
     def _check_unrelated(self, match: Match, table: Table, changed: set[str]) -> None:
-        """Raise WriteConflict if parts that changed after the query's `read` might match."""
+        """Raise WriteConflict if files changed since the query's read may hold matching rows."""
         parts = {path: part for path in sorted(changed) if (part := parsed(path))}
         folders = in_partitions(
             (part.folder for part in parts.values()), ["/".join(match.folders(table))]
@@ -254,7 +270,7 @@ class _Merge:
             )
 
     def _may_repeat(self, match: Match, before: Table, after: Table) -> bool:
-        """Return True if the table has changed, but only in parts that cannot match."""
+        """Return True if concurrent writes changed only files without any rows to replace."""
         if (after.schema, after.partition_by) not in (
             (before.schema, before.partition_by),
             (self._schema, self._layout.partition_by),

@@ -1,4 +1,4 @@
-"""The warnings about a write that succeeds, but may not do what its author has meant."""
+"""Warnings about writes that succeed, but may not do what the user intended."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from peerdisco_common.urls import tag_name
 
 
 def warn_if_temporary(request: Request, peer: Peer) -> None:
-    """Warn if a write adds to a tag of the embedded node."""
+    """Warn if a write adds to a tag on the embedded node, which disappears at program exit."""
     if request.mode != REPLACE and is_tag(request.target) and connect(peer).ends_with_us:
         warn(
             f"no cluster was found, so {request.target} disappears when this program exits. To "
@@ -35,7 +35,8 @@ def warn_if_temporary(request: Request, peer: Peer) -> None:
 
 def warn_of_missing_columns(target: str, layout: Layout, rows: pa.Schema) -> None:
     """Warn if the new rows lack columns of the table."""
-    if layout.target and (missing := missing_columns(noted(layout.target)[0], rows)):
+    missing = missing_columns(noted(layout.target)[0], rows) if layout.target else []
+    if missing:
         warn(
             f"the rows lack {', '.join(map(repr, missing))}, which {shown(target)} has. The "
             "missing values are written as nulls"
@@ -45,7 +46,7 @@ def warn_of_missing_columns(target: str, layout: Layout, rows: pa.Schema) -> Non
 def warn_if_later_parts_stay(
     cluster: Cluster, request: Request, listings: Sequence[Listing]
 ) -> None:
-    """Warn if an earlier version is written back, since that does not restore it."""
+    """Warn that writing an old version back to its table does not remove newer rows."""
     if not listings or any(listing.version is None for listing in listings):
         return
     version = listings[0].version
@@ -58,7 +59,7 @@ def warn_if_later_parts_stay(
 
 
 def may_have_forgotten_mode(cluster: Cluster, request: Request) -> bool:
-    """Return True if a write without a mode is about to replace a table that has been added to."""
+    """Return True if a write without an explicit `mode` would replace a table built by appends."""
     if request.is_mode_given:
         return False
     try:
@@ -74,7 +75,7 @@ def may_have_forgotten_mode(cluster: Cluster, request: Request) -> bool:
 
 
 def warn_of_replacement(cluster: Cluster, target: str, job: str) -> None:
-    """Say that a job has replaced such a table, and how to undo that."""
+    """Warn that a write has replaced a table built by appends, and explain how to undo it."""
     undo = (
         _how_to_undo(cluster, tag_name(target), job) if is_tag(target) else "Folders have no undo"
     )
@@ -90,9 +91,12 @@ def _how_to_undo(cluster: Cluster, tag: str, job: str) -> str:
     with suppress(CommError):  # the write has succeeded, and must not seem to have failed
         events = cluster.tag_history(tag, token=default_token(write=False)).events
         # The history does not name an inline job, whose change is the latest replacement.
-        own = [event for event in events if event.job == job]
-        own = own or [event for event in events if event.what == REPLACE]
-        before = next((event for event in events if own and event.version < own[0].version), None)
+        job_events = [event for event in events if event.job == job]
+        job_events = job_events or [event for event in events if event.what == REPLACE]
+        before = next(
+            (event for event in events if job_events and event.version < job_events[0].version),
+            None,
+        )
         if before is not None and before.readable:
             return f"{command} {before.version}"
         if before is not None:

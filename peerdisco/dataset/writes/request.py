@@ -1,4 +1,4 @@
-"""`Request`: the checked arguments of `Dataset.write`."""
+"""Validation of the arguments of `Dataset.write`."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from typing import Any
 
 from peerdisco.client.errors import BadJob
 from peerdisco.client.warnings import did_you_mean
-from peerdisco.dataset.arguments import unique
+from peerdisco.dataset.arguments import check_column_names
 from peerdisco.dataset.sql.expressions import Expression, Sql, expression
-from peerdisco.dataset.tables.schemas import lowered
+from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 from peerdisco.spec.table_changes import (
     MERGES,
@@ -26,11 +26,11 @@ from peerdisco.spec.written_output import EXTENSIONS, FORMATS, PARQUET, is_tag
 from peerdisco_common.urls import has_scheme
 
 _FOLDER_NAME = re.compile(r"[^\W_][\w .-]*")
-"""Other readers skip a folder that begins with `_` or `.`, and differ on quoted column names."""
+"""Valid partition column names. Other tools skip `_` and `.` folders, and escape differently."""
 
 
 class _Default(str):
-    """A default value that can be told from the same string, passed explicitly."""
+    """A default string argument that can be distinguished from an explicitly passed value."""
 
 
 DEFAULT_MODE: Any = _Default(REPLACE)
@@ -38,7 +38,7 @@ DEFAULT_MODE: Any = _Default(REPLACE)
 
 @dataclass(frozen=True)
 class Request:
-    """What a write is asked to do. With a `condition`, the mode is `REPLACE_WHERE`."""
+    """The validated arguments of a write. If `condition` is set, `mode` is `REPLACE_WHERE`."""
 
     target: str
     format: str
@@ -52,31 +52,31 @@ class Request:
 
     @property
     def is_plain(self) -> bool:
-        """Whether it replaces everything with parts that have no partitions."""
+        """Whether the write replaces the whole target with unpartitioned files."""
         return self.mode == REPLACE and not self.partition_by
 
 
-def checked_request(
+def build_request(
     target: str,
-    form: str | None,
+    file_format: str | None,
     partition_by: str | Sequence[str] | None,
     mode: str,
     key: str | Sequence[str] | None,
     replace_where: str | Sql | None,
     evolve_schema: object,
 ) -> Request:
-    """Check the arguments of `Dataset.write`. Raises BadJob, BadQuery and TypeError."""
+    """Validate the arguments of `Dataset.write`, and return them as a `Request`."""
     _check_mode(mode, key, replace_where)
     if not isinstance(evolve_schema, bool):
         raise TypeError(f"evolve_schema is True or False; got {evolve_schema!r:.100}")
     request = Request(
         target=target,
-        format=_format(target, form),
-        partition_by=_keys(partition_by),
+        format=_choose_format(target, file_format),
+        partition_by=_check_partition_columns(partition_by),
         mode=str.__str__(mode) if replace_where is None else REPLACE_WHERE,
         is_mode_given=mode is not DEFAULT_MODE,
-        key=tuple(unique("key", key)) if key else (),
-        condition=None if replace_where is None else _condition(replace_where),
+        key=tuple(check_column_names("key", key)) if key else (),
+        condition=None if replace_where is None else _parse_condition(replace_where),
         evolve_schema=evolve_schema,
     )
     if not request.is_plain:
@@ -84,15 +84,18 @@ def checked_request(
     return request
 
 
-def _format(target: str, given: str | None) -> str:
-    ends = target.rstrip("/").rpartition("/")[2].lower().split(".")[:0:-1] or [PARQUET]
-    form = str(given or "") or next((EXTENSIONS[e] for e in ends if e in EXTENSIONS), ends[0])
-    if form not in FORMATS:
-        raise BadJob(f"unknown format {form!r}: pass one of {', '.join(FORMATS)}")
-    return form
+def _choose_format(target: str, requested: str | None) -> str:
+    extensions = target.rstrip("/").rpartition("/")[2].lower().split(".")[:0:-1] or [PARQUET]
+    file_format = str(requested or "") or next(
+        (EXTENSIONS[extension] for extension in extensions if extension in EXTENSIONS),
+        extensions[0],
+    )
+    if file_format not in FORMATS:
+        raise BadJob(f"unknown format {file_format!r}: pass one of {', '.join(FORMATS)}")
+    return file_format
 
 
-def _keys(partition_by: str | Sequence[str] | None) -> tuple[str, ...]:
+def _check_partition_columns(partition_by: str | Sequence[str] | None) -> tuple[str, ...]:
     keys = (partition_by,) if isinstance(partition_by, str) else tuple(partition_by or ())
     for key in keys:
         if not isinstance(key, str):
@@ -102,7 +105,7 @@ def _keys(partition_by: str | Sequence[str] | None) -> tuple[str, ...]:
                 f"cannot partition by {key!r}: name a column that begins with a letter, and has "
                 "only letters, digits, blanks and _ . -, such as with_columns(day='t::date') makes"
             )
-    if len(lowered(keys)) < len(keys):
+    if len(lowercase_names(keys)) < len(keys):
         raise BadQuery(f"partition_by names a column twice: {', '.join(keys)}")
     return keys
 
@@ -121,8 +124,8 @@ def _check_mode(mode: str, key: object, replace_where: object) -> None:
         raise BadJob("key= is only for upserts: pass mode='upsert', or leave out the key")
 
 
-def _condition(given: str | Sql) -> Expression:
-    condition = expression(given)
+def _parse_condition(sql: str | Sql) -> Expression:
+    condition = expression(sql)
     if condition.is_random or condition.unnests:
         raise BadQuery(
             f"replace_where cannot use {condition.shown!r}, since it must have one fixed answer "
@@ -132,7 +135,8 @@ def _condition(given: str | Sql) -> Expression:
 
 
 def _check_target(request: Request) -> None:
-    target, mode = request.target, request.mode
+    target = request.target
+    mode = request.mode
     what = {REPLACE: "partition_by", REPLACE_WHERE: REPLACE_WHERE}.get(mode, f"mode={mode!r}")
     if mode == REPLACE_PARTITIONS and not request.partition_by:
         raise BadJob(f"{what} needs partition_by, the columns of the partitions")

@@ -1,4 +1,4 @@
-"""`Table`: the parts and the schema that the target of a write has now."""
+"""The current files and schema of the table that a write changes."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from peerdisco.dataflow.columns.folders import NOTE, note_of, noted
 from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.columns.value_ranges import columns_with_large_values, empty_columns
 from peerdisco.dataset.execution.folders import Layout
-from peerdisco.dataset.sources.files import File, of_each
+from peerdisco.dataset.sources.files import File, inspect_files
 from peerdisco.dataset.tables.evolution import PLACEHOLDER_TYPES, Evolution, has_untyped_values
-from peerdisco.dataset.tables.schemas import unified
+from peerdisco.dataset.tables.schemas import unify_schemas
 from peerdisco.dataset.tables.uniting import unite_files
 from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import BadQuery
@@ -26,28 +26,32 @@ from peerdisco.spec.table_changes import kind_of, parsed
 from peerdisco.spec.written_output import PARQUET, shown, without_credentials
 
 FOOTERS_AT_ONCE = 256
-"""How many footers are held in memory."""
+"""The maximum number of Parquet footers to hold in memory at once."""
 
 
 class Table:
-    """One version of a tag or folder of Parquet parts. Its methods raise BadJob.
+    """One version of a tag or folder of Parquet part files.
+
+    Its methods raise BadJob if the table cannot be read or does not accept the write.
 
     Attributes:
-        files: The file of each part, by its path; empty if the table does not exist.
-        parts: What each of these paths says about its part.
-        note: The schema and the partition columns, as the footers of new parts store them.
+        files: The part files, keyed by path. This is empty if the table does not exist.
+        parts: The information encoded in each part's path.
+        note: The serialized schema and partition columns, as stored in the footers of new parts.
     """
 
     def __init__(self, cluster: Cluster, target: str) -> None:
-        self._cluster, self._target = cluster, target
+        self._cluster = cluster
+        self._target = target
         places = parts_in(cluster, target)
         self.parts = {path: part for path in places if (part := parsed(path))}
         self.files = {path: File(places[path], path, places[path]) for path in self.parts}
-        if other := next((path for path in self.parts if not path.endswith(PARQUET)), None):
+        other = next((path for path in self.parts if not path.endswith(PARQUET)), None)
+        if other:
             raise BadJob(
                 f"{shown(target)} has {other}, and only Parquet can be added to: replace it"
             )
-        # Parts of one kind have the same note, so one footer stands for all of them.
+        # Files with the same schema ID (`kind`) have the same schema, so read one footer per ID.
         samples = {part.kind: path for path, part in self.parts.items()}
         notes = map(_note_in, self.footers(samples.values()))
         self._notes = dict(zip(samples, notes, strict=True))
@@ -59,37 +63,38 @@ class Table:
         return [path for path, part in self.parts.items() if not part.keeps_columns]
 
     def footers(self, paths: Iterable[str]) -> Iterator[Any]:
-        """Yield the metadata of parts. It reads few at first, since callers often stop early."""
+        """Yield the Parquet footers of files, in growing batches since callers often stop early."""
         files = [self.files[path] for path in paths]
         start = 0
         while batch := files[start : start + min(start + 1, FOOTERS_AT_ONCE)]:
-            found = of_each(self._cluster, batch, lambda content, _: metadata_of(content))
-            if isinstance(found, Exception):
-                reason = without_credentials(f"{type(found).__name__}: {found}", self._target)
+            footers = inspect_files(self._cluster, batch, lambda content, _: metadata_of(content))
+            if isinstance(footers, Exception):
+                reason = without_credentials(f"{type(footers).__name__}: {footers}", self._target)
                 raise BadJob(
                     f"cannot read the columns of {shown(self._target)}, which rows must fit: "
                     f"{reason}"
                 )
-            yield from found
+            yield from footers
             start += len(batch)
 
     def check_partitioning(self, partition_by: Sequence[str]) -> None:
-        own = self.partition_by
-        if self.parts and list(map(str.lower, own)) != list(map(str.lower, partition_by)):
-            has = f"is partitioned by {', '.join(own)}" if own else "has no partitions"
+        current = self.partition_by
+        if self.parts and list(map(str.lower, current)) != list(map(str.lower, partition_by)):
+            has = f"is partitioned by {', '.join(current)}" if current else "has no partitions"
             raise BadJob(
-                f"{shown(self._target)} {has}: pass partition_by={list(own) or None}, or replace "
-                "all of it"
+                f"{shown(self._target)} {has}: pass partition_by={list(current) or None}, or "
+                "replace all of it"
             )
 
     def plan_change(self, request: Request, rows: pa.Schema | None) -> tuple[Layout, TableChange]:
-        """Decide how rows join the table. `rows` is None if only the tasks will know their types.
+        """Return the file layout and the commit request for adding rows to this table.
 
-        Raises BadQuery if their types show that they do not fit.
+        `rows` is the schema of the new rows, or None if it is inferred at run time. Raises BadQuery
+        if that schema does not fit the table.
         """
         marks = tuple(sorted({part.mark for part in self.parts.values()}))
         is_blank = not self.paths_with_rows and pa.null() in self.schema.types
-        if is_blank or not self.parts:  # a first write without rows or types fixes no columns
+        if is_blank or not self.parts:  # An empty, untyped table does not constrain the schema.
             layout = Layout(self.partition_by or request.partition_by)
             note = b"" if rows is None else layout.note(rows, has_rows=False)
             return layout, TableChange(request.mode, kind_of(note), checked=marks or None)
@@ -111,19 +116,21 @@ class Table:
         )
 
     def _evolution(self, request: Request, rows: pa.Schema | None) -> tuple[Evolution, bool]:
-        """Return the rules for the new schema, and whether they depend on the stored values."""
-        given = {field.name.lower(): field.type for field in rows or ()}
+        """Return the schema evolution rules, and whether they depend on the table's data."""
+        new_types = {field.name.lower(): field.type for field in rows or ()}
         differing = [
             field
             for field in self.schema
             if rows is None
-            or given.get(field.name.lower(), field.type) not in (field.type, pa.null())
+            or new_types.get(field.name.lower(), field.type) not in (field.type, pa.null())
         ]
         empty = self.find_empty_columns(
-            one.name for one in differing if one.type in PLACEHOLDER_TYPES
+            field.name for field in differing if field.type in PLACEHOLDER_TYPES
         )
         strings = [
-            one.name for one in differing if one.type == pa.string() and one.name not in empty
+            field.name
+            for field in differing
+            if field.type == pa.string() and field.name not in empty
         ]
         evolution = Evolution(
             request.evolve_schema,
@@ -138,13 +145,17 @@ class Table:
         return replace(evolution, fixed_paths=tuple(sorted(fixed))), bool(differing)
 
     def find_empty_columns(self, names: Iterable[str]) -> tuple[str, ...]:
-        """Return those columns that are null in all rows. Types without any rows were declared."""
+        """Return the named columns that contain only nulls.
+
+        If the table has no rows, its types must have been declared, so no column is returned.
+        """
         empty = list(names)
         has_rows = False
         for footer in self.footers(reversed(self.paths_with_rows) if empty else ()):
             has_rows |= footer.num_rows > 0
             empty_here = empty_columns(footer)
-            if not (empty := [name for name in empty if name.lower() in empty_here]):
+            empty = [name for name in empty if name.lower() in empty_here]
+            if not empty:
                 break
         return tuple(empty) if has_rows else ()
 
@@ -171,4 +182,4 @@ class Table:
 
 def _note_in(footer: Any) -> bytes:
     stored = footer.schema.to_arrow_schema()
-    return (stored.metadata or {}).get(NOTE) or note_of(unified([stored]), ())
+    return (stored.metadata or {}).get(NOTE) or note_of(unify_schemas([stored]), ())

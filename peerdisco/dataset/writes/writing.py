@@ -1,7 +1,7 @@
-"""Runs a write: looks at its target, and submits the job that changes it.
+"""The entry point of a dataset write, which inspects the target and submits the job.
 
-Next: `table.py` for the target's schema, `merging.py` for upserts and `replace_where`, and
-`committing.py` for the job.
+`table.py` finds the target's schema, `merging.py` handles upserts and `replace_where`, and
+`committing.py` runs the job.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from peerdisco.client.jobs.output import check_target
 from peerdisco.client.resolve import Peer
 from peerdisco.dataflow.columns.folders import noted
 from peerdisco.dataset.execution.folders import Layout
-from peerdisco.dataset.execution.running import Run, with_listings
-from peerdisco.dataset.plan.nodes import Node, has_unseen, is_from_csv
+from peerdisco.dataset.execution.running import Run, pin_listings
+from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.writes import notices
-from peerdisco.dataset.writes.committing import commit, partitioned, snapshot_of
+from peerdisco.dataset.writes.committing import add_partition_step, build_snapshot, commit
 from peerdisco.dataset.writes.csv_strings import keep_csv_strings
 from peerdisco.dataset.writes.merging import merge
 from peerdisco.dataset.writes.request import Request
@@ -39,7 +39,10 @@ from peerdisco_common.urls import has_scheme
 
 
 def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) -> Job:
-    """Write the rows of a plan. Raises BadJob, BadQuery, and what `Job.result` raises."""
+    """Write a query's rows to the requested target, and return the finished job.
+
+    Raises BadJob or BadQuery for an invalid request, or any exception from `Job.result`.
+    """
     run = Run(peer, options)
     if not has_scheme(request.target):
         return _write_file(run, rows, request.target, request.format)
@@ -50,10 +53,10 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
         rows = keep_csv_strings(rows, Table(run.cluster, request.target))
     listings: Sequence[Listing] = ()
     if request.mode != APPEND:  # an append removes nothing, whatever it has read
-        rows, listings = with_listings(rows, run.cluster, request.target)
+        rows, listings = pin_listings(rows, run.cluster, request.target)
     if request.mode in MERGES:
         return merge(rows, peer, request, options, listings)
-    rows = partitioned(rows, request.partition_by)
+    rows = add_partition_step(rows, request.partition_by)
     notices.warn_if_later_parts_stay(run.cluster, request, listings)
     if request.mode != REPLACE:
         return _add(run, rows, request, listings)
@@ -76,14 +79,14 @@ def _write_file(run: Run, rows: Node, target: str, form: str) -> Job:
 
 
 def _add(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) -> Job:
-    """Append rows or replace partitions, so that the new parts fit those that stay."""
+    """Append rows or replace partitions, keeping the schema compatible with existing files."""
     table = Table(run.cluster, request.target)
     table.check_partitioning(request.partition_by)
     known = _known_schema(rows)
     layout, change = table.plan_change(request, known)
     if known is not None:
         notices.warn_of_missing_columns(request.target, layout, known)
-    change = replace(change, snapshot=snapshot_of(request.target, listings))
+    change = replace(change, snapshot=build_snapshot(request.target, listings))
     result = commit(run, rows, request, layout, change)
     if known is None:
         notices.warn_of_missing_columns(request.target, layout, result.schema)
@@ -93,11 +96,12 @@ def _add(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) ->
 def _replace(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) -> Job:
     if request.is_plain and not listings:
         return run.result(rows, output=request.target, output_format=request.format).job
-    change = TableChange(REPLACE, snapshot=snapshot_of(request.target, listings))
+    change = TableChange(REPLACE, snapshot=build_snapshot(request.target, listings))
     if request.format != PARQUET:
         return commit(run, rows, request, None, change).job
     layout = Layout(request.partition_by)
-    if (known := _known_schema(rows)) is not None:
+    known = _known_schema(rows)
+    if known is not None:
         note = layout.note(known, has_rows=False)
         fitting = _equivalent_kinds(run.cluster, request.target, note) if listings else ()
         change = replace(change, kind=kind_of(note), fitting=fitting)
@@ -105,7 +109,10 @@ def _replace(run: Run, rows: Node, request: Request, listings: Sequence[Listing]
 
 
 def _equivalent_kinds(cluster: Cluster, target: str, note: bytes) -> tuple[str, ...]:
-    """Return the kind that concurrent appends write, if it has the note's columns in any order."""
+    """Return the target's current schema ID if it matches `note` apart from column order.
+
+    Files from concurrent appends carry that ID, and are compatible with this write.
+    """
     schema, partition_by = noted(note)
     with suppress(BadJob):  # a table that takes no appends can still be replaced
         table = Table(cluster, target)
@@ -115,4 +122,4 @@ def _equivalent_kinds(cluster: Cluster, target: str, note: bytes) -> tuple[str, 
 
 
 def _known_schema(rows: Node) -> pa.Schema | None:
-    return None if has_unseen(rows) else rows.schema
+    return None if has_unsampled_column(rows) else rows.schema

@@ -1,4 +1,4 @@
-"""`Call`: one item on its way through a task, and `Callee`: how the function is called for it."""
+"""The state of one item in a task (`Call`), and the wrapper that calls the function (`Callee`)."""
 
 from __future__ import annotations
 
@@ -24,36 +24,40 @@ from peerdisco.worker.failure import add_note
 from peerdisco.worker.items.results import ResultPickles
 
 CALL_BYTES = 400
-"""What a call takes in memory beside its arguments and its result."""
-WEIGHED_DEPTH, WEIGHED_PARTS = 3, 32
+"""The estimated memory overhead of a call, excluding its arguments and result."""
+SIZE_DEPTH_MAX = 3
+SIZE_SAMPLES = 32
 ARGUMENT_BYTES_MAX = 1 << 20
-"""Larger arguments are not stored beside their result; they are only there to be looked at."""
+"""The maximum size of the arguments that are stored, for inspection, with a memoized result."""
 
 
 class BadBatch(ValueError):
-    """A function with `batch_size` has not returned one result for each item."""
+    """Raised if a function with `batch_size` does not return exactly one result per item."""
 
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """An item. When it `is_done`, it has an `error`, or else a `value` or `pickled`.
+    """The state of one input item, from its first attempt to its outcome.
+
+    Once `is_done` is set, the outcome is in `error`, `value` or `pickled`.
 
     Attributes:
-        arguments: Returns the arguments, which a try may change.
-        renewed: Returns them for a retry, unless `arguments` makes them anew.
-        context: Whatever its task needs with the result.
-        function: Replaces the task's function, as when the arguments are a part of that.
-        key: The hash of the arguments, if results are remembered.
+        arguments: Returns the arguments, which the function may mutate.
+        renewed: Returns fresh arguments for a retry, if `arguments` does not already do so.
+        context: Any data that the task needs together with the result.
+        function: Overrides the task's function, for example if the arguments are a part of it.
+        key: The hash of the arguments, if results are memoized.
         versions, files: See `Identity`.
-        equals: Later items with the same key, which get this one's outcome.
-        tries, refusals: How often the function was called, and a server has refused that.
-        retries: How often the call was repeated after a transient error.
-        hosts: The hosts that the arguments name.
-        batch_size_max: Limits the item's next batch, after a larger one has failed.
-        is_repeated: Whether its value is from this job's call for an equal item.
-        has_begun: Whether it has left the queue of items that wait for their first try.
-        is_bad_record: Whether a server's error is the item's fault; None for any other error.
-        is_failure: Whether its value stands for a failure, as that of a shell command may.
+        equals: Later items with the same key, which receive this item's outcome.
+        tries: The number of times that the function was called for this item.
+        refusals: The number of throttled responses, such as HTTP 429.
+        retries: The number of retries after transient errors.
+        hosts: The host names that occur in the arguments.
+        batch_size_max: The maximum size of the item's next batch, after a larger batch failed.
+        is_repeated: Whether the value comes from a call for an equal item in the same job.
+        has_begun: Whether the item has left the queue of items awaiting their first attempt.
+        is_bad_record: Whether a server error was the item's fault, or None for any other error.
+        is_failure: Whether the returned value represents a failure, such as a failed shell command.
     """
 
     arguments: Callable[[], tuple[Any, ...]]
@@ -95,7 +99,7 @@ class Call:
         return self.renewed() if self.renewed and self.tries > 1 else self.arguments()
 
     def result(self) -> Any:
-        """The value. Raises the error, or what unpickling does."""
+        """Return the call's value, unpickling it if necessary, or raise the call's error."""
         if self.error is not None:
             raise self.error
         return self.value if self.pickled is None else self.pickled.loaded()
@@ -103,12 +107,13 @@ class Call:
 
 @dataclass(slots=True)
 class Callee:
-    """A function, and what its task does about it.
+    """Calls the user's function, handling async code, batches, timeouts and result pickling.
 
     Attributes:
-        pickles: Whether the task needs results as pickles, and not as objects.
-        lists: Whether a generator that it returns is read to its end, as a part of the call.
-        takes_batches: Whether it takes a list for each argument, and returns a list.
+        remembers: Whether results are memoized.
+        pickles: Whether the task needs the results as pickles instead of objects.
+        lists: Whether a returned generator is exhausted as part of the call.
+        takes_batches: Whether the function takes a list for each argument, and returns a list.
     """
 
     function: Callable[..., Any]
@@ -124,40 +129,51 @@ class Callee:
     _arguments: ResultPickles = field(default_factory=ResultPickles)
 
     def prepare(self, call: Call) -> None:
-        """Weigh an item and give it its key, or else an error. It runs in the task's thread."""
+        """Compute an item's size, hosts and memoization key, on the task's own thread.
+
+        If that fails, the item is marked as done, with the error.
+        """
         try:
             arguments = call.arguments()
-            call.size += weight(arguments)
+            call.size += estimate_size(arguments)
             call.hosts = hosts_in(arguments)
             if self.remembers:
                 call.key, call.versions, call.files = identify(arguments)
         except Exception as error:
             add_note(error, "The arguments cannot be compared with those of remembered results.")
-            call.error, call.is_done = error, True
+            call.error = error
+            call.is_done = True
         else:
             if self.remembers and call.size <= ARGUMENT_BYTES_MAX:
-                call.stored_arguments = self._shown(arguments)
+                call.stored_arguments = self._pickle_arguments(arguments)
 
-    def _shown(self, arguments: tuple[Any, ...]) -> bytes:
+    def _pickle_arguments(self, arguments: tuple[Any, ...]) -> bytes:
         try:
             return Pickled(*self._arguments.of(arguments)).encoded()
         except Exception:
             return b""
 
     async def build(self) -> None:
-        """Build a `per_process` where it is called: a session of aiohttp needs its loop."""
+        """Construct a `per_process` function on the thread or event loop that will call it.
+
+        For example, an aiohttp session must be created on its own event loop.
+        """
         if self._built is not None:
             return
-        made = function = self.function
+        instance = function = self.function
         if is_per_process(function) and defined(function) and not is_async(function):
-            made = await self.host.in_thread(partial(built, function))
+            instance = await self.host.in_thread(partial(built, function))
         elif is_per_process(function):
-            made = built(function)
-            await self.host.enter(made.func if isinstance(made, partial) else made)
-        self._built, self._is_async = made, is_async(made)
+            instance = built(function)
+            await self.host.enter(instance.func if isinstance(instance, partial) else instance)
+        self._is_async = is_async(instance)
+        self._built = instance
 
     async def run(self, batch: Sequence[Call]) -> list[bytes]:
-        """Call the function once; return what to remember for each item. Raises what it raises."""
+        """Call the function once for a batch, and return the bytes to memoize for each item.
+
+        Exceptions from the function propagate.
+        """
         counts: dict[str, int] = {}
         CALL_COUNTS.set(counts)
         for call in batch:
@@ -165,27 +181,30 @@ class Callee:
             call.counters = ()
         try:
             if not self.timeout_s:
-                returned = await self._value(batch)
+                returned = await self._invoke(batch)
             else:
-                returned = await self._value_in_time(batch)
+                returned = await self._invoke_with_timeout(batch)
         finally:
             batch[0].counters = tuple(counts.copy().items())
         values = _split_results(returned, len(batch)) if self.takes_batches else [returned]
         stored = []
         for call, value in zip(batch, values, strict=True):
             try:
-                stored.append(self._keep(call, value))
-            except Exception as error:  # the other results of the batch are paid for
+                stored.append(self._set_result(call, value))
+            # Keep the batch's other results, which are already paid for.
+            except Exception as error:
                 call.error = error
                 stored.append(b"")
         return stored
 
-    def _keep(self, call: Call, value: Any) -> bytes:
-        """Give an item its value, and return what is to be remembered."""
+    def _set_result(self, call: Call, value: Any) -> bytes:
+        """Store a result in its item, and return the bytes to memoize (empty if there are none)."""
         if not (self.remembers or self.pickles):
-            with suppress(Exception):  # the next call may change it; what has no copy is passed on
+            # Copy the value if possible, because the next call may mutate it.
+            with suppress(Exception):
                 value = copied(value)
-            call.value, call.value_bytes = value, weight(value)
+            call.value_bytes = estimate_size(value)
+            call.value = value
             return b""
         try:
             call.pickled = Pickled(
@@ -204,17 +223,17 @@ class Callee:
             )
         return stored
 
-    async def _value_in_time(self, batch: Sequence[Call]) -> Any:
+    async def _invoke_with_timeout(self, batch: Sequence[Call]) -> Any:
         try:
             async with asyncio.timeout(self.timeout_s) as limit:
-                return await self._value(batch)
+                return await self._invoke(batch)
         except TimeoutError as error:
             if not limit.expired():
                 raise
             late = TimeoutError(f"the call exceeded its time limit of {self.timeout_s:g} s")
-            raise late from error.__cause__  # which says where it was
+            raise late from error.__cause__  # The cause shows where the call was waiting.
 
-    async def _value(self, batch: Sequence[Call]) -> Any:
+    async def _invoke(self, batch: Sequence[Call]) -> Any:
         function = batch[0].function or self._built
         if self.takes_batches:
             rows = [call.arguments_for_try() for call in batch]
@@ -224,41 +243,43 @@ class Callee:
         if self._is_async:
             value = function(*arguments)
         else:
-            value = await self.host.in_thread(lambda: self._listed(function(*arguments)))
+            value = await self.host.in_thread(lambda: self._drain(function(*arguments)))
         if inspect.isawaitable(value):
             value = await value
         if self.lists and isinstance(value, AsyncIterable):
-            return [one async for one in value]
-        return self._listed(value)
+            return [row async for row in value]
+        return self._drain(value)
 
-    def _listed(self, value: Any) -> Any:
+    def _drain(self, value: Any) -> Any:
         return list(value) if self.lists and isinstance(value, Iterator) else value
 
 
 def _split_results(returned: Any, count: int) -> list[Any]:
-    """Return the results of a batch, which may also be the rows of an array. Raises BadBatch."""
+    """Convert a batch function's result to a list, raising BadBatch unless it has `count` items."""
     is_list = isinstance(returned, Sized) and not isinstance(returned, str | bytes | Mapping | set)
     if not is_list or hasattr(returned, "columns"):  # iterating a table yields its columns
-        found = f"a value of type {type(returned).__qualname__}"
+        description = f"a value of type {type(returned).__qualname__}"
     elif len(returned) != count:
-        found = f"a list of length {len(returned)}"
+        description = f"a list of length {len(returned)}"
     else:
         return list(returned)
     raise BadBatch(
         "with batch_size, the function must return a list with one result for each item, in the "
-        f"same order; for a batch of {count} it returned {found}"
+        f"same order; for a batch of {count} it returned {description}"
     )
 
 
-def weight(value: Any, depth: int = WEIGHED_DEPTH) -> int:
-    """Roughly the bytes that a value takes."""
+def estimate_size(value: Any, depth: int = SIZE_DEPTH_MAX) -> int:
+    """Estimate the memory size of a value in bytes, sampling large containers."""
     kind = type(value)
     if kind is str or kind is bytes:
         return len(value)
     if kind not in (dict, list, tuple):
         inner = getattr(value, "__dict__", None) if depth else None
-        return getsizeof(value, 0) + (weight(inner, depth - 1) if type(inner) is dict else 0)
+        return getsizeof(value, 0) + (estimate_size(inner, depth - 1) if type(inner) is dict else 0)
     parts = list(value.values()) if kind is dict else value
-    some = parts[:: 1 + len(parts) // WEIGHED_PARTS] if depth else ()
-    inside = sum(weight(one, depth - 1) for one in some) * len(parts) // max(1, len(some))
+    sample = parts[:: 1 + len(parts) // SIZE_SAMPLES] if depth else ()
+    inside = (
+        sum(estimate_size(part, depth - 1) for part in sample) * len(parts) // max(1, len(sample))
+    )
     return getsizeof(value) + inside

@@ -1,8 +1,8 @@
-"""`Caller`: makes a task's calls of one function, many at once and within the job's limits.
+"""The interface through which a task makes concurrent calls within the job's limits.
 
 The task's own thread adds items and takes results, in order. Everything else happens on the
-process's event loop (`dispatcher.py`), so calls go on and results are stored while that thread is
-busy with other steps.
+process's event loop (see `dispatcher.py`), so calls continue and results are stored while the
+task's thread is busy with other steps.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from peerdisco.worker.calls.retries import RetryPolicy
 from peerdisco.worker.calls.window import HELD_BYTES_MAX
 
 AHEAD_MAX = 1024
-"""How many items wait for their call, beside a batch for each call in flight."""
+"""The maximum number of items to read ahead, in addition to one batch per concurrent call."""
 
 
 class Caller:
-    """The calls of one function in one task.
+    """Runs one function over a task's items concurrently, and returns the results in order.
 
     Args:
-        wanted: The task is expected to need no more results than this; 0 if it needs all.
-        slice_s: Unless 0, only the first items need a result: those begun within this time.
+        wanted: The number of results that the task expects to need, or 0 for all results.
+        slice_s: If nonzero, the task stops starting new items after about this many seconds.
     """
 
     def __init__(
@@ -38,7 +38,8 @@ class Caller:
         wanted: int = 0,
         slice_s: float = 0.0,
     ) -> None:
-        self._callee, self._wanted = callee, wanted
+        self._callee = callee
+        self._wanted = wanted
         self._batch_size = limits.batch_size or 1
         self._core = DispatcherCore(limits, policy, slice_s)
         self._dispatcher = Dispatcher(callee, self._core)
@@ -46,8 +47,9 @@ class Caller:
         callee.host.start(self._dispatcher.run())
 
     def results(self, items: Iterable[Call]) -> Iterator[Call | None]:
-        """Yield the items when they are done, in order, and None after each wait."""
-        dispatcher, unread = self._dispatcher, iter(items)
+        """Yield finished items in input order, and yield None periodically while waiting."""
+        dispatcher = self._dispatcher
+        unread = iter(items)
         is_reading = True
         while True:
             dispatcher.news.clear()
@@ -65,7 +67,7 @@ class Caller:
             raise dispatcher.failure
 
     def closing(self) -> Generator[None]:
-        """Begin no further call, and wait until all that was paid for is stored."""
+        """Stop starting calls, and yield periodically until all finished results are stored."""
         dispatcher = self._dispatcher
         if not dispatcher.is_over:
             self._callee.host.soon(dispatcher.abandon)
@@ -75,11 +77,12 @@ class Caller:
             yield
 
     def cut(self) -> None:
-        """End the slice now."""
+        """End the task's time slice early, so that it returns its unstarted items to the job."""
         self._callee.host.soon(self._dispatcher.end_slice)
 
     def _has_room(self) -> bool:
-        window, share = self._core.window, self._core.permits.share
+        window = self._core.window
+        share = self._core.permits.share
         held = self._added - self._taken
         if self._core.state is not State.READING or (self._wanted and held >= self._still_wanted()):
             return False
@@ -88,7 +91,10 @@ class Caller:
         return held <= share or (is_small and self._added - window.begun < ahead_max)
 
     def _still_wanted(self) -> int:
-        """Beyond the wanted results, as after a filter, ever more items are begun at once."""
+        """Return how many items may be in progress when only `wanted` results are needed.
+
+        If the task needs more results than expected, as after a filter, the number grows again.
+        """
         return max(1, abs(self._wanted - self._taken))
 
     def _add(self, call: Call | None) -> bool:

@@ -1,8 +1,8 @@
-"""Classifies the exception of any HTTP client by its status and its causes. Pure.
+"""Classification of HTTP client exceptions, such as throttling or a lost connection.
 
-Clients are recognised by the names of their attributes and classes, so none of them is imported.
-Whether an exception is an `OSError` says little: requests raises one for a 404, and httpx raises
-none for a lost connection. Next: `retries.py`, which decides what follows from each class.
+Clients are recognized by their attribute and class names, so none has to be imported. Testing for
+`OSError` would not work: requests raises one for a 404, and httpx does not raise one for a lost
+connection. `retries.py` decides what to do about each class of error.
 """
 
 from __future__ import annotations
@@ -72,13 +72,13 @@ class Cause(enum.Enum):
 
 
 class Diagnosis(NamedTuple):
-    """What an exception says about its call.
+    """The classification of the exception from a failed call.
 
     Attributes:
         hosts: The hosts of the request and its redirects, if the client reports them.
-        retry_after_s: The pause that the server has asked for, or 0.
-        forbids_retry: Whether the server has sent `x-should-retry: false`.
-        message: The status and the server's own words.
+        retry_after_s: The delay that the server requested, or 0.
+        forbids_retry: Whether the server sent `x-should-retry: false`.
+        message: The HTTP status and the server's error message.
     """
 
     cause: Cause
@@ -89,7 +89,7 @@ class Diagnosis(NamedTuple):
 
 
 def classify(error: BaseException, wall_time: float) -> Diagnosis:
-    """Judge by the first exception among the causes that has a status or is a network error."""
+    """Classify an exception by the first HTTP status or network error in its chain of causes."""
     diagnosis = _classify_causes(error, wall_time)
     # `raise ValueError(...) from error` is how a function declares its record bad.
     is_overruled = type(error) is ValueError and error.__cause__ is not None
@@ -140,13 +140,13 @@ def _classify_response(error: BaseException, status: int, wall_time: float) -> D
         text += str(error)[:BODY_CHARACTERS_MAX]
     retry_after_s = _retry_after(headers, text, wall_time)
     quoted = _MESSAGE.search(text)
-    words = Mask.current.apply(mask_credentials(quoted[1] if quoted else last_line(error), error))
+    message = Mask.current.apply(mask_credentials(quoted[1] if quoted else last_line(error), error))
     return Diagnosis(
         cause=_cause_of(error, status, text, retry_after_s),
         hosts=_hosts(error),
         retry_after_s=retry_after_s,
         forbids_retry=headers.get("x-should-retry") == "false",
-        message=escape_surrogates(f"HTTP {status}: {words}"[:MESSAGE_CHARACTERS_MAX]),
+        message=escape_surrogates(f"HTTP {status}: {message}"[:MESSAGE_CHARACTERS_MAX]),
     )
 
 
@@ -182,7 +182,8 @@ def _retry_after(headers: dict[str, str], text: str, wall_time: float) -> float:
             if 0 <= seconds < math.inf:
                 return seconds
     with suppress(ValueError, OverflowError):
-        if until := parsedate_tz(headers.get("retry-after", "")):
+        until = parsedate_tz(headers.get("retry-after", ""))
+        if until:
             sent = parsedate_tz(headers.get("date", ""))  # the server's clock may differ from ours
             return max(0.0, mktime_tz(until) - (mktime_tz(sent) if sent else wall_time))
     in_body = _RETRY_DELAY.search(text)  # Gemini

@@ -1,6 +1,6 @@
-"""`DispatcherCore`: decides which calls a task begins, and when. A pure state machine.
+"""The state machine that decides which calls a task starts, and when. It performs no I/O.
 
-Its driver (`dispatcher.py`) passes in items, the outcomes of calls, the coordinator's grants and
+The driver (`dispatcher.py`) passes in items, the outcomes of calls, the coordinator's grants and
 the time. It takes out the calls to begin and the requests to send.
 
 The limits hold for the whole job, so the coordinator divides them among the tasks:
@@ -73,9 +73,9 @@ from peerdisco.worker.calls.suspects import Suspects
 from peerdisco.worker.calls.window import Window
 
 DRAIN_S = 0.5
-"""A task offers its slot if its last calls take longer than this, or are likely to."""
+"""A task lets another task use its slot if its last calls take longer than this many seconds."""
 SLICE_CALLS = 20
-"""A slice takes at least this many times as long as a call."""
+"""The minimum length of a task's time slice, as a multiple of the duration of one call."""
 ABANDONED_S_MAX = 30.0
 """How long an abandoned task waits for its calls in flight, and then again to store the results."""
 LINGER_S = 1.0
@@ -95,7 +95,7 @@ class State(enum.Enum):
 
 
 class Exchange(NamedTuple):
-    """A request, with the waiting items that it lists and the time at which it was made."""
+    """A request to the coordinator, with the items that it lists and the time it was created."""
 
     request: CallRequest
     items: list[Call]
@@ -103,7 +103,10 @@ class Exchange(NamedTuple):
 
 
 class DispatcherCore:
-    """The calls of one function in one task. Without `batch_size`, each batch has one item."""
+    """A state machine that schedules the calls of one function in one task, without any I/O.
+
+    Each call handles a batch of items. Without `batch_size`, every batch has one item.
+    """
 
     def __init__(self, limits: CallLimits, policy: RetryPolicy, slice_s: float = 0.0) -> None:
         self.state = State.READING
@@ -114,17 +117,17 @@ class DispatcherCore:
         self._slice_s = slice_s
         self._batch_size = limits.batch_size or 1
         self._in_flight: dict[Call, float] = {}
-        """When each call began, by the first item of its batch."""
+        """The start time of each running call, keyed by the first item of its batch."""
         self._pausing: list[tuple[float, int, Call]] = []
-        """A heap by the end of the pause, and then by a serial number."""
+        """A heap of the paused items, ordered by resume time and then by insertion order."""
         self._suspects = Suspects()
         self._suspect_batches: dict[Call, tuple[list[Call], int]] = {}
-        """For each suspect, the items that it stands for, and the size of their last batch."""
+        """The items and size of each failed batch that may be bad records, by its first item."""
         self._unstored: deque[tuple[float, Result]] = deque()
         self._pause_numbers = count()
         self._request_numbers = count(1)
         self._call_s = 0.0
-        self._refusals_in_a_row = 0
+        self._throttled_in_a_row = 0
         self._is_spent = False
         self._server_message = ""
         self._warning = ""
@@ -141,7 +144,7 @@ class DispatcherCore:
     # Events from the task.
 
     def add(self, call: Call | None, now: float) -> None:
-        """Take an item, or None after the last one."""
+        """Add an input item, or pass None to signal that there are no more items."""
         if self.state is not State.READING:
             return
         if call is None:
@@ -151,7 +154,7 @@ class DispatcherCore:
             self._linger_until = now + LINGER_S
 
     def end_slice(self, now: float) -> None:
-        """Drop the last items that are neither paid for nor about to begin."""
+        """End the time slice by dropping trailing items that are not started or about to start."""
         if self.state not in (State.READING, State.FINISHING):
             return
         permits = self.permits.keep(self._calls_for(len(self.window.ready)), now)
@@ -164,7 +167,7 @@ class DispatcherCore:
             self.state = State.FINISHING
 
     def abandon(self, now: float) -> None:
-        """Begin no further call, since the task needs no more results."""
+        """Stop starting calls, because the task needs no more results."""
         if self.state in (State.READING, State.FINISHING):
             self.state = State.ABANDONED
         self._abandoned_at = now
@@ -174,7 +177,7 @@ class DispatcherCore:
         self.window.clear()
 
     def advance(self, now: float) -> None:
-        """Make the transitions that are due."""
+        """Resume the items whose pause has ended, and make any state transition that is due."""
         resumed = []
         while self._pausing and self._pausing[0][0] <= now:
             resumed.append(heappop(self._pausing)[2])
@@ -193,7 +196,7 @@ class DispatcherCore:
     # Calls.
 
     def begin_call(self, now: float) -> list[Call]:
-        """Return the batch for which a call begins now; empty if none may."""
+        """Start a call and return its batch of items, or an empty list if none may start now."""
         self.advance(now)
         if self._next_call_at(now) > now:
             return []
@@ -206,12 +209,12 @@ class DispatcherCore:
         return batch
 
     def wake_at(self, now: float) -> float:
-        """When to try `begin_call` again; infinity if that takes another event."""
+        """Return the time at which to retry `begin_call`, or infinity to wait for an event."""
         call_at = self._next_call_at(now)
         return min(call_at, self._pausing[0][0]) if self._pausing else call_at
 
     def needs_grant(self, now: float) -> bool:
-        """Whether the task has room for a call that it cannot begin without the coordinator."""
+        """Return True if the task has spare capacity, but needs the coordinator's permission."""
         is_served = self.window.ready and self.permits.next_at(now) < math.inf
         return len(self._in_flight) < max(1, self.permits.share) and not is_served
 
@@ -238,7 +241,7 @@ class DispatcherCore:
         return permit_at
 
     def _wait_for_host(self, call: Call, now: float) -> bool:
-        """Pause an item if it names a paused host, and return whether it does."""
+        """Pause an item if its host is paused, and return True in that case."""
         until = self._host_pauses.end_for(call.hosts, now) if self._host_pauses else now
         if until > now:
             self._pause(call, until)
@@ -249,9 +252,9 @@ class DispatcherCore:
         heappush(self._pausing, (until, next(self._pause_numbers), call))
 
     def call_returned(self, batch: Sequence[Call], stored: Sequence[bytes], now: float) -> None:
-        """Finish the items of a call. `stored` has the bytes to remember for each, if any."""
+        """Record a successful call. `stored` contains the bytes to memoize for each item."""
         self._suspects.note_success(batch[0], self._end_call(batch, now))
-        self._refusals_in_a_row = 0
+        self._throttled_in_a_row = 0
         for call, value in zip(batch, stored, strict=True):
             if value:
                 self.window.unconfirmed[call.key] = None
@@ -263,7 +266,10 @@ class DispatcherCore:
     def call_raised(
         self, batch: Sequence[Call], error: BaseException, diagnosis: Diagnosis, now: float
     ) -> None:
-        """Retry the items of a failed call, hold them as suspects, or finish them."""
+        """Handle a failed call by retrying its items, failing them, or holding them back.
+
+        Items are held back while it is unclear whether they are bad records or the server is down.
+        """
         self._end_call(batch, now)
         if diagnosis.cause is Cause.QUOTA and not _named_host(batch[0], diagnosis):
             self._server_message = diagnosis.message
@@ -299,10 +305,10 @@ class DispatcherCore:
             self._slow_down(batch[0], diagnosis, now)
 
     def _splits_batch(self, error: BaseException, cause: Cause) -> bool:
-        """Whether a failed batch is halved until the item at fault is alone.
+        """Return True if a failed batch should be bisected to isolate the bad item.
 
-        A rejected request is not billed. After any other error the call may have been, which is
-        worth repeating only if good rows would otherwise be skipped.
+        A rejected request is not billed, so repeating it is free. After any other error, the call
+        may have been billed, so it is repeated only if good rows would otherwise be skipped.
         """
         if cause is Cause.OTHER:
             return self._policy.skips_bad_records and not isinstance(error, BadBatch)
@@ -315,7 +321,7 @@ class DispatcherCore:
         self._pause(call, now)
 
     def _apply_verdict(self, suspect: Call, now: float) -> None:
-        """Finish the items of a judged suspect, or look further for the one that is at fault."""
+        """Fail the items of a held-back batch, or bisect it if it contains a bad record."""
         items, batch_size = self._suspect_batches.pop(suspect)
         is_bad_record = suspect.is_bad_record
         for call in items:
@@ -328,7 +334,7 @@ class DispatcherCore:
 
     def _slow_down(self, call: Call, diagnosis: Diagnosis, now: float) -> None:
         self._server_message = diagnosis.message
-        self._refusals_in_a_row += 1
+        self._throttled_in_a_row += 1
         asked_s = diagnosis.retry_after_s
         host = _named_host(call, diagnosis)
         if asked_s and host:
@@ -339,15 +345,15 @@ class DispatcherCore:
             if asked_s >= LONG_PAUSE_S:
                 self._warning = "the server has paused all calls with Retry-After"
         # Without a rate, the task could make hundreds of calls before the coordinator reacts.
-        is_flooding = self._refusals_in_a_row > 1 and not self.permits.are_paced
+        is_flooding = self._throttled_in_a_row > 1 and not self.permits.are_paced
         if is_flooding or self._pause_left_s(now):
-            self.permits.void()
+            self.permits.discard_all()
 
     def _pause_left_s(self, now: float) -> float:
         return 0.0 if self._paused_until is None else max(0.0, self._paused_until - now)
 
     def _end_call(self, batch: Sequence[Call], now: float) -> float:
-        """Update the moving average of the calls' duration, and return when this one began."""
+        """Update the moving average of call durations, and return this call's start time."""
         began_at = self._in_flight.pop(batch[0])
         weight = 0.1 if self._call_s else 1.0
         self._call_s += weight * (now - began_at - self._call_s)
@@ -365,13 +371,13 @@ class DispatcherCore:
     # The exchange with the coordinator.
 
     def next_request(self, now: float) -> Exchange:
-        """Describe the task's state, and give up the permits and the share that it cannot use."""
+        """Build the next request to the coordinator, releasing any quota the task cannot use."""
         window = self.window
         if self._slice_s and (self._is_spent or window.is_cut or self._is_slice_over(now)):
             self.end_slice(now)
         self.advance(now)
         window.hand_over()
-        items = window.wanting()
+        items = window.startable_items()
         if self._suspects.are_too_many:
             items = [call for call in items if call.tries]
         results = self._results_to_store(now)
@@ -409,7 +415,10 @@ class DispatcherCore:
         return Exchange(request, items, now)
 
     def take_results(self, exchange: Exchange, grant: CallGrant, now: float) -> None:
-        """Apply what a grant says about items. Raises ConnectionError if the attempt is lost."""
+        """Apply the memoized results and item decisions in a coordinator's response.
+
+        Raises ConnectionError if the coordinator has given up this task attempt.
+        """
         request, items, asked_at = exchange
         if request.is_last:
             self.state = State.ENDED
@@ -427,7 +436,7 @@ class DispatcherCore:
         if self._limits.remember:
             for position in grant.repeated:
                 items[position].is_repeated = True
-            self.window.sort(items, grant)
+            self.window.apply_claims(items, grant)
         can_call = items and self.window.ready and not self._is_spent
         is_retrying = self._pausing and not self._suspects.are_too_many
         is_idle = not (self._in_flight or can_call or is_retrying)
@@ -435,14 +444,14 @@ class DispatcherCore:
             self._apply_verdict(call, now)
 
     def take_permits(self, exchange: Exchange, grant: CallGrant, now: float) -> None:
-        """Apply the rest of a grant, once the function is ready to be called."""
+        """Apply the call permits, concurrency quota and pauses in a coordinator's response."""
         self._host_pauses.add(grant.host_pauses, now)
         self.permits.add(grant, exchange.asked_at, now)
         if self._pause_left_s(now):
-            self.permits.void()
+            self.permits.discard_all()
 
     def store_in_s(self, now: float) -> float:
-        """How long until results are due to be sent; infinity if there are none."""
+        """Return the seconds until results must be sent for storage, or infinity without any."""
         if not self._unstored:
             return math.inf
         return 0.0 if self._store_at is None else self._store_at - now
@@ -463,7 +472,11 @@ class DispatcherCore:
         return tuple(results)
 
     def _is_slice_over(self, now: float) -> bool:
-        """The dropped items wait for the task's last calls, so these must be brief by now."""
+        """Return True if the task should stop starting items and return the rest to the job.
+
+        Returned items must wait for the task's last calls, so a slice lasts much longer than a
+        call.
+        """
         if self._first_call_at is None:
             return False
         longest_s = max(self._call_s, now - next(iter(self._in_flight.values()), now))
@@ -473,7 +486,7 @@ class DispatcherCore:
         return now - self._first_call_at >= max(self._slice_s, least_s) and not is_held_up
 
     def _offer_slot(self, now: float) -> bool:
-        """Whether the task only waits, so that the job's next task may use its slot."""
+        """Return True if the task is only waiting, so that the job's next task may use its slot."""
         only_waits = self.state is not State.READING and not self.window.waiting
         may_overlap = self._limits.concurrency or self._host_pauses or self._suspects
         if self._drains_at is None and only_waits and may_overlap:
@@ -482,10 +495,10 @@ class DispatcherCore:
 
 
 def _likely_host(call: Call, diagnosis: Diagnosis) -> str:
-    """Like `_named_host`, but guess for clients that report no URL for a failed connection."""
+    """Return the item's host that probably failed, guessing if the error contains no URL."""
     return _named_host(call, diagnosis._replace(hosts=diagnosis.hosts or call.hosts))
 
 
 def _named_host(call: Call, diagnosis: Diagnosis) -> str:
-    """The host that has failed if the item names it; empty if it is the function's own API."""
+    """Return the failed host if it occurs in the item's arguments, otherwise an empty string."""
     return next((host for host in diagnosis.hosts if host in call.hosts), "")

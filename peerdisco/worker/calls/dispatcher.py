@@ -1,7 +1,8 @@
-"""`Dispatcher`: runs a `DispatcherCore` on the event loop. `core.py` explains the design.
+"""The driver that runs a `DispatcherCore` on the event loop.
 
-It makes the calls that the core begins, and sends the core's requests: a few times a second, and at
-once when the core runs short of something.
+It executes the calls that the core starts, and sends the core's requests to the coordinator.
+Requests go out a few times per second, and sooner when the core needs permits. `core.py` explains
+the design.
 """
 
 from __future__ import annotations
@@ -19,15 +20,18 @@ from peerdisco_common.background import Spawn, background, set_within
 
 ASK_S_MIN = 0.02
 NEWS_S = 0.01
-"""Results are handed to the task's thread this often at most."""
+"""The minimum interval, in seconds, between deliveries of results to the task's thread."""
 
 
 class Dispatcher:
-    """The event loop's half of a `Caller`, whose thread calls `offer` and reads the attributes.
+    """Executes a task's calls on the event loop, and communicates with the coordinator.
+
+    The task's own thread only calls `offer` and reads the public attributes.
 
     Attributes:
-        news: Set when that thread may have something to do.
-        failure: What has ended all calls, once it `is_over`.
+        news: An event that is set when the task's thread may have work to do.
+        is_over: Whether the dispatcher has stopped.
+        failure: The exception that stopped the dispatcher, if any.
     """
 
     def __init__(self, callee: Callee, core: DispatcherCore) -> None:
@@ -46,7 +50,7 @@ class Dispatcher:
         self.failure: BaseException | None = None
 
     def offer(self, call: Call | None) -> None:
-        """Add an item, or None after the last; from any thread."""
+        """Queue an item, or None after the last item. This may be called from any thread."""
         self._offered.append(call)
         if not self._is_admission_scheduled:
             self._is_admission_scheduled = True
@@ -60,18 +64,20 @@ class Dispatcher:
         self._needs_grant.set()
 
     async def run(self) -> None:
-        """Exchange with the coordinator until all calls have ended."""
+        """Run calls and exchange messages with the coordinator until all calls have ended."""
         try:
             async with background() as self._spawn:
                 try:
                     await self._exchange_all()
-                except (Exception, SystemExit) as error:  # such as that of a constructor
+                # For example, a `per_process` constructor has failed.
+                except (Exception, SystemExit) as error:
                     self.failure = error
                 finally:
                     self._spawn = None
         except BaseExceptionGroup as group:
             self.failure = group.exceptions[0]
-        except asyncio.CancelledError:  # else the task would take the results so far for all
+        # Without a failure, the task would treat its partial results as complete.
+        except asyncio.CancelledError:
             self.failure = RuntimeError("a call has cancelled other tasks of the event loop")
             raise
         finally:
@@ -121,12 +127,16 @@ class Dispatcher:
             self._needs_grant.set()
 
     def _dispatch(self) -> None:
-        """Begin one call. It might block the loop, so the next permit is checked only later."""
+        """Start at most one call, and schedule the next dispatch.
+
+        A call might block the event loop, so the next permit's expiry is checked only afterwards.
+        """
         if self._spawn is None or self._next_dispatch is not None:
             return
         loop = asyncio.get_running_loop()
         now = loop.time()
-        if batch := self._core.begin_call(now):
+        batch = self._core.begin_call(now)
+        if batch:
             Context().run(self._spawn, self._call(batch))
             self._next_dispatch = loop.call_soon(self._dispatch_next)
             return
@@ -147,7 +157,8 @@ class Dispatcher:
     async def _call(self, batch: list[Call]) -> None:
         try:
             stored = await self._callee.run(batch)
-        except BaseException as error:  # also SystemExit, and a cancellation of the user's own
+        # This includes SystemExit, and a cancellation caused by the user's code.
+        except BaseException as error:
             if self._spawn is None:
                 raise
             self._core.call_raised(batch, error, classify(error, self._host.wall_time()), _now())

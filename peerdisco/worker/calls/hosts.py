@@ -1,7 +1,7 @@
-"""Finds the hosts that an item names. Pure.
+"""Extraction of host names from the arguments of a call.
 
-In a crawl, each item names its host, so a host's trouble concerns only those items. A host that the
-item does not name is the function's own API, whose trouble concerns all items.
+In a web crawl, each item contains its own host, so a failing host affects only some items. A host
+that does not occur in the item is assumed to be an API on which all items depend.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ _DOMAIN = re.compile(r"((?:[\w-]{1,63}\.){1,8}[\w-]{1,63}(?::\d{1,5})?|localhost
 
 
 def host_of(text: str) -> str:
-    """Return the host and port of a URL or a domain name; empty for any other string."""
-    found = _URL.match(text) or _DOMAIN.match(text)
-    if found is None:
+    """Return the normalized host and port of a URL or domain name, or "" for other strings."""
+    match = _URL.match(text) or _DOMAIN.match(text)
+    if match is None:
         return ""
-    host = found[1].lower().encode(errors="replace").decode()
+    host = match[1].lower().encode(errors="replace").decode()
     return host.removeprefix("www.").removesuffix(":80").removesuffix(":443")
 
 
 def hosts_in(value: Any, depth: int = DEPTH_MAX) -> tuple[str, ...]:
-    """Return the hosts of the strings in an item's arguments, columns and attributes."""
+    """Return the host names found in the strings within a possibly nested value."""
     if isinstance(value, str):
         host = host_of(value)
         return (host,) if host else ()

@@ -1,6 +1,6 @@
-"""The key under which a result is remembered: a hash of the arguments, the same in every process.
+"""Memoization keys: hashes of a call's arguments that are the same in every process.
 
-Stored results are found by it, so it must never change for the same arguments.
+Stored results are looked up by these keys, so the key of given arguments must never change.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from peerdisco.spec.remembered import KEY_BYTES
 PLAIN_DEPTH_MAX = 8
 
 _digests: WeakKeyDictionary[type, tuple[bytes, set[str]]] = WeakKeyDictionary()
-"""The hash and the modules of each class when the process first met it; calls may change it."""
+"""The hash and modules of each class when first seen, cached since calls may mutate the class."""
 
 
 class Identity(NamedTuple):
-    """A key, the versions on which it may depend, and the hashes of the files that it names."""
+    """A memoization key, with the library versions and file hashes that the arguments involve."""
 
     key: bytes
     versions: dict[str, str]
@@ -32,20 +32,25 @@ class Identity(NamedTuple):
 
 
 def key_of(arguments: tuple[Any, ...]) -> bytes:
-    """Raises Unkeyable."""
+    """Return the memoization key of a call's arguments, or raise Unkeyable if there is none."""
     return identify(arguments).key
 
 
 def identify(arguments: tuple[Any, ...]) -> Identity:
-    """Raises Unkeyable."""
+    """Hash a call's arguments, and record the library versions and files that they involve.
+
+    Raises Unkeyable if the arguments cannot be hashed reproducibly.
+    """
     if _is_plain(arguments, PLAIN_DEPTH_MAX):
         return Identity(blake3(encoded(arguments)).digest(KEY_BYTES), {}, {})
-    found: _Graph
+    fingerprint: _Graph
     try:
-        found = _Tree(arguments, with_code=False)
+        fingerprint = _Tree(arguments, with_code=False)
     except Unkeyable:
-        found = _Graph(arguments, with_code=False)
-    return Identity(found.digest[:KEY_BYTES], found.versions(), file_hashes(found.paths))
+        fingerprint = _Graph(arguments, with_code=False)
+    return Identity(
+        fingerprint.digest[:KEY_BYTES], fingerprint.versions(), file_hashes(fingerprint.paths)
+    )
 
 
 def _is_plain(value: Any, depth: int) -> bool:
@@ -53,28 +58,28 @@ def _is_plain(value: Any, depth: int) -> bool:
     if kind not in (tuple, list, dict) or not depth:
         return kind in ATOMS
     parts = [*value, *value.values()] if kind is dict else value
-    return ATOMS.issuperset(map(type, parts)) or all(_is_plain(one, depth - 1) for one in parts)
+    return ATOMS.issuperset(map(type, parts)) or all(_is_plain(part, depth - 1) for part in parts)
 
 
 class _Graph(LastingFingerprint):
-    """Functions and classes count with their code: two may have one name."""
+    """An argument hash that includes the code of functions and classes, not just their names."""
 
     def _function(self, function: FunctionType) -> Iterator[Any]:
-        found = LastingFingerprint(function)
-        self.modules |= found.modules
-        yield found.digest
+        fingerprint = LastingFingerprint(function)
+        self.modules |= fingerprint.modules
+        yield fingerprint.digest
 
     def _class(self, kind: type) -> Iterator[Any]:
         if kind not in _digests:
-            found = LastingFingerprint(kind)
-            _digests[kind] = found.digest, found.modules
+            fingerprint = LastingFingerprint(kind)
+            _digests[kind] = fingerprint.digest, fingerprint.modules
         digest, modules = _digests[kind]
         self.modules |= modules
         yield digest
 
 
 class _Tree(_Graph):
-    """As for `==`, it does not count whether equal parts are one object. It refuses cycles."""
+    """An argument hash that ignores object identity, as `==` does, and rejects cyclic values."""
 
     def __init__(self, value: object, *, with_code: bool) -> None:
         self._entered: dict[int, None] = {}
@@ -84,7 +89,8 @@ class _Tree(_Graph):
         return False
 
     def _parts(self, value: Any) -> Iterator[Any]:
-        if id(value) in self._entered:  # else its hash would be known by now
+        # A finished object would have a cached hash, so this is a cycle.
+        if id(value) in self._entered:
             raise RecursionError("it is a part of itself")
         self._entered[id(value)] = None
         yield from super()._parts(value)

@@ -1,4 +1,4 @@
-"""`Suspects`: tells an item that keeps failing from an outage, in jobs that skip bad records. Pure.
+"""Distinguishing bad items from a server outage, in jobs that skip bad records.
 
 A lost connection or a 401 does not say whether the item is at fault, as with a dead link, or
 whether every call would fail. Such an item is a *suspect*, and is held back:
@@ -27,25 +27,31 @@ from peerdisco.worker.calls.call import Call
 from peerdisco.worker.calls.classification import Cause
 
 SUSPECTS_MAX = 50
-"""Items that name the same host count once, so a crawl gets past a site that is down."""
+"""The number of unexplained failures at which a task stops starting new items.
+
+Items with the same host count once, so that a crawl can get past a site that is down.
+"""
 TOLERATED = 3
 TOLERATED_FOR_ACCOUNT = 1
-"""The same for a bad key or a used-up quota, which are rarely an item's fault."""
+"""The number of final failures that still count as bad records instead of an outage.
+
+The lower number applies to an invalid key or an exhausted quota, which are rarely an item's fault.
+"""
 ACCOUNT_FAILURES_MAX = 10
 EVIDENCE_S = 2.0
 """How long an idle task waits for successes of other tasks."""
 EVIDENCE_S_MAX = 120.0
-"""The same while other tasks have calls to make."""
+"""The maximum time to wait for a success in another task while other tasks still have work."""
 LATENCY_S = 0.25
-"""The allowance for a time that has travelled through the coordinator."""
+"""The safety margin for network delay in times that the coordinator relays."""
 
 
 class Suspects:
-    """The suspects of one task.
+    """Holds a task's failed items until it is clear whether they are bad or the server is down.
 
     Attributes:
-        success_began_at: When the task's most recent successful call began.
-        working_hosts: Up to two hosts that successful items have named.
+        success_began_at: The start time of the task's most recent successful call.
+        working_hosts: Up to two hosts for which a call has succeeded.
     """
 
     def __init__(self) -> None:
@@ -53,7 +59,7 @@ class Suspects:
         self._by_host: Counter[str] = Counter()
         self._added = 0
         self._worked_at = -math.inf
-        """When the most recent successful call of any task began."""
+        """The start time of the most recent successful call in any task."""
         self._excess_failures = 0
         self._account_failures = 0
         self._idle_since: float | None = None
@@ -68,7 +74,7 @@ class Suspects:
         return len(self._by_host) + max(0, self._by_host[""] - 1) >= SUSPECTS_MAX
 
     def report(self) -> tuple[tuple[int, str], ...]:
-        """The number and the host of each suspect that no success has followed."""
+        """Return the serial number and host of each failed item that no success has followed."""
         undecided = (
             entry for call, entry in self._held.items() if call.first_try_at >= self._worked_at
         )
@@ -83,7 +89,7 @@ class Suspects:
         self._idle_since = None
 
     def note_api_failure(self) -> None:
-        """Count a first try that has failed at a host which its item does not name."""
+        """Count a failed first attempt against the shared API, as opposed to an item's own host."""
         self._excess_failures += 1
 
     def note_success(self, call: Call, began_at: float) -> None:
@@ -95,7 +101,7 @@ class Suspects:
             self.working_hosts = tuple(dict.fromkeys((*self.working_hosts, call.hosts[0])))[:2]
 
     def judge(self, grant: CallGrant, asked_at: float, *, is_idle: bool) -> list[Call]:
-        """Release the suspects that can be judged now, and set their `is_bad_record`."""
+        """Return the held items that can now be classified, with their `is_bad_record` set."""
         if grant.success_age_s is not None:
             self._worked_at = max(self._worked_at, asked_at - grant.success_age_s - LATENCY_S)
         worked_at = self._worked_at
@@ -128,7 +134,7 @@ def _is_of_account(cause: Cause, host: str) -> bool:
 
 
 def _tolerated(cause: Cause, host: str, grant: CallGrant) -> int:
-    """Return how many suspects that no success has followed may still be bad records."""
+    """Return how many failures without a later success count as bad records, not an outage."""
     if _is_of_account(cause, host):
         return TOLERATED_FOR_ACCOUNT
     # A rerun whose values are all remembered calls only for the rows that were forbidden before.

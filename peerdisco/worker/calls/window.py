@@ -1,8 +1,8 @@
-"""`Window`: the items that a task has begun to work on, in their order. Pure.
+"""The sliding window of items that a task is working on, kept in input order.
 
-An item is *unclaimed* until the coordinator has said that nobody has its result or is asking for
-it; without `remember` it is *ready* at once. From its first try on it is *paid* for. Of items with
-equal keys only the first takes these steps, and the others get its outcome.
+With `remember`, an item is *unclaimed* until the coordinator confirms that no result exists and
+that no other task is computing one. It is then *ready*. Without `remember`, it is ready at once. If
+several items have the same key, only the first is processed, and the others share its outcome.
 """
 
 from __future__ import annotations
@@ -16,21 +16,24 @@ from peerdisco.spec.call_limits import CHANGED_FILES_MAX, CallGrant, Claim, Tall
 from peerdisco.worker.calls.call import Call
 
 HELD_BYTES_MAX = 64 << 20
-"""With so many bytes of results that the task has not taken, only its first item goes on."""
+"""The size of unconsumed results at which a task stops starting items, except for the oldest."""
 
 
 class Window:
-    """The items of one task. Another thread may read the numbers, and take from `done`.
+    """Tracks the unfinished items of one task, and releases their results in input order.
+
+    The task's thread may read the counters and pop from `done`. Everything else belongs to the
+    event loop.
 
     Attributes:
-        done: The items that have their outcome, as all before them have.
-        held: The keys that are called for, until their results are stored.
-        unconfirmed: The keys whose results are not handed over until they are stored, since a
-            task that was cut off may store another result first.
-        begun: How many items wait no longer for their first try.
-        taken_bytes: The size of the results that the other thread has taken, which counts it.
+        done: Finished items whose predecessors have all finished too.
+        held: The keys that this task is computing, until their results are stored.
+        unconfirmed: The keys whose results are withheld until they are stored, because a
+            disconnected task might store a different result first.
+        begun: The number of items that no longer wait for their first attempt.
+        taken_bytes: The size of the results consumed so far. The task's thread updates it.
         versions, changed_files: See `CallRequest`.
-        is_cut: Whether the last items were dropped.
+        is_cut: Whether trailing items were dropped at the end of a time slice.
     """
 
     def __init__(self) -> None:
@@ -60,22 +63,23 @@ class Window:
     def is_full(self) -> bool:
         return self._result_bytes - self.taken_bytes >= HELD_BYTES_MAX
 
-    def wanting(self) -> list[Call]:
-        """The waiting items that may go on."""
+    def startable_items(self) -> list[Call]:
+        """Return the waiting items that the memory limit for buffered results allows to start."""
         items = [*self.ready, *self._unclaimed]
-        return [one for one in items if self._is_due(one)] if self.is_full else items
+        return [item for item in items if self._is_due(item)] if self.is_full else items
 
     def may_begin(self) -> bool:
-        """Whether there is a first ready item that may."""
+        """Return True if a ready item may start, and move that item to the front of the queue."""
         if not self.is_full:
             return bool(self.ready)
-        if (due := next(filter(self._is_due, self.ready), None)) is not None:
+        due = next(filter(self._is_due, self.ready), None)
+        if due is not None:
             self.ready.remove(due)
             self.ready.appendleft(due)
         return due is not None
 
     def _is_due(self, call: Call) -> bool:
-        """Whether results that take up the room may be waiting for an item."""
+        """Return True if buffered results may be blocked until this item finishes."""
         return bool(call.tries) or (call is self._items[0] and not self.done)
 
     def add(self, call: Call) -> None:
@@ -93,14 +97,21 @@ class Window:
         if first.is_done:
             self._share_outcome(first)
 
-    def sort(self, asked: Sequence[Call], grant: CallGrant) -> None:
-        """Apply the coordinator's claims; some of the items may have begun since it was asked."""
-        claims, values = dict(zip(asked, grant.claims, strict=True)), iter(grant.values)
+    def apply_claims(self, asked: Sequence[Call], grant: CallGrant) -> None:
+        """Apply the coordinator's decision for each item: call, wait, or use a stored result.
+
+        Some of the items may have started since the request was sent.
+        """
+        claims = dict(zip(asked, grant.claims, strict=True))
+        values = iter(grant.values)
         known = {call: next(values) for call, claim in claims.items() if claim == Claim.KNOWN}
-        waiting, self.ready, self._unclaimed = [*self.ready, *self._unclaimed], deque(), deque()
+        waiting = [*self.ready, *self._unclaimed]
+        self.ready = deque()
+        self._unclaimed = deque()
         for call in waiting:
             if call in known:
-                call.error, call.pickled = None, Pickled.decoded(known[call])
+                call.pickled = Pickled.decoded(known[call])
+                call.error = None
                 call.counters = call.pickled.counters
                 for name, digest in call.pickled.files:
                     is_changed = call.files.get(name, digest) != digest
@@ -115,7 +126,7 @@ class Window:
                 self._unclaimed.append(call)
 
     def begin(self, batch_size: int, now: float) -> list[Call]:
-        """Take the first ready items for one call."""
+        """Remove up to `batch_size` items from the ready queue, and mark them as started."""
         batch: list[Call] = []
         while self.ready:
             batch_size = min(batch_size, self.ready[0].batch_size_max or batch_size)
@@ -133,13 +144,13 @@ class Window:
         return batch
 
     def note_begun(self, call: Call) -> None:
-        """Make room for the task to read another item."""
+        """Count an item as started, which lets the task read one more item ahead."""
         if not call.has_begun:
             call.has_begun = True
             self.begun += 1
 
     def resume(self, call: Call) -> None:
-        """Take an item back after a pause. One that was never tried has lost its claim."""
+        """Requeue a paused item. If it was never tried, its key must be claimed again."""
         if call.tries:
             self.held.pop(call.key, None)
             self.ready.appendleft(call)
@@ -147,7 +158,7 @@ class Window:
             (self._unclaimed if call.key else self.ready).append(call)
 
     def finish(self, call: Call) -> None:
-        """Note that an item has its outcome."""
+        """Mark an item as finished, and copy its outcome to any duplicates of the item."""
         call.is_done = True
         self._result_bytes += call.result_bytes
         if call.tries:
@@ -157,14 +168,16 @@ class Window:
     def _share_outcome(self, call: Call) -> None:
         while call.equals:
             equal = call.equals.pop()
-            equal.error, equal.pickled, equal.counters = call.error, call.pickled, call.counters
+            equal.error = call.error
+            equal.pickled = call.pickled
+            equal.counters = call.counters
             equal.is_failure = call.is_failure
             equal.is_repeated = call.is_repeated or call.tries > 0
             equal.is_bad_record = call.is_bad_record
             self.finish(equal)
 
     def supersede(self, stored: dict[bytes, bytes]) -> None:
-        """Give the items with these keys the values that another task has stored first."""
+        """Replace local results with the results that another task stored first for their keys."""
         for call in self._items:
             if call.key in stored and call.is_done and not call.has_failed:
                 self._result_bytes -= call.result_bytes
@@ -173,15 +186,16 @@ class Window:
                 self._result_bytes += call.result_bytes
 
     def forget(self, key: bytes) -> None:
-        """Leave later items with this key to the coordinator."""
+        """Stop tracking a key, so that later items with that key are looked up in the store."""
         self._first_of.pop(key, None)
         self.held.pop(key, None)
         self.unconfirmed.pop(key, None)
 
     def hand_over(self) -> None:
-        """Move the first items to `done`, as far as they are."""
+        """Move the finished items at the front of the window to `done`, preserving their order."""
         while self._items and self._items[0].is_done and self._items[0].key not in self.unconfirmed:
-            call, self._has_result = self._items.popleft(), True
+            call = self._items.popleft()
+            self._has_result = True
             if call.key and not call.tries:  # counted only now, since it might have been dropped
                 self.counts["failed" if call.has_failed else "remembered"] += 1
                 if call.is_repeated and not call.has_failed:
@@ -189,18 +203,22 @@ class Window:
             self.done.append(call)
 
     def cut(self, permits: int, *, may_call: bool) -> dict[Call, None]:
-        """Drop and return the last items that are not paid for or permitted, but never all."""
+        """Remove and return the trailing items that are neither started nor about to start.
+
+        Nothing is removed until the task has made some progress.
+        """
         self.hand_over()
-        if not (self._has_result or any(one.tries for one in self._items)):
+        if not (self._has_result or any(item.tries for item in self._items)):
             return {}
         self.is_cut = True
         dropped: dict[Call, None] = {}
         permitted = dict.fromkeys(islice(self.ready, permits))
         while self._items and not (self._items[-1].tries or self._items[-1] in permitted):
-            dropped[last := self._items.pop()] = None
+            last = self._items.pop()
+            dropped[last] = None
             self._result_bytes -= last.result_bytes
-        self.ready = deque(one for one in self.ready if one not in dropped)
-        self._unclaimed = deque(one for one in self._unclaimed if one not in dropped)
+        self.ready = deque(item for item in self.ready if item not in dropped)
+        self._unclaimed = deque(item for item in self._unclaimed if item not in dropped)
         while self.ready and not may_call:
             call = self.ready.popleft()
             call.error = call.error or RuntimeError("the job has reached max_calls or max_failures")

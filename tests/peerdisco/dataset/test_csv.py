@@ -297,7 +297,7 @@ def test_arrow_parses_only_what_csv_reader_reads_alike(monkeypatch):
     def by_blocks(data, quoting):
         parser, names = opened_table(csv_texts.BlockParser, io.BytesIO(data), "t", quoting=quoting)
         found = []
-        for block in parser.blocks(csv_texts.header_of(names), names):
+        for block in parser.blocks(csv_texts.build_header(names), names):
             found += zip(block.lines, block.texts.to_pylist(), strict=True)
             if block.bad:
                 line = block.bad[0].line
@@ -327,6 +327,6 @@ def test_an_odd_row_sends_only_its_own_block_through_python(monkeypatch):
                 yield row
 
     parser, names = opened_table(Counting, io.BytesIO(data), "t")
-    blocks = parser.blocks(csv_texts.header_of(names), names)
+    blocks = parser.blocks(csv_texts.build_header(names), names)
     assert 1001 == sum(len(block.texts) for block in blocks)
     assert len(slow) < 50

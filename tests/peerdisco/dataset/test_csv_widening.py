@@ -12,7 +12,7 @@ from peerdisco import BadQuery, read
 from peerdisco.dataset.sources.csv import source as csv_source
 from peerdisco.dataset.sources.csv.columns import Column
 from peerdisco.dataset.sources.csv.spellings import INTEGER
-from peerdisco.dataset.sources.csv.types import CAUSES_BYTES, CAUSES_TASKS, Survey
+from peerdisco.dataset.sources.csv.types import CAUSES_BYTES, CAUSES_TASKS, TypeInference
 
 EARLY = 20
 
@@ -129,7 +129,7 @@ def test_codes_are_not_doubted_where_their_leading_zeros_end(table):
 
 
 def test_the_values_for_messages_take_little_room():
-    survey = Survey()
+    survey = TypeInference()
     for number in range(200):
         survey.add(Column(f"c{number}", INTEGER), pa.array([f"{number}.5"]), [0], is_text=False)
     common, causes = survey.findings(0)

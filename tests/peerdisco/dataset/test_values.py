@@ -244,7 +244,9 @@ def test_a_filter_that_raises_stop_iteration_fails():
 def test_short_decimals_keep_their_type_if_only_the_nodes_can_open_their_file(
     tmp_path, monkeypatch
 ):
-    monkeypatch.setattr("peerdisco.dataset.sources.parquet.of_each", lambda *_: OSError("not here"))
+    monkeypatch.setattr(
+        "peerdisco.dataset.sources.parquet.inspect_files", lambda *_: OSError("not here")
+    )
     given = pa.table({"price": pa.array([Decimal("1.25")], pa.decimal128(9, 2))})
     parquet.write_table(given, path := tmp_path / "t.parquet", store_decimal_as_integer=True)
     assert given == read(path).collect(runner="inline").to_arrow()

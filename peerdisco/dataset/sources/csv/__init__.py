@@ -1,1 +1,1 @@
-"""CSV, whose types are guessed from a sample and checked by the tasks."""
+"""The CSV source, whose column types are inferred from a sample and verified by tasks."""

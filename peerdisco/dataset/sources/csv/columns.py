@@ -1,4 +1,4 @@
-"""`Column`: how tasks read one column of CSV, and into what later rows may widen it."""
+"""How tasks parse one CSV column, and which wider types the column may change to."""
 
 from __future__ import annotations
 
@@ -21,27 +21,31 @@ from peerdisco.dataset.sources.csv.spellings import (
     PATTERNS,
     POINT,
     TEXT,
-    Misfits,
+    InvalidIndexes,
     Spelling,
-    lost,
-    matching,
-    trimmed,
+    find_invalid,
+    format_from_regex,
+    trim_values,
 )
 
-EMPTY = matching("empty, as it is in the first rows", "(?!)")
-ONLY_MISSING = matching("missing, as it is in the first rows", "(?!)")
-"""Of columns without a sampled value. Read as text, later numbers would put 9 above 10."""
+EMPTY = format_from_regex("empty, as it is in the first rows", "(?!)")
+ONLY_MISSING = format_from_regex("missing, as it is in the first rows", "(?!)")
+"""Formats for columns with no sampled value.
+
+They match nothing, so any value triggers inference. Simply reading such a column as strings would
+sort the number 9 after 10.
+"""
 NO_ROWS = Spelling("empty, as the files were", pa.null(), EMPTY.parse)
-NO_COMMA = replace(matching("no comma", "[^,]*"), plain="[^,]*")
-"""No column has it. If it fits, numbers with points are read as the delimiter suggests."""
+NO_COMMA = replace(format_from_regex("no comma", "[^,]*"), plain="[^,]*")
+"""A marker format that matches values without commas, used to choose the decimal separator."""
 _CODES = r"\d+|\d{2,}[eE]\d+"
-CODES = replace(matching("codes", _CODES), plain=_CODES)
-"""No column has it either. If it fits, no value shows that `12E3` is meant as a float."""
+CODES = replace(format_from_regex("codes", _CODES), plain=_CODES)
+"""A marker format for values like `12E3`, which may be identifiers instead of floats."""
 SIGNS = (CODES, NO_COMMA)
 
 _NUMBERS = tuple(family[mark] for mark in FLOATS for family in (INTEGERS, FLOATS))
 GUESSED = (ADDRESS, INTEGER, BOOLEAN, *ISO, *_NUMBERS, *PATTERNS, *SIGNS)
-"""The first that fits is taken, unless another would read the same texts differently."""
+"""The formats that type inference tries. The first match wins, unless it is ambiguous."""
 _WIDER = {
     EMPTY: GUESSED,
     ONLY_MISSING: GUESSED,
@@ -57,13 +61,16 @@ _WIDER = {
 
 @dataclass(frozen=True)
 class Column:
-    """A column's spelling, and the type that `schema=` wants its values converted to.
+    """The parsing rules for one CSV column.
 
     Attributes:
-        is_watched: Whether tasks look for doubts, since the sample could not settle them.
-        may_round: Whether they look for numbers with more digits than a float has.
-        keeps_type: Whether it must not get a wider type, which would not hold its sample.
-        cause: For messages, a value that has made it text or widened it.
+        spelling: The format in which the values are written.
+        declared: The type from `schema=`, to which the parsed values are converted.
+        is_watched: Whether tasks check for ambiguous values, because the sample was inconclusive.
+        is_widened: Whether rows outside the sample have changed the column's format.
+        may_round: Whether tasks check for numbers with more digits than a float can hold.
+        keeps_type: Whether widening is forbidden, because the wider type cannot hold the sample.
+        cause: A value that made the column a string or widened it, for use in messages.
     """
 
     name: str
@@ -87,32 +94,42 @@ class Column:
     def wider(self) -> Sequence[Spelling]:
         wider = _WIDER.get(self.spelling, ())
         if self.keeps_type:
-            return [one for one in wider if one.kind == self.spelling.kind or one in SIGNS]
+            return [
+                spelling
+                for spelling in wider
+                if spelling.kind == self.spelling.kind or spelling in SIGNS
+            ]
         return wider
 
-    def read(self, texts: pa.Array) -> tuple[pa.Array, Misfits]:
-        """The values of some texts, with nulls for those that are missing or do not fit."""
-        if self.spelling == ONLY_MISSING:  # even NA is text, unless a value follows somewhere
-            values = pa.nulls(len(texts), self.kind)
-            return values, lost(texts, values)
+    def read(self, strings: pa.Array) -> tuple[pa.Array, InvalidIndexes]:
+        """Parse strings, and return the values and the indexes of the invalid strings.
+
+        Missing and invalid values become null.
+        """
+        # Even "NA" is a string, unless a typed value appears later.
+        if self.spelling == ONLY_MISSING:
+            values = pa.nulls(len(strings), self.kind)
+            return values, find_invalid(strings, values)
         if self.spelling in (TEXT, ADDRESS):
             if self.declared is None:
-                return texts, ()
-            texts = texts if types.is_binary(self.kind) else trimmed(texts)
-            values = _converted(texts, self.kind)
-            return values, lost(texts, values)
-        values, misfits = self.spelling.read(texts)
+                return strings, ()
+            strings = strings if types.is_binary(self.kind) else trim_values(strings)
+            values = _convert_or_null(strings, self.kind)
+            return values, find_invalid(strings, values)
+        values, invalid = self.spelling.read(strings)
         if self.declared is None:
-            return values, misfits
-        given, values = values, _converted(values, self.kind)
-        if misfits and types.is_temporal(self.kind):  # a time in ISO's spelling has one reading
-            others = compute.if_else(given.is_null(), trimmed(texts), None)
-            values = compute.coalesce(values, _converted(others, self.kind))
-        is_whole = values.null_count == texts.null_count
-        return values, () if is_whole else lost(trimmed(texts), values)
+            return values, invalid
+        parsed = values
+        values = _convert_or_null(values, self.kind)
+        # An ISO timestamp is unambiguous, so accept it too.
+        if invalid and types.is_temporal(self.kind):
+            others = compute.if_else(parsed.is_null(), trim_values(strings), None)
+            values = compute.coalesce(values, _convert_or_null(others, self.kind))
+        is_whole = values.null_count == strings.null_count
+        return values, () if is_whole else find_invalid(trim_values(strings), values)
 
     def problem(self, text: str) -> str:
-        """The error for a text that does not fit."""
+        """Return the error message for a value that does not fit this column's type."""
         kind = self.spelling.name if self.declared is None else self.declared
         if self.declared is not None and (self.spelling.mark or self.spelling in PATTERNS):
             kind = f"{kind}, spelled {self.spelling.name}"
@@ -124,13 +141,16 @@ class Column:
         )
 
 
-def _converted(values: pa.Array, kind: pa.DataType) -> pa.Array:
-    """Convert what fits, and give nulls for the rest."""
+def _convert_or_null(values: pa.Array, kind: pa.DataType) -> pa.Array:
+    """Convert an array to another type, replacing values that do not fit with nulls."""
     if values.null_count == len(values):
         return pa.nulls(len(values), kind)
     try:
         return converted(values, kind)
     except Misfit:
-        if not (half := len(values) // 2):
+        half = len(values) // 2
+        if not half:
             return pa.nulls(1, kind)
-    return pa.concat_arrays([_converted(values[:half], kind), _converted(values[half:], kind)])
+    return pa.concat_arrays(
+        [_convert_or_null(values[:half], kind), _convert_or_null(values[half:], kind)]
+    )

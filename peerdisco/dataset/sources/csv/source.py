@@ -1,7 +1,13 @@
-"""The source of CSV files: their dialect, columns and types, from a sample on the client.
+"""Client-side detection of the dialect, columns and types of CSV files, from a sample.
 
-`texts.py` finds rows, `spellings.py` and `columns.py` read values, `types.py` and
-`doubts.py` guess and warn. In tasks, `tables.py` puts them together.
+The other modules of this package divide the work as follows:
+
+- `texts.py` splits a file into rows of strings.
+- `spellings.py` and `columns.py` parse the strings as typed values.
+- `types.py` infers the types, and `ambiguity.py` warns about uncertain choices.
+- `tables.py` combines these parts into the reader that tasks run.
+
+*Exact CSV* is the dialect that peerdisco writes, in which quotes mark a value as a string.
 """
 
 from __future__ import annotations
@@ -31,35 +37,40 @@ from peerdisco.dataflow.texts.lines import START_BYTES_MAX
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.csv.columns import Column
-from peerdisco.dataset.sources.csv.spellings import COMMA, DIGITS, POINT, named
+from peerdisco.dataset.sources.csv.spellings import COMMA, DIGITS, POINT, format_from_name
 from peerdisco.dataset.sources.csv.tables import csv_tables
-from peerdisco.dataset.sources.csv.texts import UNNAMED, BlockParser, header_of
-from peerdisco.dataset.sources.csv.types import Sampled, guessed
+from peerdisco.dataset.sources.csv.texts import UNNAMED, BlockParser, build_header
+from peerdisco.dataset.sources.csv.types import ColumnSample, infer_columns
 from peerdisco.dataset.sources.declared import (
     Columns,
     check_declared,
     declared_schema,
 )
-from peerdisco.dataset.sources.drift import Drift, stamps_of
-from peerdisco.dataset.sources.files import File, of_each, warn_of_folders
+from peerdisco.dataset.sources.drift import Drift, fingerprint_files
+from peerdisco.dataset.sources.files import File, inspect_files, warn_of_folders
 from peerdisco.dataset.sources.source import Source
 from peerdisco.spec.written_output import is_part
 
-SAMPLE_BYTES, SAMPLE_ROWS, FILE_ROWS_MIN = 2 << 20, 20_000, 5
-"""The types of CSV are guessed from so much, which is divided among the files."""
+SAMPLE_BYTES = 2 << 20
+SAMPLE_ROWS = 20_000
+FILE_ROWS_MIN = 5
+"""The size of the sample for type inference, which is divided among the files."""
 
-DOUBTS_MAX = 3
-"""The most warnings about the files of one source."""
+WARNINGS_MAX = 3
+"""The maximum number of warnings about the files of one source."""
 
 _TOTAL = re.compile(r'"?((grand )?total|sum|summe|gesamt):?"?[,;\t|]', re.IGNORECASE)
 
 
 @dataclass(frozen=True)
 class _Sample:
-    """The first rows of a file; `quoted` has the columns that exact CSV shows to be text.
+    """The first rows of one CSV file, read for type inference.
 
     Attributes:
-        marked: The name whose quotes show that it is exact, if only they do.
+        dialect: The delimiter, and the number of lines above the header.
+        is_whole: Whether the sample contains all rows of the file.
+        quoted: The columns whose quotes mark them as strings, in a file that peerdisco wrote.
+        marked: The quoted header name, if that is the only sign that peerdisco wrote the file.
     """
 
     file: str
@@ -67,7 +78,7 @@ class _Sample:
     texts: pa.Table
     is_whole: bool
     quoted: Collection[str]
-    doubts: Sequence[str]
+    warnings: Sequence[str]
     marked: str
 
 
@@ -78,17 +89,23 @@ def csv_source(
     declared: Columns,
     options: Mapping[str, Any],
 ) -> Source:
-    """Give a source the reader and the columns of its CSV files. Raises BadInput and BadQuery."""
-    chunked = {file for file, above in (origin_of(one.name) for one in files) if above}
-    stamps = stamps_of(files)
-    firsts = [file for file in files if not origin_of(file.name)[1]]
-    found = of_each(cluster, firsts, partial(_sample, source.encoding, options, len(firsts)))
-    if isinstance(found, Exception):
+    """Return the source with a CSV reader and a schema inferred from a sample of its files.
+
+    Raises BadInput if the files are unreadable or their dialects differ, and BadQuery if a column's
+    format is ambiguous.
+    """
+    chunked = {file for file, above in (origin_of(file.name) for file in files) if above}
+    fingerprints = fingerprint_files(files)
+    first_chunks = [file for file in files if not origin_of(file.name)[1]]
+    inspected = inspect_files(
+        cluster, first_chunks, partial(_read_sample, source.encoding, options, len(first_chunks))
+    )
+    if isinstance(inspected, Exception):
         raise BadInput(
-            f"cannot read {source.name} on this machine, to find its columns: {found}"
-        ) from found
-    samples = list(filter(None, found))
-    dialects = {one.dialect: one.file for one in reversed(samples)}
+            f"cannot read {source.name} on this machine, to find its columns: {inspected}"
+        ) from inspected
+    samples = list(filter(None, inspected))
+    dialects = {sample.dialect: sample.file for sample in reversed(samples)}
     if len(dialects) > 1:
         raise BadInput(
             " and ".join(
@@ -97,21 +114,22 @@ def csv_source(
             )
             + ": read them one by one, and join them with union"
         )
-    for doubt in islice((doubt for one in samples for doubt in one.doubts), DOUBTS_MAX):
-        warn(doubt)
-    columns = _by_column(samples, chunked)
+    warnings = (warning for sample in samples for warning in sample.warnings)
+    for warning in islice(warnings, WARNINGS_MAX):
+        warn(warning)
+    columns = _group_by_column(samples, chunked)
     warn_of_folders(source.name, files, columns)
     names = {name.lower(): name for name in columns} | {"": UNNAMED}
     declared = {names.get(name.lower(), name): kind for name, kind in declared.items()}
     check_declared(source.name, declared, list(columns))
-    kinds = {name: _declared(name, kind) for name, kind in declared.items()}
+    kinds = {name: _parse_declared_type(name, kind) for name, kind in declared.items()}
     delimiter, skip = next(iter(dialects), (",", 0))
-    guess = guessed(columns or dict.fromkeys(kinds, Sampled(())), delimiter, kinds, warn)
+    guess = infer_columns(columns or dict.fromkeys(kinds, ColumnSample(())), delimiter, kinds, warn)
     read = Read(decoding.tables, False, guess.schema, guess)
     reader = partial(csv_tables, guess=guess, **{**options, "delimiter": delimiter, "skip": skip})
-    may_widen = any(not (one.is_whole or name in kinds) for name, one in columns.items())
+    may_widen = any(not (column.is_whole or name in kinds) for name, column in columns.items())
     find_columns = partial(_find_columns, source.encoding, options)
-    drift = Drift(_column_names(samples), stamps, find_columns)
+    drift = Drift(_column_names(samples), fingerprints, find_columns)
     source = replace(source, may_widen=may_widen, drift=drift, is_from_csv=True)
     return replace(source, read=read, reader=reader, schema=guess.schema, selects=True)
 
@@ -119,79 +137,102 @@ def csv_source(
 def _find_columns(
     encoding: str | None, options: Mapping[str, Any], cluster: Cluster, files: Sequence[File]
 ) -> pa.Schema | None:
-    firsts = [file for file in files if not origin_of(file.name)[1]]
-    found = of_each(cluster, firsts, partial(_sample, encoding, options, len(firsts)))
-    return None if isinstance(found, Exception) else _column_names(list(filter(None, found)))
+    first_chunks = [file for file in files if not origin_of(file.name)[1]]
+    inspected = inspect_files(
+        cluster, first_chunks, partial(_read_sample, encoding, options, len(first_chunks))
+    )
+    return (
+        None if isinstance(inspected, Exception) else _column_names(list(filter(None, inspected)))
+    )
 
 
 def _column_names(samples: Sequence[_Sample]) -> pa.Schema:
-    """Return the columns without types, since tasks check each value against its type."""
-    return pa.schema({name: pa.null() for one in samples for name in one.texts.column_names})
+    """Return the sampled column names as an untyped schema, for detecting changed columns."""
+    return pa.schema({name: pa.null() for sample in samples for name in sample.texts.column_names})
 
 
-def _declared(name: str, kind: Any) -> Column | pa.DataType:
-    """What `schema=` names: a type, a spelling, or both as in `bigint like 1.234,5`."""
+def _parse_declared_type(name: str, kind: Any) -> Column | pa.DataType:
+    """Parse a CSV `schema=` entry: a type, a format, or both, as in `bigint like 1.234,5`."""
     number, _, mark = str(kind).rpartition(" like ")
     if number and mark in (POINT, COMMA):
         return Column(name, DIGITS[mark], declared_schema({name: number}).types[0])
-    spelling = named(str(kind))
+    spelling = format_from_name(str(kind))
     return Column(name, spelling) if spelling else declared_schema({name: kind}).types[0]
 
 
-def _by_column(samples: Sequence[_Sample], chunked: Collection[str]) -> dict[str, Sampled]:
-    """Names that differ in case are one column, which is called as in its first file."""
-    places: dict[str, list[tuple[_Sample, str]]] = {}
-    for one in samples:
-        for name in one.texts.column_names:
-            places.setdefault(name.lower(), []).append((one, name))
+def _group_by_column(
+    samples: Sequence[_Sample], chunked: Collection[str]
+) -> dict[str, ColumnSample]:
+    """Regroup per-file samples by column, ignoring the letter case of column names."""
+    by_name: dict[str, list[tuple[_Sample, str]]] = {}
+    for sample in samples:
+        for name in sample.texts.column_names:
+            by_name.setdefault(name.lower(), []).append((sample, name))
     return {
-        found[0][1]: Sampled(
-            [(one.file, one.texts[name].combine_chunks()) for one, name in found],
-            is_whole=all(one.is_whole and one.file not in chunked for one, _ in found),
-            is_text=any(name in one.quoted for one, name in found),
-            has_mark=any({name} == {one.marked} == set(one.quoted) for one, name in found),
+        occurrences[0][1]: ColumnSample(
+            [(sample.file, sample.texts[name].combine_chunks()) for sample, name in occurrences],
+            is_whole=all(
+                sample.is_whole and sample.file not in chunked for sample, _ in occurrences
+            ),
+            is_text=any(name in sample.quoted for sample, name in occurrences),
+            has_mark=any(
+                {name} == {sample.marked} == set(sample.quoted) for sample, name in occurrences
+            ),
         )
-        for found in places.values()
+        for occurrences in by_name.values()
     }
 
 
-def _sample(
+def _read_sample(
     encoding: str | None, options: Mapping[str, Any], count: int, content: Any, file: File
 ) -> _Sample | None:
-    """Read the header and the first rows of one of `count` files; None if it is empty."""
-    name, size = origin_of(file.name)[0], max(START_BYTES_MAX, SAMPLE_BYTES // count)
-    text, is_cut = _start(content, name, encoding, size)
-    doubts: list[str] = []
-    delimiter, skip = _dialect(name, text, options, doubts)
+    """Read the header and first rows of one of `count` CSV files, or return None if it is empty."""
+    name = origin_of(file.name)[0]
+    size = max(START_BYTES_MAX, SAMPLE_BYTES // count)
+    text, is_cut = _read_start(content, name, encoding, size)
+    warnings: list[str] = []
+    delimiter, skip = _detect_dialect(name, text, options, warnings)
     lines = io.TextIOWrapper(io.BytesIO(text.encode()), "utf-8", newline="")
     parser = BlockParser(name, lines, options.get("quoting"))
     parser.tells_quotes = True
-    if not parser.begin(skip, delimiter) or not (
-        fields := options.get("header") or parser.columns()
-    ):
+    if not parser.begin(skip, delimiter):
         return None
-    header, rows_max = header_of(fields), max(FILE_ROWS_MIN, SAMPLE_ROWS // count)
-    tables, quoted = [pa.schema(dict.fromkeys(header.names, "string")).empty_table()], set[str]()
+    fields = options.get("header") or parser.columns()
+    if not fields:
+        return None
+    header = build_header(fields)
+    rows_max = max(FILE_ROWS_MIN, SAMPLE_ROWS // count)
+    tables = [pa.schema(dict.fromkeys(header.names, "string")).empty_table()]
+    quoted = set[str]()
     for block in parser.blocks(header, header.names):
-        # Where the sample has cut a row of several lines, these must not count as rows.
-        ends = [one.line for one in block.bad if is_cut and NEVER_CLOSED in one.problem]
+        # If the sample ends inside a multi-line row, do not treat that row's lines as rows.
+        ends = [record.line for record in block.bad if is_cut and NEVER_CLOSED in record.problem]
         tables.append(block.texts[: bisect(block.lines, ends[0]) if ends else None])
         quoted.update(block.quoted)
     texts = pa.concat_tables(tables)
-    is_whole, texts = not is_cut and len(texts) <= rows_max, texts[:rows_max]
+    is_whole = not is_cut and len(texts) <= rows_max
+    texts = texts[:rows_max]
     while texts.num_columns > header.least and texts.columns[-1].null_count == len(texts):
         texts = texts.remove_column(texts.num_columns - 1)
     last = text.rstrip().rpartition("\n")[2]
     if not is_cut and len(texts) > 1 and not parser.is_output and _TOTAL.match(last):
-        doubts.append(
+        warnings.append(
             f"{name}: the last row, {last!r:.60}, counts as data; filter it out if it is a total"
         )
     marked = "" if is_part(name.rpartition("/")[2]) else marked_name(text)
-    return _Sample(name, (parser.delimiter, skip), texts, is_whole, quoted, doubts, marked)
+    return _Sample(
+        file=name,
+        dialect=(parser.delimiter, skip),
+        texts=texts,
+        is_whole=is_whole,
+        quoted=quoted,
+        warnings=warnings,
+        marked=marked,
+    )
 
 
-def _start(content: Any, name: str, encoding: str | None, size: int) -> tuple[str, bool]:
-    """The whole lines in the first bytes of a file, and whether more follow."""
+def _read_start(content: Any, name: str, encoding: str | None, size: int) -> tuple[str, bool]:
+    """Return the complete lines in a file's first `size` bytes, and whether more may follow."""
     form, content = unpacked(content, name)
     data = utf8(text_of(content, name), encoding or None, stored=form.is_chunk).read(size)
     is_cut = len(data) == size
@@ -204,25 +245,27 @@ def _start(content: Any, name: str, encoding: str | None, size: int) -> tuple[st
         ) from None
 
 
-def _dialect(
-    name: str, text: str, options: Mapping[str, Any], doubts: list[str]
+def _detect_dialect(
+    name: str, text: str, options: Mapping[str, Any], warnings: list[str]
 ) -> tuple[str | None, int]:
-    """The delimiter, if the first rows show one, and the number of lines above the header."""
-    delimiter, skip = options.get("delimiter"), options.get("skip")
+    """Return the CSV delimiter (None if unclear) and the number of lines above the header."""
+    delimiter = options.get("delimiter")
+    skip = options.get("skip")
     if is_part(name.rpartition("/")[2]) or (not options and is_marked(text)):
         return ",", 0
     if delimiter is None or skip is None:
-        start, quoting = text.encode(), options.get("quoting") is not False
+        start = text.encode()
+        quoting = options.get("quoting") is not False
         layout = Layout(start[:START_BYTES_MAX], Dialect(delimiter, None, quoting))
         delimiter = layout.delimiter if layout.delimiter in DELIMITERS else delimiter
         if skip is None and "header" not in options:
             top = Layout(start[:START_BYTES_MAX], Dialect(delimiter, 0, quoting))
             layout = top if layout.notes and top.begins_widest() else layout
-            skip = _title_lines(name, layout, text, doubts)
+            skip = _count_title_lines(name, layout, text, warnings)
     return delimiter, skip or 0
 
 
-def _title_lines(name: str, layout: Layout, text: str, doubts: list[str]) -> int:
+def _count_title_lines(name: str, layout: Layout, text: str, warnings: list[str]) -> int:
     short_header = _about_short_header(layout, text)
     if not layout.has_header()[0]:
         if short_header:
@@ -235,7 +278,7 @@ def _title_lines(name: str, layout: Layout, text: str, doubts: list[str]) -> int
             f"its columns as header=[...], or skip={layout.notes} if that row is the header"
         )
     if layout.notes:
-        doubts.append(
+        warnings.append(
             f"{name}: the header is taken from line {layout.notes + 1}, below "
             f"{text.strip().splitlines()[0]!r:.60}; pass skip={layout.notes} to confirm that"
             f"{short_header}"

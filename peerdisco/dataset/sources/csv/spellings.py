@@ -1,6 +1,7 @@
-"""How values are spelled in CSV: each `Spelling` reads texts as one type, or refuses them.
+"""The number, date and other value formats that can occur in CSV files.
 
-Which of them a column has is decided in `types.py`.
+A `Spelling` is one such format, and `types.py` chooses one for each column. Job packs refer to that
+class and to the parse functions by name, so they must not be renamed.
 """
 
 from __future__ import annotations
@@ -20,27 +21,31 @@ import pyarrow as pa
 from pyarrow import compute
 
 MISSING = ("", "NA", "N/A", "n/a", "#N/A", "null", "NULL", "None", "\\N")
-"""What stands for null in a column that is not text."""
-POINT, COMMA = "1,234.5", "1.234,5"
-"""The spellings of numbers, as `schema=` names them."""
+"""The strings that mean null in any column other than a string column."""
+POINT = "1,234.5"
+COMMA = "1.234,5"
+"""The names of the number formats with a decimal point and a decimal comma in `schema=`."""
 DATES_MAX = 1 << 14
-"""How many parsed dates a process remembers."""
+"""The number of parsed dates that each process caches."""
 FLOAT_DIGITS = 15
-"""A float keeps at least so many."""
+"""The number of decimal digits that a 64-bit float always preserves."""
 PROBES = 20
-"""How many values show which spellings are worth trying on all."""
+"""The number of values on which a format is tested before it is tried on all values."""
 
-Misfits = Sequence[int]
-"""The places of the values that could not be read."""
+InvalidIndexes = Sequence[int]
+"""The indexes of the values that could not be parsed."""
 
 
 @dataclass(frozen=True)
 class Spelling:
-    """A type, and the function that reads its texts or raises ValueError.
+    """A format in which CSV values are written, such as `1.234,5` or `%d/%m/%Y`.
 
     Attributes:
-        plain: Matches texts of which a cast of Arrow, with a point for a comma, makes the same.
-        mark: For numbers with marks, POINT or COMMA.
+        kind: The Arrow type of the parsed values.
+        parse: Parses one string, or raises ValueError.
+        plain: A regular expression for the strings that a fast Arrow cast parses correctly, once a
+            decimal comma is replaced by a point.
+        mark: POINT or COMMA for a number format with separators, otherwise empty.
     """
 
     name: str
@@ -57,77 +62,93 @@ class Spelling:
         return True
 
     def fits_all(self, values: pa.Array) -> bool:
-        return all(map(self.fits, probes(values))) and not self.read(values)[1]
+        return all(map(self.fits, sample_values(values))) and not self.read(values)[1]
 
-    def read(self, texts: pa.Array) -> tuple[pa.Array, Misfits]:
-        """The values of some texts, with nulls for those that are missing or do not fit."""
-        values = self._cast(texts)
+    def read(self, strings: pa.Array) -> tuple[pa.Array, InvalidIndexes]:
+        """Parse strings, and return the values and the indexes of the invalid strings.
+
+        Missing and invalid values become null.
+        """
+        values = self._cast(strings)
         if values is None:
-            values = self._cast(texts := trimmed(texts))
+            strings = trim_values(strings)
+            values = self._cast(strings)
         if values is not None:
             return values, ()
-        encoded, parsed = texts.dictionary_encode(), []
+        encoded = strings.dictionary_encode()
+        parsed = []
         for text in encoded.dictionary.to_pylist():
             try:
                 parsed.append(self.parse(text))
             except ValueError:
                 parsed.append(None)
         values = pa.array(parsed, self.kind).take(encoded.indices)
-        return values, lost(texts, values)
+        return values, find_invalid(strings, values)
 
-    def _cast(self, texts: pa.Array) -> pa.Array | None:
-        if self.plain and _all_match(texts, self.plain):
+    def _cast(self, strings: pa.Array) -> pa.Array | None:
+        if self.plain and _all_match(strings, self.plain):
             if self.mark == COMMA:
-                texts = compute.replace_substring(texts, ",", ".")
+                strings = compute.replace_substring(strings, ",", ".")
             with suppress(pa.ArrowInvalid):
-                return texts.cast(self.kind)
+                return strings.cast(self.kind)
         return None
 
 
-def trimmed(texts: pa.Array) -> pa.Array:
-    """Texts without the blanks around them, and with nulls for those that are MISSING."""
-    texts = compute.utf8_trim_whitespace(texts)
-    return compute.if_else(compute.is_in(texts, pa.array(MISSING)), None, texts)
+def trim_values(strings: pa.Array) -> pa.Array:
+    """Strip surrounding whitespace, and replace markers such as "NA" with null."""
+    strings = compute.utf8_trim_whitespace(strings)
+    return compute.if_else(compute.is_in(strings, pa.array(MISSING)), None, strings)
 
 
-def distinct(texts: pa.Array) -> pa.Array:
-    """The values among some texts, each once."""
-    return trimmed(texts).drop_null().unique()
+def distinct_values(strings: pa.Array) -> pa.Array:
+    """Return the distinct non-missing strings, without surrounding whitespace."""
+    return trim_values(strings).drop_null().unique()
 
 
-def probes(values: pa.Array) -> Iterator[str]:
-    """A few values, from all over."""
-    return (values[place].as_py() for place in range(0, len(values), len(values) // PROBES + 1))
+def sample_values(values: pa.Array) -> Iterator[str]:
+    """Return a small, evenly spaced sample of the values."""
+    return (values[index].as_py() for index in range(0, len(values), len(values) // PROBES + 1))
 
 
-def commonest(spellings: Iterable[Spelling], values: pa.Array) -> list[Spelling]:
-    """The spellings that read the most of some values, if any of them reads a good share."""
-    some = Counter(probes(values))
+def best_formats(spellings: Iterable[Spelling], values: pa.Array) -> list[Spelling]:
+    """Return the formats that parse the most values.
+
+    Formats that parse less than a quarter of a small sample are not considered.
+    """
+    sample = Counter(sample_values(values))
     likely = [
-        one
-        for one in spellings
-        if 4 * sum(count for text, count in some.items() if one.fits(text)) >= max(1, some.total())
+        spelling
+        for spelling in spellings
+        if 4 * sum(count for text, count in sample.items() if spelling.fits(text))
+        >= max(1, sample.total())
     ]
-    misfits = [len(one.read(values)[1]) for one in likely]
-    return [one for one, count in zip(likely, misfits, strict=True) if count == min(misfits)]
+    invalid_counts = [len(spelling.read(values)[1]) for spelling in likely]
+    return [
+        spelling
+        for spelling, count in zip(likely, invalid_counts, strict=True)
+        if count == min(invalid_counts)
+    ]
 
 
-def lost(texts: pa.Array, values: pa.Array) -> Misfits:
-    """The places that have a text, but no value."""
-    if texts.null_count == values.null_count:
+def find_invalid(strings: pa.Array, values: pa.Array) -> InvalidIndexes:
+    """Return the indexes at which a non-null string was parsed to null."""
+    if strings.null_count == values.null_count:
         return ()
-    places: Misfits = compute.indices_nonzero(
-        compute.and_(texts.is_valid(), values.is_null())
+    indexes: InvalidIndexes = compute.indices_nonzero(
+        compute.and_(strings.is_valid(), values.is_null())
     ).to_pylist()
-    return places
+    return indexes
 
 
-def _all_match(texts: pa.Array, pattern: str) -> bool:
-    """One search through all texts is several times as fast as one for each."""
-    texts = texts.drop_null()
-    if not len(texts):
+def _all_match(strings: pa.Array, pattern: str) -> bool:
+    """Return True if every non-null string matches the pattern.
+
+    The strings are joined first, because one search is several times faster than many.
+    """
+    strings = strings.drop_null()
+    if not len(strings):
         return True
-    joined = compute.binary_join(pa.ListArray.from_arrays([0, len(texts)], texts), "\n")
+    joined = compute.binary_join(pa.ListArray.from_arrays([0, len(strings)], strings), "\n")
     is_match = compute.match_substring_regex(joined, f"^(?:{pattern})(?:\n(?:{pattern}))*$")
     return bool(is_match[0].as_py())
 
@@ -143,7 +164,7 @@ _NUMBERS = {
     mark: re.compile(_NUMBER.format(fraction=fraction, gap=gap), re.ASCII | re.IGNORECASE)
     for mark, fraction, gap in (("", "(?!)", ""), (POINT, r"\.", ","), (COMMA, ",", "."))
 }
-"""By their mark. Without one, a number has only one reading."""
+"""Number patterns, keyed by separator style. The empty key is for unambiguous numbers."""
 _DIGITS = {
     POINT: str.maketrans("", "", "," + _GAPS),
     COMMA: str.maketrans(",", ".", "." + _GAPS),
@@ -153,12 +174,13 @@ _WHOLE = r"0|-?[1-9]\d{0,14}"
 _FRACTION = r"-?(?:0|[1-9]\d{{0,14}})(?:{}\d{{1,99}}(?:[eE][-+]?\d\d?)?)?"
 _PLAIN = {"": _WHOLE, POINT: _FRACTION.format(r"\."), COMMA: _FRACTION.format(",")}
 _CODE = re.compile(r"[-+]?0\d.*|\+\d{7,}|-?\d{19,}")
-"""Digits that a number would not keep, such as those of postcodes and telephones."""
+"""Matches digit strings that parsing would damage, such as postcodes and phone numbers."""
 
 
 def _digits(mark: str, text: str) -> str:
-    """A number as Python writes it."""
-    if not _NUMBERS[mark].fullmatch(text := text.replace("\N{MINUS SIGN}", "-")):
+    """Normalize a formatted number to Python syntax, or raise ValueError if it is invalid."""
+    text = text.replace("\N{MINUS SIGN}", "-")
+    if not _NUMBERS[mark].fullmatch(text):
         raise ValueError(text)
     return text.translate(_DIGITS[mark])
 
@@ -176,7 +198,8 @@ def _integer(text: str) -> int:
 
 
 def _float(text: str) -> float:
-    number, (digits, _, _) = float(text), text.lower().lstrip("+-").partition("e")
+    number = float(text)
+    digits, _, _ = text.lower().lstrip("+-").partition("e")
     is_out_of_range = number in (0, math.inf, -math.inf) and re.search("[1-9]", digits)
     if is_out_of_range or (text.lstrip("+-").isdigit() and number != int(text)):
         raise ValueError(text)
@@ -192,8 +215,9 @@ def _guessed_float(text: str) -> float:
 
 
 def is_rounded(digits: str) -> bool:
-    """Whether a number has digits that no float would have been printed with."""
-    number, exact = float(digits), Decimal(digits)
+    """Return True if converting a decimal string to a float would lose some of its digits."""
+    number = float(digits)
+    exact = Decimal(digits)
     count = len(exact.normalize().as_tuple().digits)
     return exact not in (Decimal(repr(number)), Decimal(f"{number:.{count - 1}e}"), Decimal(number))
 
@@ -211,15 +235,15 @@ INTEGERS = {
 }
 FLOATS = {
     mark: Spelling(
-        mark or "number", pa.float64(), partial(_number, mark, _guessed_float), one, mark
+        mark or "number", pa.float64(), partial(_number, mark, _guessed_float), pattern, mark
     )
-    for mark, one in _PLAIN.items()
+    for mark, pattern in _PLAIN.items()
 }
 DIGITS = {
-    mark: Spelling(mark or "number", pa.string(), partial(_digits, mark), one, mark)
-    for mark, one in _PLAIN.items()
+    mark: Spelling(mark or "number", pa.string(), partial(_digits, mark), pattern, mark)
+    for mark, pattern in _PLAIN.items()
 }
-"""For the numbers of a declared type, which may have leading zeros: they only lose their marks."""
+"""Formats for declared numeric columns. They only normalize separators, and allow leading zeros."""
 
 
 # Dates and times
@@ -231,7 +255,7 @@ _MOMENT = re.compile(
     r" ?(Z|[-+][\d:]+)?)?",
     re.ASCII | re.IGNORECASE,
 )
-"""Python also takes any character for the T, and so the code 2026-01-05-12 for noon."""
+"""Matches ISO timestamps. `fromisoformat` alone would also accept an ID like 2026-01-05-12."""
 _DIGITS_OF = {"us": 6, "ns": 9}
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _DAYS = (
@@ -247,31 +271,38 @@ def _iso_date(text: str) -> date:
 
 
 def _iso_moment(unit: str, has_zone: bool, text: str) -> int:
-    """The units since 1970, since a `datetime` has no nanoseconds."""
-    if not (parts := _MOMENT.fullmatch(text)):
+    """Parse an ISO timestamp to an integer count of `unit` since 1970.
+
+    The result is an integer because `datetime` cannot represent nanoseconds.
+    """
+    parts = _MOMENT.fullmatch(text)
+    if not parts:
         raise ValueError(text)
-    moment, digits = datetime.fromisoformat(text), _DIGITS_OF[unit]
+    timestamp = datetime.fromisoformat(text)
+    digits = _DIGITS_OF[unit]
     fraction = (parts["fraction"] or "").rstrip("0").ljust(digits, "0")
-    since = moment.replace(tzinfo=moment.tzinfo or UTC, microsecond=0) - _EPOCH
+    since = timestamp.replace(tzinfo=timestamp.tzinfo or UTC, microsecond=0) - _EPOCH
     count: int = since // timedelta(seconds=1) * 10**digits + int(fraction)
-    if (moment.tzinfo is not None) != has_zone or len(fraction) > digits or abs(count) >> 63:
+    if (timestamp.tzinfo is not None) != has_zone or len(fraction) > digits or abs(count) >> 63:
         raise ValueError(text)
     return count
 
 
 def _by_pattern(pattern: str, has_time: bool, text: str) -> date:
     try:
-        moment = _strptime(text, pattern)
+        timestamp = _strptime(text, pattern)
     except ValueError:
         if "%b" not in pattern:
             raise
-        moment = _strptime(text, pattern.replace("%b", "%B"))  # May does not show which it is
-    return moment if has_time else moment.date()
+        # "May" is both a short and a full month name.
+        timestamp = _strptime(text, pattern.replace("%b", "%B"))
+    return timestamp if has_time else timestamp.date()
 
 
 def _guessed_pattern(name: str) -> Spelling:
-    """Most texts are none of these, which their shape shows much sooner than `strptime`."""
-    spelling, shape = _pattern(name), re.sub("%.", r"\\w+", re.escape(name)).replace(r"\ ", r"\s+")
+    """Build a date format that rejects most strings with a regex before it tries `strptime`."""
+    spelling = _pattern(name)
+    shape = re.sub("%.", r"\\w+", re.escape(name)).replace(r"\ ", r"\s+")
     return replace(spelling, parse=partial(_if_matching, shape, spelling.parse))
 
 
@@ -291,10 +322,13 @@ ISO = (
     Spelling("date", pa.date32(), _iso_date, _DAY),
     *(
         Spelling(
-            "timestamp" + " with nanoseconds" * (unit == "ns") + " with a zone" * bool(zone),
+            "timestamp"
+            + (" with nanoseconds" if unit == "ns" else "")
+            + (" with a zone" if zone else ""),
             pa.timestamp(unit, zone),
             partial(_iso_moment, unit, bool(zone)),
-            rf"{_DAY}{_CLOCK}(?:\.\d{{1,{digits}}})?" + r"(?:Z|[-+]\d\d(?::\d\d)?)" * bool(zone),
+            rf"{_DAY}{_CLOCK}(?:\.\d{{1,{digits}}})?"
+            + (r"(?:Z|[-+]\d\d(?::\d\d)?)" if zone else ""),
         )
         for zone in (None, "UTC")
         for unit, digits in _DIGITS_OF.items()
@@ -304,14 +338,16 @@ PATTERNS = tuple(_guessed_pattern(day + time) for day in _DAYS for time in _TIME
 
 
 def _clock(text: str) -> str:
-    """A time of day with 24 hours and a decimal point."""
-    if half_day := re.fullmatch(r"(0?[1-9]|1[0-2])(:[\d:.,]+)\s?([ap])m", text, re.IGNORECASE):
-        text = f"{int(half_day[1]) % 12 + 12 * (half_day[3] in 'Pp')}{half_day[2]}"
+    """Normalize a time of day to the 24-hour clock, with a decimal point."""
+    half_day = re.fullmatch(r"(0?[1-9]|1[0-2])(:[\d:.,]+)\s?([ap])m", text, re.IGNORECASE)
+    if half_day:
+        hour = int(half_day[1]) % 12 + (12 if half_day[3] in "Pp" else 0)
+        text = f"{hour}{half_day[2]}"
     return text.replace(",", ".")
 
 
 CLOCK = Spelling("time of day", pa.string(), _clock, r"[\d:.]+")
-"""For a declared type, as DIGITS is."""
+"""The format for columns that are declared as a time of day. It only normalizes the string."""
 
 
 # Other values
@@ -321,23 +357,24 @@ _BOOLEANS = {"true": True, "false": False}
 
 
 def _boolean(text: str) -> bool:
-    if (value := _BOOLEANS.get(text.lower())) is None:
+    value = _BOOLEANS.get(text.lower())
+    if value is None:
         raise ValueError(text)
     return value
 
 
-def matching(name: str, pattern: str) -> Spelling:
-    """The spelling of the texts that match a regular expression."""
+def format_from_regex(name: str, pattern: str) -> Spelling:
+    """Return a string format that accepts only values matching a regular expression."""
     return Spelling(name, pa.string(), partial(_if_matching, pattern, str))
 
 
 TEXT = Spelling("text", pa.string(), str)
 BOOLEAN = Spelling("boolean", pa.bool_(), _boolean, "true|false")
-ADDRESS = matching("address", rf"{_BYTE}(\.{_BYTE}){{3}}")
+ADDRESS = format_from_regex("address", rf"{_BYTE}(\.{_BYTE}){{3}}")
 
 
-def named(name: str) -> Spelling | None:
-    """The spelling that `schema=` means by a sample number or a pattern of `strptime`."""
+def format_from_name(name: str) -> Spelling | None:
+    """Return the format for a `strptime` pattern or a name like "1.234,5", otherwise None."""
     if name in (POINT, COMMA):
         return Spelling(name, pa.float64(), partial(_number, name, _float), _PLAIN[name], name)
     return _pattern(name) if "%" in name else None

@@ -1,7 +1,8 @@
-"""The reader of a dataset's CSV: blocks of texts, as tables with types.
+"""The CSV reader that dataset tasks run, which converts blocks of strings to typed tables.
 
-At the first value that widens a column it stops giving rows, and surveys the rest. The stage then
-runs once more, with the types that follow from the findings of all tasks.
+If a value needs a wider type than the sample suggested, the reader stops producing rows and only
+collects type information from the rest of its input. The stage then runs once more, with types that
+fit the values of all tasks.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.row_watcher import at_lines
 from peerdisco.dataflow.texts.csv_rows import opened_table
 from peerdisco.dataflow.texts.decoding import origin_of
+from peerdisco.dataset.sources.csv.ambiguity import AmbiguityChecker
 from peerdisco.dataset.sources.csv.columns import Column
-from peerdisco.dataset.sources.csv.doubts import Watch
-from peerdisco.dataset.sources.csv.spellings import Misfits
-from peerdisco.dataset.sources.csv.texts import Bad, Block, BlockParser, Header, header_of
-from peerdisco.dataset.sources.csv.types import Guess, Survey
+from peerdisco.dataset.sources.csv.spellings import InvalidIndexes
+from peerdisco.dataset.sources.csv.texts import BadRecord, Block, BlockParser, Header, build_header
+from peerdisco.dataset.sources.csv.types import Guess, TypeInference
 from peerdisco.dataset.tables.schemas import FILLER
 from peerdisco.functions.findings import findings, report_finding
 from peerdisco.functions.task import Task, this_input_name
@@ -38,42 +39,50 @@ def csv_tables(
     columns: Sequence[str] | None,
     **dialect: Any,
 ) -> Iterator[pa.RecordBatch]:
-    """Yield these columns, or all; `dialect` has options of `csv_reader`. Raises BadRow."""
+    """Read a CSV file as typed Arrow batches with the given columns, or all if that is None.
+
+    `dialect` contains options of `csv_reader`. Raises BadRow for an invalid row.
+    """
     parser, fields = opened_table(BlockParser, fd, url, **dialect)
     if not fields:
         return
-    file, found = origin_of(url)[0], findings(this_input_name())
-    guess = guess if found is None else guess.widened(found)
-    header = _known(file, header_of(fields), guess)
-    present = [one for one in guess.columns if one.name in header.names]
-    wanted = [one.name for one in present if columns is None or one.name in columns]
-    # A record that may be skipped must be bad in every query, whichever columns that reads.
-    checked = [one for one in present if parser.watcher or one.name in wanted]
-    parser.tells_quotes = any(one.is_unseen for one in checked)
-    survey, watch = Survey(), Watch(file, guess.delimiter, _warn)
+    file = origin_of(url)[0]
+    updates = findings(this_input_name())
+    guess = guess if updates is None else guess.widen(updates)
+    header = _match_header(file, build_header(fields), guess)
+    present = [column for column in guess.columns if column.name in header.names]
+    wanted = [column.name for column in present if columns is None or column.name in columns]
+    # If bad records are skipped, check all columns, so that every query skips the same rows.
+    checked = [column for column in present if parser.watcher or column.name in wanted]
+    parser.tells_quotes = any(column.is_unseen for column in checked)
+    inference = TypeInference()
+    checker = AmbiguityChecker(file, guess.delimiter, _warn)
     lines: Sequence[int] = ()
     with at_lines(url, lambda row=0: lines[row] if lines else 0):
-        for block in parser.blocks(header, [one.name for one in checked] or header.names[:1]):
-            values, misfits = {}, {}
+        for block in parser.blocks(header, [column.name for column in checked] or header.names[:1]):
+            values = {}
+            invalid = {}
             for column in checked:
-                texts = block.texts[column.name].combine_chunks()
-                values[column.name], misfits[column] = column.read(texts)
-                if found is None and column.wider:
-                    survey.add(column, texts, misfits[column], is_text=column.name in block.quoted)
+                strings = block.texts[column.name].combine_chunks()
+                values[column.name], invalid[column] = column.read(strings)
+                if updates is None and column.wider:
+                    inference.add(
+                        column, strings, invalid[column], is_text=column.name in block.quoted
+                    )
                 if not parser.is_output:
-                    watch.add(column, texts)
-            if survey:
+                    checker.add(column, strings)
+            if inference:
                 continue
             batch = pa.record_batch(
                 {name: values[name] for name in wanted} or {FILLER: pa.nulls(len(block.lines))}
             )
-            batch, lines = _without_bad_rows(batch, block, misfits, file, parser.watcher)
+            batch, lines = _remove_bad_rows(batch, block, invalid, file, parser.watcher)
             if len(batch):
                 yield batch
-    if survey:
+    if inference:
         assert Task.unasked is not None
-        for finding in survey.findings(Task.unasked.taskid):
-            report_finding(this_input_name(), finding)
+        for update in inference.findings(Task.unasked.taskid):
+            report_finding(this_input_name(), update)
 
 
 def _warn(message: str) -> None:
@@ -81,13 +90,17 @@ def _warn(message: str) -> None:
     Task.unasked.warn(message)
 
 
-def _known(file: str, header: Header, guess: Guess) -> Header:
-    """A header with the names of the source; a file may have come or changed since the sample."""
-    known = {one.name.lower(): one.name for one in guess.columns}
+def _match_header(file: str, header: Header, guess: Guess) -> Header:
+    """Match a file's header to the source's columns, warning about any new column.
+
+    The file may have been added or changed since the sample was taken.
+    """
+    known = {column.name.lower(): column.name for column in guess.columns}
     names = [known.get(name.lower(), name) for name in header.names]
     while len(names) > header.least and names[-1].lower() not in known:
         names.pop()
-    if new := [name for name in names[: header.least] if name.lower() not in known]:
+    new = [name for name in names[: header.least] if name.lower() not in known]
+    if new:
         problem = f"{file} has the column {new[0]!r:.100}, which no file had when read was called"
         if len(new) == header.least:
             raise BadRow(f"{problem}, and none of theirs: call read again")
@@ -95,25 +108,36 @@ def _known(file: str, header: Header, guess: Guess) -> Header:
     return Header(names, header.least)
 
 
-def _without_bad_rows(
+def _remove_bad_rows(
     batch: pa.RecordBatch,
     block: Block,
-    misfits: Mapping[Column, Misfits],
+    invalid: Mapping[Column, InvalidIndexes],
     file: str,
     watcher: RowWatcher | None,
 ) -> tuple[pa.RecordBatch, Sequence[int]]:
-    """Set bad rows aside in their order, and return the others with their lines. Raises BadRow."""
-    blamed = {row: column for column, rows in reversed(list(misfits.items())) for row in rows}
+    """Report a batch's bad rows in file order, and return the good rows and their line numbers.
+
+    Raises BadRow if the job does not allow bad records.
+    """
+    blamed = {row: column for column, rows in reversed(list(invalid.items())) for row in rows}
     bad = list(block.bad)
     for row in sorted(blamed)[: None if watcher else 1]:
         record = {
             name: text or "" for name, text in block.texts.slice(row, 1).to_pylist()[0].items()
         }
-        bad.append(Bad(block.lines[row], blamed[row].problem(record[blamed[row].name]), record))
-    for one in sorted(bad, key=lambda one: one.line):
+        bad.append(
+            BadRecord(block.lines[row], blamed[row].problem(record[blamed[row].name]), record)
+        )
+    for bad_row in sorted(bad, key=lambda bad_row: bad_row.line):
         if watcher is None:
-            raise BadRow(f"{file}, line {one.line}: {one.problem}")
-        watcher.set_aside(BadRow(one.problem), one.record, count=one.rows, file=file, line=one.line)
+            raise BadRow(f"{file}, line {bad_row.line}: {bad_row.problem}")
+        watcher.set_aside(
+            BadRow(bad_row.problem),
+            bad_row.record,
+            count=bad_row.rows,
+            file=file,
+            line=bad_row.line,
+        )
     if not blamed:
         return batch, block.lines
     kept = [row for row in range(len(batch)) if row not in blamed]

@@ -1,7 +1,7 @@
-"""`BlockParser`: the rows of a dataset's CSV as tables of texts, with their lines.
+"""Splitting of CSV files into tables of strings, with the line number of each row.
 
-Arrow parses the blocks that have only one reading. Any other block takes the way of `csv_reader`,
-which so alone defines the result.
+Arrow parses the blocks that are unambiguous. All other blocks use the Python parser behind
+`csv_reader`, which therefore defines the correct result.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from peerdisco.dataflow.texts.csv_rows import DELIMITERS, TableParser
 
 BLOCK_BYTES = 2 << 20
 UNNAMED = "unnamed"
-"""The name of the only column without one, as pandas writes its index."""
+"""The name for a file's only nameless column, which is typically a pandas index."""
 
 _QUOTE, _FEED, _RETURN = b'"\n\r'
 _RAGGED = (
@@ -33,28 +33,33 @@ _RAGGED = (
 
 
 class Header(NamedTuple):
-    """The columns of a file. Rows may lack those after the first `least`, which had no names."""
+    """The column names of a CSV file.
+
+    Each row must have at least `least` fields. Any further columns had no name, and are optional.
+    """
 
     names: Sequence[str]
     least: int
 
 
-def header_of(fields: Sequence[str]) -> Header:
-    """Give a name of its own to each column: repeated and missing ones as DuckDB does."""
-    least = max((place for place, one in enumerate(fields, 1) if one), default=len(fields))
+def build_header(fields: Sequence[str]) -> Header:
+    """Build a header with unique names, renaming duplicate and empty names as DuckDB does."""
+    least = max((index for index, field in enumerate(fields, 1) if field), default=len(fields))
     names: dict[str, str] = {}
-    for place, field in enumerate(fields):
-        is_alone = place < least and fields[:least].count("") == 1
-        stem = field or (UNNAMED if is_alone else f"column{place:0{len(str(len(fields) - 1))}}")
-        name, number = stem, 0
+    for index, field in enumerate(fields):
+        is_alone = index < least and fields[:least].count("") == 1
+        stem = field or (UNNAMED if is_alone else f"column{index:0{len(str(len(fields) - 1))}}")
+        name = stem
+        number = 0
         while name.lower() in names:
-            name = f"{stem}_{(number := number + 1)}"
+            number += 1
+            name = f"{stem}_{number}"
         names[name.lower()] = name
     return Header(list(names.values()), least)
 
 
-class Bad(NamedTuple):
-    """A bad record, which may stand for several `rows`."""
+class BadRecord(NamedTuple):
+    """A CSV record that could not be parsed. It counts as `rows` bad rows."""
 
     line: int
     problem: str
@@ -63,29 +68,33 @@ class Bad(NamedTuple):
 
 
 class Block(NamedTuple):
-    """Some rows, in which empty fields are null; the line of each; and the bad rows among them.
+    """A block of CSV rows that have been split into fields.
 
     Attributes:
-        quoted: Columns that exact CSV shows to be text, if the parser `tells_quotes`.
+        texts: The fields as strings. Empty fields are null.
+        lines: The line number of each row.
+        bad: The records that could not be parsed.
+        quoted: The columns whose quotes mark them as strings. This is complete only if the parser's
+            `tells_quotes` is set.
     """
 
     texts: pa.Table
     lines: Sequence[int]
-    bad: Sequence[Bad] = ()
+    bad: Sequence[BadRecord] = ()
     quoted: Collection[str] = ()
 
 
 class BlockParser(TableParser):
-    """A parser that can pass whole blocks to Arrow. It leaves bad rows to its caller."""
+    """A CSV parser that uses Arrow for whole blocks, and returns bad rows instead of raising."""
 
     def __init__(self, name: str, text: io.TextIOWrapper, quoting: bool | None) -> None:
         self._lines = _Lines(text.detach().read1)  # type: ignore[attr-defined]  # it is buffered
         super().__init__(name, self._lines, quoting)
-        self._bad_rows: list[Bad] = []
+        self._bad_rows: list[BadRecord] = []
         self.tells_quotes = False
 
     def columns(self) -> list[str]:
-        """The fields of the first row, whether or not they are fit for names."""
+        """Return the fields of the first row, without checking that they are valid names."""
         fields = next(self.rows(), [])
         if self._bad_rows:
             self._begin -= self.line() - self._bad_rows[0].line
@@ -95,27 +104,33 @@ class BlockParser(TableParser):
         return fields if self.is_output else [field.strip() for field in fields]
 
     def blocks(self, header: Header, wanted: Sequence[str]) -> Iterator[Block]:
-        """Yield these columns, at least one, of all further rows."""
+        """Yield the remaining rows in blocks, with the `wanted` columns (at least one)."""
         ahead = islice(self._text, self._lines.count - self.passed)
         self._lines.put_back("".join(ahead).encode())
         while data := self._lines.take():
-            yield self._by_arrow(data, header, wanted) or self._by_python(data, header, wanted)
+            yield self._parse_with_arrow(data, header, wanted) or self._parse_with_python(
+                data, header, wanted
+            )
 
     def _goes_on(self) -> bool:
         return True
 
     def _set_aside(self, problem: str, text: str, count: int = 1) -> None:
-        self._bad_rows.append(Bad(self.line(), problem + self.advice, text, count))
+        self._bad_rows.append(BadRecord(self.line(), problem + self.advice, text, count))
 
     def _is_of_nulls(self, fields: Sequence[str]) -> bool:
-        """Also if the first field has quotes and the last has none, unlike in an empty row."""
+        """Return True if a row of empty fields is a row of nulls, and not a blank line.
+
+        This includes a row in which the first field is quoted and the last field is not.
+        """
         text = "".join(self._row_lines).rstrip("\r\n")
         is_set_off = text.startswith('"') and (len(fields) == 1 or not text.endswith('"'))
         return is_set_off or super()._is_of_nulls(fields)
 
-    def _by_python(self, data: bytes, header: Header, wanted: Sequence[str]) -> Block:
+    def _parse_with_python(self, data: bytes, header: Header, wanted: Sequence[str]) -> Block:
         self._text = self._lines_until(self.passed + self._lines.put_back(data))
-        names, width = header.names, len(header.names)
+        names = header.names
+        width = len(header.names)
         rows: list[Sequence[str | None]] = []
         lines: list[int] = []
         quoted: set[str] = set()
@@ -125,24 +140,25 @@ class BlockParser(TableParser):
                 continue
             row = [field or None for field in fields] + [None] * (width - len(fields))
             if self._has_exact_quotes() and row != [None]:
-                for place, field in enumerate(islice(fields_of("".join(self._row_lines)), width)):
+                for index, field in enumerate(islice(fields_of("".join(self._row_lines)), width)):
                     if field.startswith('"'):
-                        row[place] = fields[place]
-                        quoted.add(names[place])
+                        row[index] = fields[index]
+                        quoted.add(names[index])
             rows.append(row)
             lines.append(self.line())
         columns = {
-            name: pa.array([row[place] for row in rows], pa.string())
-            for name, place in zip(wanted, map(names.index, wanted), strict=True)
+            name: pa.array([row[index] for row in rows], pa.string())
+            for name, index in zip(wanted, map(names.index, wanted), strict=True)
         }
-        bad, self._bad_rows = self._bad_rows, []
+        bad = self._bad_rows
+        self._bad_rows = []
         return Block(pa.table(columns), lines, bad, quoted)
 
     def _lines_until(self, end: int) -> Iterator[str]:
-        """Yield lines until so many are passed, and further while a row goes on."""
-        given = self.passed
-        while self.passed < max(end, given) and (line := next(self._lines, "")):
-            given += 1
+        """Yield lines up to line number `end`, and beyond it to finish a multi-line row."""
+        yielded = self.passed
+        while self.passed < max(end, yielded) and (line := next(self._lines, "")):
+            yielded += 1
             yield line
 
     def _set_ragged_aside(self, fields: list[str], names: Sequence[str]) -> None:
@@ -153,45 +169,55 @@ class BlockParser(TableParser):
         self._set_aside(problem + advice, "".join(self._row_lines), self._joined(names))
 
     def _has_exact_quotes(self) -> bool:
-        """In a single column, `""` is null all the same, since an empty line would be no row."""
+        """Return True if quotes distinguish empty strings from nulls, as in peerdisco's output.
+
+        In a single-column file, `""` still means null, because an empty line would not be a row.
+        """
         is_standard = self.delimiter == "," and has_quoting(self._quoting) and not self.spaced
         return self.is_output and is_standard
 
-    def _by_arrow(self, data: bytes, header: Header, wanted: Sequence[str]) -> Block | None:
-        """Parse the whole rows in some lines, if none is blank or bad; else return None."""
+    def _parse_with_arrow(self, data: bytes, header: Header, wanted: Sequence[str]) -> Block | None:
+        """Parse a block with Arrow, or return None if it has blank, bad or ambiguous rows."""
         if self.spaced or self.delimiter not in DELIMITERS or data.startswith(codecs.BOM_UTF8):
             return None
         has_quotes = has_quoting(self._quoting) and b'"' in data
         if has_quotes and self.tells_quotes and self.is_output:
             return None
-        found = _rows_in(data if data.endswith(b"\n") else data + b"\n", self.delimiter, has_quotes)
-        if found is None:
+        layout = _find_row_starts(
+            data if data.endswith(b"\n") else data + b"\n", self.delimiter, has_quotes
+        )
+        if layout is None:
             return None
-        starts, line_count, size = found
+        starts, line_count, size = layout
         if len(starts) < line_count and self._quoting is None and self.delimiter == "\t":
-            return None  # that gets a warning
-        texts = self._parsed(data[:size], header, wanted)
+            return None  # The Python parser warns about this case.
+        texts = self._read_arrow_table(data[:size], header, wanted)
         if texts is None or len(texts) != len(starts):
             return None
         self._lines.put_back(data[size:])
-        self._begin, self.passed = self.passed, self.passed + line_count
+        self._begin = self.passed
+        self.passed += line_count
         first = self.line()
         if len(starts) == line_count:
             return Block(texts, range(first, first + line_count))
         return Block(texts, [first + start for start in starts])
 
-    def _parsed(self, data: bytes, header: Header, wanted: Sequence[str]) -> pa.Table | None:
+    def _read_arrow_table(
+        self, data: bytes, header: Header, wanted: Sequence[str]
+    ) -> pa.Table | None:
         first_row = io.TextIOWrapper(io.BytesIO(data), "utf-8", newline="")
-        places = [str(place) for place in range(len(next(self.parser(first_row))))]
+        positions = [str(index) for index in range(len(next(self.parser(first_row))))]
         chosen = [str(header.names.index(name)) for name in wanted]
-        beyond = places[len(header.names) :]
+        beyond = positions[len(header.names) :]
         kinds = dict.fromkeys(["0", *chosen, *beyond], pa.string())
-        if len(places) < max(1, header.least):
+        if len(positions) < max(1, header.least):
             return None
         try:
             table = csv.read_csv(
                 pa.BufferReader(data),
-                csv.ReadOptions(column_names=places, use_threads=False, block_size=len(data) + 1),
+                csv.ReadOptions(
+                    column_names=positions, use_threads=False, block_size=len(data) + 1
+                ),
                 csv.ParseOptions(
                     delimiter=self.delimiter, quote_char=has_quoting(self._quoting) and '"'
                 ),
@@ -200,20 +226,23 @@ class BlockParser(TableParser):
                     column_types=kinds,
                     null_values=[""],
                     strings_can_be_null=True,
-                    quoted_strings_can_be_null=len(places) == 1 or not self._has_exact_quotes(),
+                    quoted_strings_can_be_null=len(positions) == 1 or not self._has_exact_quotes(),
                     include_columns=list(kinds),
                     include_missing_columns=True,
                 ),
             )
         except pa.ArrowInvalid:
             return None
-        is_ragged = any(table[place].null_count < len(table) for place in beyond)
+        is_ragged = any(table[index].null_count < len(table) for index in beyond)
         if is_ragged or (not self.is_output and self._may_have_blank_row(table, data)):
             return None
-        return pa.Table.from_arrays([table[place] for place in chosen], list(wanted))
+        return pa.Table.from_arrays([table[index] for index in chosen], list(wanted))
 
     def _may_have_blank_row(self, table: pa.Table, data: bytes) -> bool:
-        """The columns at hand mostly rule that out, and a search of the text is slow."""
+        """Return True if the block may contain a blank row.
+
+        The parsed columns are checked first, because searching the raw text is slow.
+        """
         blank = True
         for column in table.columns:
             blank = compute.and_(blank, compute.utf8_is_space(column).fill_null(True))
@@ -224,12 +253,13 @@ class BlockParser(TableParser):
         return bool(compute.match_substring_regex(text, pattern).as_py())
 
 
-def _rows_in(
+def _find_row_starts(
     data: bytes, delimiter: str, has_quotes: bool
 ) -> tuple[Sequence[int], int, int] | None:
-    """The line on which each whole row starts, from 0; and the lines and bytes of all these.
+    """Locate the complete CSV rows in `data`.
 
-    None if a quote is not at the edge of a field, or a carriage return alone ends a line.
+    Returns the zero-based starting line of each row, and the rows' total line and byte counts.
+    Returns None if a quote is inside a field, or a line ends in a lone carriage return.
     """
     codes = np.frombuffer(data, np.uint8)
     if b"\r" in data and (codes[np.flatnonzero(codes == _RETURN) + 1] != _FEED).any():
@@ -237,11 +267,13 @@ def _rows_in(
     if not has_quotes:
         count = int(np.count_nonzero(codes == _FEED))
         return range(count), count, len(data)
-    quotes, feeds = np.flatnonzero(codes == _QUOTE), np.flatnonzero(codes == _FEED)
-    ends = np.flatnonzero(np.searchsorted(quotes, feeds) & 1 == 0)  # after whole pairs of quotes
+    quotes = np.flatnonzero(codes == _QUOTE)
+    feeds = np.flatnonzero(codes == _FEED)
+    # A line feed ends a row if an even number of quotes precedes it.
+    ends = np.flatnonzero(np.searchsorted(quotes, feeds) & 1 == 0)
     is_edge = np.zeros(256, bool)
     is_edge[[_QUOTE, _FEED, _RETURN, ord(delimiter)]] = True
-    # Before the first byte, numpy finds the last, which ends a line.
+    # For a quote in the first byte, index -1 wraps around to the final line feed.
     outside = np.concatenate([codes[quotes[::2] - 1], codes[quotes[1::2] + 1]])
     if not len(ends) or not is_edge[outside].all():
         return None
@@ -251,10 +283,10 @@ def _rows_in(
 
 
 class _Lines:
-    """A text of valid UTF-8, as single lines or as blocks of them.
+    """A reader of valid UTF-8 text that can return single lines or blocks of lines.
 
     Attributes:
-        count: How many single lines it has given.
+        count: The number of single lines returned so far.
     """
 
     def __init__(self, read: Callable[[], bytes]) -> None:
@@ -273,22 +305,24 @@ class _Lines:
         return self._lines.popleft().decode()
 
     def take(self, size: int = 0) -> bytes:
-        """The lines up to that which reaches this size, or BLOCK_BYTES."""
+        """Read whole lines until they total at least `size` bytes (default: `BLOCK_BYTES`)."""
         self._rest = b"".join([*self._lines, self._rest])
         self._lines.clear()
-        parts, lacking = [], size or BLOCK_BYTES
+        parts = []
+        lacking = size or BLOCK_BYTES
         while part := self._rest or self._read():
-            # No part ends between the two bytes of a line end.
+            # A part never ends between the CR and the LF of a line ending.
             start = max(0, lacking - 1)
             end = part.find(b"\n", start) + 1 or part.find(b"\r", start) + 1
             parts.append(part[: end or None])
-            self._rest, lacking = part[end or len(part) :], lacking - len(part)
+            self._rest = part[end or len(part) :]
+            lacking -= len(part)
             if end:
                 break
         return b"".join(parts)
 
     def put_back(self, data: bytes) -> int:
-        """Undo the taking of whole lines, and return their number."""
+        """Push lines back so that they are read again, and return the number of lines."""
         lines = data.splitlines(keepends=True)
         self._lines.extendleft(reversed(lines))
         return len(lines)

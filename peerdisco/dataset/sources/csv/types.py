@@ -1,7 +1,10 @@
-"""Which spelling a column of CSV has: by the sample of its files, and by what tasks find later.
+"""CSV type inference: choosing each column's format from a sample, and widening it later.
 
-A guess never chooses between two readings of the same text: then it asks for `schema=`. What may
-have been chosen wrongly is in `doubts.py`.
+For example, a column whose sample contains only `1` and `2` is read as integers. If a task then
+finds `2.5`, it reports the formats that accept that value, and the stage runs again with floats.
+
+Inference never chooses between two interpretations of the same value, such as `01/02/2026`. It
+raises an error that asks for `schema=` instead. `ambiguity.py` warns about other uncertain cases.
 """
 
 from __future__ import annotations
@@ -15,6 +18,13 @@ from itertools import accumulate
 import pyarrow as pa
 from pyarrow import compute, types
 
+from peerdisco.dataset.sources.csv.ambiguity import (
+    find_untyped_value,
+    is_list,
+    warning_for_file,
+    warning_for_quotes,
+    warning_for_values,
+)
 from peerdisco.dataset.sources.csv.columns import (
     CODES,
     EMPTY,
@@ -24,13 +34,6 @@ from peerdisco.dataset.sources.csv.columns import (
     ONLY_MISSING,
     SIGNS,
     Column,
-)
-from peerdisco.dataset.sources.csv.doubts import (
-    cause_of_text,
-    doubt_of_file,
-    doubt_of_mark,
-    doubt_of_values,
-    is_list,
 )
 from peerdisco.dataset.sources.csv.spellings import (
     ADDRESS,
@@ -44,30 +47,33 @@ from peerdisco.dataset.sources.csv.spellings import (
     PATTERNS,
     POINT,
     TEXT,
-    Misfits,
+    InvalidIndexes,
     Spelling,
-    commonest,
-    distinct,
-    probes,
+    best_formats,
+    distinct_values,
+    sample_values,
 )
-from peerdisco.dataset.tables.schemas import unified
+from peerdisco.dataset.tables.schemas import unify_schemas
 from peerdisco.errors import BadQuery
 
 SHOWN_MAX = 100
-"""How much of a value is kept for messages."""
-CAUSES_BYTES, CAUSES_TASKS = 300, 1000
-"""How much of such values how many tasks report, since the findings of a job are limited."""
+"""The maximum length of a value that is quoted in a message."""
+CAUSES_BYTES = 300
+CAUSES_TASKS = 1000
+"""Limits on the example values for messages: bytes per task, and the number of reporting tasks."""
 
 _WITH_POINT = {FLOATS[""]: FLOATS[POINT], DIGITS[""]: DIGITS[POINT]}
-"""Where a point is usual, a first one is no reason to read all files again."""
+"""Formats that already allow a decimal point, so that the first point does not cause a rerun."""
 
 
 @dataclass(frozen=True)
 class Guess:
-    """The columns of a source as its sample shows them. It names no file.
+    """The column formats of a CSV source, as inferred from a sample.
+
+    It contains no file names, so adding files does not invalidate cached tasks.
 
     Attributes:
-        mark: POINT or COMMA, if the columns that show a decimal mark agree.
+        mark: POINT or COMMA, if all columns with a decimal separator use the same one.
     """
 
     columns: tuple[Column, ...]
@@ -76,39 +82,53 @@ class Guess:
 
     @property
     def schema(self) -> pa.Schema:
-        return unified([pa.schema((c.name, c.kind) for c in self.columns)] if self.columns else [])
+        return unify_schemas(
+            [pa.schema((column.name, column.kind) for column in self.columns)]
+            if self.columns
+            else []
+        )
 
     @property
     def unseen(self) -> frozenset[str]:
-        """The columns that are text only until a task finds a value in them."""
-        return frozenset(one.name for one in self.columns if one.is_unseen)
+        """The columns that had no sampled value, and are provisionally typed as strings."""
+        return frozenset(column.name for column in self.columns if column.is_unseen)
 
     def revised(self, findings: Sequence[bytes]) -> pa.Schema:
-        """The schema that follows from what all tasks have found. Raises BadQuery."""
-        return self.widened(findings).schema
+        """Return the schema after applying the type updates that tasks have reported."""
+        return self.widen(findings).schema
 
-    def widened(self, findings: Sequence[bytes]) -> Guess:
-        """The columns that follow from each task's `Survey.findings`. Raises BadQuery."""
-        found = [json.loads(one) for one in findings]
-        fits = [one["fitting"] for one in found if "fitting" in one]
-        # The value that leaves the fewest spellings says the most.
-        ranked = sorted((cause for one in found for cause in one.get("causes", ())), reverse=True)
+    def widen(self, findings: Sequence[bytes]) -> Guess:
+        """Return the column formats after applying the type updates that tasks have reported.
+
+        Raises BadQuery if the new values make a column's format ambiguous.
+        """
+        updates = [json.loads(finding) for finding in findings]
+        fits = [update["fitting"] for update in updates if "fitting" in update]
+        # The value that matches the fewest formats is the most informative example.
+        ranked = sorted(
+            (cause for update in updates for cause in update.get("causes", ())), reverse=True
+        )
         causes = {name: text for _, text, name in ranked}
 
-        def widened(column: Column) -> Column:
-            lists = [one[column.name] for one in fits if column.name in one]
+        def widen(column: Column) -> Column:
+            lists = [fit[column.name] for fit in fits if column.name in fit]
             if not lists:
                 return column
-            fitting = [one for one in column.wider if all(one.name in names for names in lists)]
+            fitting = [
+                candidate
+                for candidate in column.wider
+                if all(candidate.name in names for names in lists)
+            ]
             cause = causes.get(column.name, "")
-            # Only NA and the like fit every spelling, and such a column is text.
+            # Only markers such as "NA" match every format. Such a column contains strings.
             has_values = len(fitting) < len(column.wider) or not column.is_unseen
-            spelling = self.chosen(
+            spelling = self.choose_format(
                 column.name, fitting if has_values else (), cause, column.declared
             )
-            if spelling == TEXT and not column.is_unseen:  # both marks occur, and one is a misfit
+            # Both decimal separators occur, so one of them is invalid.
+            if spelling == TEXT and not column.is_unseen:
                 usual = POINT if self.has_usual_points else COMMA
-                spelling = [one for one in column.wider if one.mark == usual][-1]
+                spelling = [candidate for candidate in column.wider if candidate.mark == usual][-1]
             return replace(
                 column,
                 spelling=spelling,
@@ -118,54 +138,61 @@ class Guess:
                 cause=cause,
             )
 
-        return replace(self, columns=tuple(map(widened, self.columns)))
+        return replace(self, columns=tuple(map(widen, self.columns)))
 
-    def chosen(
+    def choose_format(
         self,
         name: str,
         fitting: Sequence[Spelling],
         example: str,
         declared: pa.DataType | None = None,
     ) -> Spelling:
-        """The spelling of a column among those that fit its values. Raises BadQuery."""
-        first = next((one for one in fitting if one not in SIGNS), TEXT)
+        """Choose a column's format among those that match, raising BadQuery if it is ambiguous."""
+        first = next((spelling for spelling in fitting if spelling not in SIGNS), TEXT)
         if CODES in fitting and types.is_floating(first.kind):
             return TEXT
         if first.mark:
-            readings = {one.mark: one for one in reversed(fitting) if one.mark}
+            readings = {spelling.mark: spelling for spelling in reversed(fitting) if spelling.mark}
             mark = self.mark or (POINT if self.has_usual_points and NO_COMMA in fitting else "")
             options = [mark] if mark in readings else sorted(readings)
         else:
-            readings = {one.name: one for one in fitting if one in PATTERNS or one == first}
+            readings = {
+                spelling.name: spelling
+                for spelling in fitting
+                if spelling in PATTERNS or spelling == first
+            }
             options = list(readings) if first in PATTERNS else []
         if len(options) <= 1:
-            found = readings[options[0]] if options else first
-            return _WITH_POINT.get(found, found) if self.has_usual_points else found
-        remedies = " or ".join(f"schema={ {name: _like(declared) + one} }" for one in options)
+            choice = readings[options[0]] if options else first
+            return _WITH_POINT.get(choice, choice) if self.has_usual_points else choice
+        remedies = " or ".join(
+            f"schema={ {name: _type_prefix(declared) + option} }" for option in options
+        )
         shown = f", as in {example!r}" if example else ""
         raise BadQuery(f"the column {name!r} can be read in two ways{shown}: pass {remedies}")
 
     @property
     def has_usual_points(self) -> bool:
-        """Whether nothing speaks against a decimal point, as semicolons between fields do."""
+        """Whether to assume a decimal point. A semicolon delimiter suggests a decimal comma."""
         return self.mark == POINT or (self.delimiter != ";" and not self.mark)
 
 
-def _like(kind: pa.DataType | None) -> str:
-    """What keeps exact numbers in `schema=`, where a spelling alone gives floats."""
+def _type_prefix(kind: pa.DataType | None) -> str:
+    """Return the prefix, such as "bigint like ", that keeps a type in a `schema=` suggestion."""
     if kind is not None and types.is_decimal(kind):
         return f"decimal({kind.precision}, {kind.scale}) like "
     return "bigint like " if kind is not None and types.is_integer(kind) else ""
 
 
 @dataclass(frozen=True)
-class Sampled:
-    """The first texts of a column, by file.
+class ColumnSample:
+    """The sampled values of one CSV column.
 
     Attributes:
-        is_whole: Whether there are no further ones.
-        is_text: Whether exact CSV says so.
-        has_mark: Whether its quotes alone, in the header and below, make a file seem exact.
+        files: The name of each file, and the strings sampled from it.
+        is_whole: Whether the sample contains all values of the column.
+        is_text: Whether quotes mark the column as strings, in a file that peerdisco wrote.
+        has_mark: Whether this column's quotes are the only sign that peerdisco wrote a file.
     """
 
     files: Sequence[tuple[str, pa.Array]]
@@ -175,117 +202,134 @@ class Sampled:
 
     @cached_property
     def texts(self) -> pa.Array:
-        return pa.chunked_array([one for _, one in self.files], pa.string()).combine_chunks()
+        return pa.chunked_array(
+            [strings for _, strings in self.files], pa.string()
+        ).combine_chunks()
 
 
-def guessed(
-    sample: Mapping[str, Sampled],
+def infer_columns(
+    sample: Mapping[str, ColumnSample],
     delimiter: str,
     declared: Mapping[str, Column | pa.DataType],
     warn: Callable[[str], None],
 ) -> Guess:
-    """The spelling of each column of a sample. Raises BadQuery if two would fit."""
+    """Infer the format of each CSV column from a sample, raising BadQuery on ambiguity."""
     columns = {name: Column(name, TEXT) for name in sample}
     values = {
-        name: distinct(one.texts)
-        for name, one in sample.items()
-        if name in declared or not one.is_text
+        name: distinct_values(sampled.texts)
+        for name, sampled in sample.items()
+        if name in declared or not sampled.is_text
         if declared.get(name) != TEXT.kind
     }
-    fitting = {name: _fitting(one, delimiter) for name, one in values.items()}
-    # One file has one decimal mark, so a column that shows it decides for those that do not.
-    shown = [{one.mark for one in found} - {""} for found in fitting.values()]
-    marks = {mark for one in shown if len(one) == 1 for mark in one}
+    fitting = {name: _matching_formats(strings, delimiter) for name, strings in values.items()}
+    # A file uses one decimal separator, so an unambiguous column decides for the others.
+    shown = [{spelling.mark for spelling in spellings} - {""} for spellings in fitting.values()]
+    marks = {mark for column_marks in shown if len(column_marks) == 1 for mark in column_marks}
     guess = Guess((), delimiter, marks.pop() if len(marks) == 1 else "")
-    has_rows = any(len(one.texts) or not one.is_whole for one in sample.values())
-    for name, texts in values.items():
-        if isinstance(kind := declared.get(name), Column):
+    has_rows = any(len(sampled.texts) or not sampled.is_whole for sampled in sample.values())
+    for name, strings in values.items():
+        kind = declared.get(name)
+        if isinstance(kind, Column):
             columns[name] = kind
             continue
         if kind is not None:
-            column = Column(name, _suiting(guess, name, kind, texts), kind)
-        elif len(texts):
-            column = Column(name, guess.chosen(name, fitting[name], _example(texts)))
+            column = Column(name, _format_for_declared_type(guess, name, kind, strings), kind)
+        elif len(strings):
+            column = Column(name, guess.choose_format(name, fitting[name], _example(strings)))
         else:
             column = Column(name, _without_values(sample[name]) if has_rows else NO_ROWS)
-        if doubt := next(filter(None, _doubts(guess, column, sample[name])), ""):
-            warn(doubt)
-        is_watched = not doubt and _is_open(column, sample[name])
+        warning = next(filter(None, _warnings(guess, column, sample[name])), "")
+        if warning:
+            warn(warning)
+        is_watched = not warning and _needs_later_checks(column, sample[name])
         columns[name] = replace(
             column,
             is_watched=is_watched,
-            may_round=not doubt and kind is None and types.is_floating(column.spelling.kind),
-            keeps_type=_outgrows_wider(column, texts),
-            cause=cause_of_text(texts)[:SHOWN_MAX]
+            may_round=not warning and kind is None and types.is_floating(column.spelling.kind),
+            keeps_type=_outgrows_wider(column, strings),
+            cause=find_untyped_value(strings)[:SHOWN_MAX]
             if is_watched and column.spelling == TEXT
             else "",
         )
-    for name, one in sample.items():
-        if one.has_mark and name not in declared and (doubt := doubt_of_mark(name, one.texts)):
-            warn(doubt)
+    for name, sampled in sample.items():
+        if sampled.has_mark and name not in declared:
+            warning = warning_for_quotes(name, sampled.texts)
+            if warning:
+                warn(warning)
     return replace(guess, columns=tuple(columns.values()))
 
 
-def _fitting(values: pa.Array, delimiter: str) -> list[Spelling]:
+def _matching_formats(values: pa.Array, delimiter: str) -> list[Spelling]:
     if not len(values) or (delimiter != ";" and is_list(values)):
         return []
     for plain in (ADDRESS, INTEGER, BOOLEAN, *ISO):
         if plain.fits_all(values):
             return [plain]
-    return [one for one in GUESSED if one.fits_all(values)]
+    return [spelling for spelling in GUESSED if spelling.fits_all(values)]
 
 
 def _outgrows_wider(column: Column, values: pa.Array) -> bool:
-    """Whether a wider type would make bad rows of good ones, or `schema=` has named the type."""
-    others = [one for one in column.wider if one.kind != column.spelling.kind and one not in SIGNS]
-    is_held = column.declared is None and any(one.fits_all(values) for one in others)
+    """Return True if a column's type is declared, or no wider type can hold all its values."""
+    others = [
+        spelling
+        for spelling in column.wider
+        if spelling.kind != column.spelling.kind and spelling not in SIGNS
+    ]
+    is_held = column.declared is None and any(other.fits_all(values) for other in others)
     return not is_held
 
 
 def _example(values: pa.Array) -> str:
-    return next((text for text in probes(values) if not INTEGER.fits(text)), "")
+    return next((text for text in sample_values(values) if not INTEGER.fits(text)), "")
 
 
-def _without_values(sampled: Sampled) -> Spelling:
+def _without_values(sampled: ColumnSample) -> Spelling:
     if sampled.texts.null_count == len(sampled.texts):
         return EMPTY
     return TEXT if sampled.is_whole else ONLY_MISSING
 
 
-def _suiting(guess: Guess, name: str, kind: pa.DataType, values: pa.Array) -> Spelling:
-    """The spelling that suits a declared type and most values."""
+def _format_for_declared_type(
+    guess: Guess, name: str, kind: pa.DataType, values: pa.Array
+) -> Spelling:
+    """Return the format that is compatible with a declared type and parses the most values."""
     fitting: list[Spelling] = []
     if types.is_integer(kind) or types.is_floating(kind) or types.is_decimal(kind):
-        fitting = commonest(DIGITS.values(), values) or [DIGITS[""]]
+        fitting = best_formats(DIGITS.values(), values) or [DIGITS[""]]
         fitting += [NO_COMMA] if NO_COMMA.fits_all(values) else []
     elif types.is_date(kind) or types.is_timestamp(kind):
-        fitting = commonest((*ISO, *PATTERNS), values)
+        fitting = best_formats((*ISO, *PATTERNS), values)
     elif types.is_time(kind):
         fitting = [CLOCK]
-    return guess.chosen(name, fitting, _example(values), kind)
+    return guess.choose_format(name, fitting, _example(values), kind)
 
 
-def _doubts(guess: Guess, column: Column, sampled: Sampled) -> Iterable[str]:
-    yield doubt_of_values(column, sampled.texts, guess.delimiter)
-    for file, texts in sampled.files:
-        yield doubt_of_file(column, texts, guess.delimiter, file)
+def _warnings(guess: Guess, column: Column, sampled: ColumnSample) -> Iterable[str]:
+    yield warning_for_values(column, sampled.texts, guess.delimiter)
+    for file, strings in sampled.files:
+        yield warning_for_file(column, strings, guess.delimiter, file)
 
 
-def _is_open(column: Column, sampled: Sampled) -> bool:
-    """Whether later rows may raise a doubt: in any text, and in a file that has shown no marks."""
+def _needs_later_checks(column: Column, sampled: ColumnSample) -> bool:
+    """Return True if tasks should check the column's remaining rows for ambiguous values.
+
+    This applies to string columns, and to formats that some file's sample did not confirm.
+    """
     if column.spelling.mark or column.spelling in PATTERNS:
-        is_plain = (INTEGER.fits_all(distinct(texts)) for _, texts in sampled.files)
+        is_plain = (INTEGER.fits_all(distinct_values(strings)) for _, strings in sampled.files)
         return not sampled.is_whole and len(sampled.files) > 1 and any(is_plain)
     if column.spelling != TEXT or column.declared is not None:
         return False
-    values = distinct(sampled.texts)
-    return not (len(values) and CODES.fits_all(values))  # later ones need no leading zero
+    values = distinct_values(sampled.texts)
+    # Later codes without a leading zero are no cause for a warning.
+    return not (len(values) and CODES.fits_all(values))
 
 
-class Survey:
-    """What the values that widen their columns have in common, among the rows of one task.
+class TypeInference:
+    """Collects the wider formats that fit the CSV values that one task could not parse.
 
-    Only those values count, and each by itself. So how rows are divided among tasks cannot matter.
+    Each value is judged on its own, so the result does not depend on how rows are divided among
+    tasks.
     """
 
     def __init__(self) -> None:
@@ -295,41 +339,58 @@ class Survey:
     def __bool__(self) -> bool:
         return bool(self._fitting)
 
-    def add(self, column: Column, texts: pa.Array, misfits: Misfits, *, is_text: bool) -> None:
-        """Look at the texts that a column has refused; `is_text` if exact CSV says so."""
+    def add(
+        self, column: Column, strings: pa.Array, invalid: InvalidIndexes, *, is_text: bool
+    ) -> None:
+        """Narrow a column's candidate formats, using the values that failed to parse.
+
+        `is_text` means that quotes mark the column as strings, in a file that peerdisco wrote.
+        """
         if column.is_unseen and is_text:
             self._fitting[column.name] = ()
-        elif misfits:
-            values = distinct(texts.take(misfits))
-            values = values if column.is_unseen else _widening(values, column.wider)
+        elif invalid:
+            values = distinct_values(strings.take(invalid))
+            values = values if column.is_unseen else _values_that_widen(values, column.wider)
             if len(values) or column.is_unseen:
                 fitting = self._fitting.get(column.name, column.wider)
-                left = self._fitting[column.name] = [one for one in fitting if one.fits_all(values)]
-                if len(left) < len(fitting) or column.name not in self._causes:
-                    has_type = any(one not in SIGNS for one in left)
-                    cause = _example(values) if has_type else cause_of_text(values)
+                remaining = [spelling for spelling in fitting if spelling.fits_all(values)]
+                self._fitting[column.name] = remaining
+                if len(remaining) < len(fitting) or column.name not in self._causes:
+                    has_type = any(spelling not in SIGNS for spelling in remaining)
+                    cause = _example(values) if has_type else find_untyped_value(values)
                     self._causes[column.name] = cause[:SHOWN_MAX]
 
     def findings(self, task: int) -> Iterator[bytes]:
-        """The spellings that fit, which most tasks have in common; and values for messages."""
-        names = {name: [one.name for one in found] for name, found in self._fitting.items()}
+        """Yield this task's schema updates as JSON: the matching formats, then example values.
+
+        They are separate updates because most tasks report the same formats.
+        """
+        names = {
+            name: [spelling.name for spelling in spellings]
+            for name, spellings in self._fitting.items()
+        }
         yield json.dumps({"fitting": names}, sort_keys=True).encode()
         causes = sorted(
             (len(names[name]), text, name) for name, text in self._causes.items() if text
         )
-        sizes = accumulate(len(json.dumps(one)) for one in causes)
-        kept = [one for one, size in zip(causes, sizes, strict=True) if size <= CAUSES_BYTES]
+        sizes = accumulate(len(json.dumps(cause)) for cause in causes)
+        kept = [cause for cause, size in zip(causes, sizes, strict=True) if size <= CAUSES_BYTES]
         if kept and task < CAUSES_TASKS:
             yield json.dumps({"causes": kept}).encode()
 
 
-def _widening(values: pa.Array, spellings: Sequence[Spelling]) -> pa.Array:
-    """The values that one of these spellings reads; codes and other misfits widen nothing."""
+def _values_that_widen(values: pa.Array, spellings: Sequence[Spelling]) -> pa.Array:
+    """Return the values that a wider format can parse, excluding codes and IP addresses."""
     values = values.filter(
         compute.invert(compute.match_substring_regex(values, f"^({CODES.plain})$"))
     )
-    if any(one.fits_all(values) for one in (FLOATS[POINT], *ISO) if one in spellings):  # is fast
+    # A fast path for the common formats.
+    if any(
+        spelling.fits_all(values) for spelling in (FLOATS[POINT], *ISO) if spelling in spellings
+    ):
         return values
-    wider = [one for one in spellings if one not in SIGNS]
-    texts = (text for text in values.to_pylist() if not ADDRESS.fits(text))
-    return pa.array([text for text in texts if any(one.fits(text) for one in wider)], "string")
+    wider = [spelling for spelling in spellings if spelling not in SIGNS]
+    strings = (text for text in values.to_pylist() if not ADDRESS.fits(text))
+    return pa.array(
+        [text for text in strings if any(spelling.fits(text) for spelling in wider)], "string"
+    )

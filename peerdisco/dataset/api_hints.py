@@ -1,4 +1,4 @@
-"""The names that people bring from pandas, polars, Spark and Ray, and our way for each."""
+"""Error hints that map pandas, Polars, Spark and Ray names to their dataset equivalents."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from peerdisco.client.warnings import did_you_mean
 P = ParamSpec("P")
 T = TypeVar("T")
 
-DATASET_WAYS = {
+DATASET_HINTS = {
     "head first show display glimpse take_all": "take(10) gives a list of the first rows, and "
     "limit(10) a dataset; print(ds.limit(10).collect()) shows them as a table",
     "tail": 'use sort("t desc").take(10)',
@@ -58,7 +58,7 @@ DATASET_WAYS = {
     "cache materialize": "use persist(), or pass cache=True to an action",
     "repartition coalesce": "tasks are sized by their data; an action takes partitions=",
 }
-GROUPS_WAYS = {
+GROUPS_HINTS = {
     "count size len": 'use agg(n="count(*)")',
     "aggregate sum mean avg min max std median nunique": 'use agg(total="sum(amount)")',
     "apply apply_in_pandas": 'use map_groups(function, format="pandas")',
@@ -67,7 +67,7 @@ GROUPS_WAYS = {
     "transform rank cumsum shift": "use a window on the dataset, as in "
     'with_columns(total="sum(x) over (partition by shop order by t)")',
 }
-ARGUMENT_WAYS = {
+ARGUMENT_HINTS = {
     "columns labels axis subset by": "pass the names of the columns by themselves",
     "frac weights": "pass the share by itself, as in sample(0.1) or split(0.8, 0.2)",
     "n": 'for a number of rows, use sort("random()").limit(n)',
@@ -77,30 +77,36 @@ ARGUMENT_WAYS = {
     "suffixes lsuffix rsuffix": 'use suffix="_r", which is for the other side',
     "inplace": "a dataset never changes: use the one that is returned",
 }
-"""Our way, for names of which neither underscores nor letter case count."""
+"""Hints for other libraries' arguments. Lookups ignore underscores and letter case."""
 
 
-def refuse_attribute(owner: object, name: str, ways: Mapping[str, str], other: str) -> NoReturn:
-    """Raise the AttributeError for a name, with our way; `other` is said if there is none."""
-    way = "" if name.startswith("_") else _way(name, ways)
-    own = [one for one in dir(type(owner)) if not one.startswith("_")]
-    hint = f": {way}" if way else did_you_mean(name, own) or other
+def refuse_attribute(owner: object, name: str, hints: Mapping[str, str], fallback: str) -> NoReturn:
+    """Raise AttributeError for an unknown attribute, with a hint about what to use instead.
+
+    `fallback` is appended to the message if there is no hint and no similar attribute.
+    """
+    advice = "" if name.startswith("_") else _find_hint(name, hints)
+    public = [attribute for attribute in dir(type(owner)) if not attribute.startswith("_")]
+    hint = f": {advice}" if advice else did_you_mean(name, public) or fallback
     raise AttributeError(f"{type(owner).__name__} has no {name!r}{hint}")
 
 
-def showing_ways(method: Callable[P, T]) -> Callable[P, T]:
-    """Let a method raise a TypeError with our way for another library's argument."""
+def with_argument_hints(method: Callable[P, T]) -> Callable[P, T]:
+    """Decorate a method so that another library's keyword raises a TypeError with a hint."""
 
     @wraps(method)
     def checked(*arguments: P.args, **named: P.kwargs) -> T:
         for name in named:
-            if way := _way(name, ARGUMENT_WAYS):
-                raise TypeError(f"{method.__name__} has no argument {name!r}: {way}")
+            hint = _find_hint(name, ARGUMENT_HINTS)
+            if hint:
+                raise TypeError(f"{method.__name__} has no argument {name!r}: {hint}")
         return method(*arguments, **named)
 
     return checked
 
 
-def _way(name: str, ways: Mapping[str, str]) -> str:
+def _find_hint(name: str, hints: Mapping[str, str]) -> str:
     plain = name.replace("_", "").lower()
-    return next((way for names, way in ways.items() if plain in names.replace("_", "").split()), "")
+    return next(
+        (hint for names, hint in hints.items() if plain in names.replace("_", "").split()), ""
+    )

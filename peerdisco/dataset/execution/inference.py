@@ -1,0 +1,194 @@
+"""Distributed schema inference for JSON and for the results of Python functions.
+
+Each task publishes the types that it saw as a side result. A later stage, or the client, merges the
+types from all tasks. For example, if one task sees `{"x": 1}` and another sees `{"x": 2.5, "y":
+"a"}`, the next stage casts both rows to `x double, y string`.
+
+The result therefore does not depend on how rows are divided among batches and tasks. A column that
+no row contains is an error, not a column of nulls.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
+from hashlib import blake2b
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+
+from peerdisco.dataset.plan.binding import Binding, bind
+from peerdisco.dataset.plan.nodes import walk
+from peerdisco.dataset.plan.programs import Operator
+from peerdisco.dataset.plan.python_steps import Read, Tabulate
+from peerdisco.dataset.sql.engine import Engine
+from peerdisco.dataset.tables.json_shapes import Shape, shape_and_array
+from peerdisco.dataset.tables.rows import (
+    PICKLES,
+    Chunk,
+    convert_in_chunks,
+    convert_to_schema,
+    pack_objects,
+    rows_to_chunk,
+    unpickle_rows,
+)
+from peerdisco.dataset.tables.schemas import (
+    FILLER,
+    conformed,
+    empty_table,
+    narrow_schema,
+    unify_schemas,
+)
+from peerdisco.functions.task import put
+
+SCHEMAS_MAX = 32
+"""The number of inferred schemas that each process caches."""
+
+Shapes = Mapping[str, Shape]
+"""The observed JSON structure of each column, keyed by column name."""
+
+
+class Bindings:
+    """Resolves the schema and SQL of each operator, using the types that tasks have inferred.
+
+    Args:
+        notes: Returns the job's side results whose keys start with a given prefix.
+        findings: Returns the schema updates that tasks have reported for an input. The result is
+            None or empty unless the input's stage has been repeated.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        roots: Sequence[Operator],
+        notes: Callable[[str], tuple[bytes, ...]],
+        findings: Callable[[str], tuple[bytes, ...] | None],
+    ) -> None:
+        self._engine = engine
+        self._notes = notes
+        self._known: dict[Operator, Binding | None] = {}
+        for node in walk(*roots):
+            guess = node.step.guess if isinstance(node.step, Read) else None
+            if guess is None:
+                continue
+            updates = findings(node.name)
+            if updates:
+                self._known[node] = Binding(narrow_schema(guess.revised(updates), node.wanted))
+        self._is_revised = bool(self._known)
+
+    def of(self, node: Operator) -> Binding | None:
+        """Return an operator's schema and SQL, or None if its rows have no common schema."""
+        if node.binding is not None and not self._is_revised:
+            return node.binding
+        if node not in self._known:
+            step = node.step
+            if isinstance(step, Tabulate) and step.schema is None:
+                notes = self._notes(_prefix(node))
+                self._known[node] = Binding(_inferred_schema(notes, step.is_irregular))
+            else:
+                self._known[node] = bind(node, self._engine, self.schema)
+        return self._known[node]
+
+    def schema(self, node: Operator) -> pa.Schema | None:
+        binding = self.of(node)
+        return binding and binding.schema
+
+
+def infer_table_types(node: Operator, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
+    """Pass tables through, and publish their combined schema for later stages.
+
+    Raises BadQuery if the tables have incompatible types.
+    """
+    seen: list[pa.Schema] = []
+    for table in filter(len, tables):  # The types of an empty table are unreliable.
+        if table.schema not in seen:
+            seen = [unify_schemas([*seen, table.schema])]
+        # Tasks must agree on the column order, and must hash a UUID as the string it becomes.
+        yield conformed(table, seen[0]).select(sorted(seen[0].names))
+    for schema in seen:
+        _publish(node, _serialize(schema))
+
+
+def infer_json_types(node: Operator, records: Iterable[Any]) -> Iterator[pa.Table]:
+    """Convert JSON rows or chunks to tables, and publish their structure for later stages.
+
+    Values that Arrow cannot represent exactly are passed on as pickles.
+    """
+    seen: list[Shapes] = []
+
+    def table_of(chunk: Chunk) -> pa.Table:
+        columns = _shapes_and_arrays(chunk)
+        seen[:] = [_merge_shapes([*seen, {name: shape for name, (shape, _) in columns.items()}])]
+        if chunk.kept is not None:
+            chunk = chunk.sample()
+            if not chunk:
+                return empty_table(unify_schemas([]))
+            columns = _shapes_and_arrays(chunk)
+        arrays = {name: columns[name][1] for name in sorted(columns)}
+        if any(array is None for array in arrays.values()):
+            return pack_objects([chunk], len(chunk))
+        return pa.table(arrays or {FILLER: pa.nulls(len(chunk))})
+
+    if node.inputs[0].gives_rows:
+        yield from convert_in_chunks(
+            records, lambda rows: table_of(rows_to_chunk(rows, node.wanted))
+        )
+    else:
+        yield from map(table_of, filter(len, records))
+    for shapes in seen:
+        _publish(node, msgspec.msgpack.encode(shapes))
+
+
+def _shapes_and_arrays(chunk: Chunk) -> dict[str, tuple[Shape, Any]]:
+    return {name: shape_and_array(name, values) for name, values in chunk.columns.items()}
+
+
+def apply_inferred_schema(table: pa.Table, schema: pa.Schema) -> Iterator[pa.Table]:
+    """Cast a table from an earlier stage to the schema inferred from all tasks."""
+    if table.schema == PICKLES:
+        yield from (convert_to_schema(chunk, None, schema) for chunk in unpickle_rows([table]))
+    else:
+        yield conformed(table, schema)
+
+
+def _prefix(node: Operator) -> str:
+    return f"dataset-columns:{node.number}:"
+
+
+def _publish(node: Operator, note: bytes) -> None:
+    """Publish a task's types under a content hash, so that duplicates are stored only once."""
+    put(_prefix(node) + blake2b(note, digest_size=8).hexdigest(), note)
+
+
+@lru_cache(SCHEMAS_MAX)
+def _inferred_schema(notes: tuple[bytes, ...], are_shapes: bool) -> pa.Schema:
+    """Merge the schemas that tasks have published, in the column order of the widest one."""
+    if not (are_shapes and notes):
+        return unify_schemas(
+            sorted((pa.ipc.read_schema(pa.py_buffer(note)) for note in notes), key=_rank)
+        )
+    shapes = (msgspec.msgpack.decode(note, type=dict[str, Shape]) for note in notes)
+    return _schema(_merge_shapes(sorted(shapes, key=lambda columns: _rank(_schema(columns)))))
+
+
+def _rank(schema: pa.Schema) -> tuple[int, bytes]:
+    return -len(schema), _serialize(schema)
+
+
+def _serialize(schema: pa.Schema) -> bytes:
+    return bytes(schema.serialize())
+
+
+def _merge_shapes(batches: Iterable[Shapes]) -> dict[str, Shape]:
+    """Merge the column structures from several batches, mutating those of the first batch."""
+    first, *others = map(dict, batches)
+    for shapes in others:
+        for name, shape in shapes.items():
+            first.setdefault(name, Shape()).merge(shape)
+    return first
+
+
+def _schema(shapes: Shapes) -> pa.Schema:
+    fields = [(name, shape.type(name)) for name, shape in shapes.items()]
+    return unify_schemas([pa.schema(fields or [(FILLER, pa.null())])])
