@@ -140,7 +140,7 @@ def similarity(*documents):
 def test_the_web_service_returns_results_by_the_name_of_the_job(environment, folder):
     (port,) = free_ports("127.0.0.1", 1)
     (folder / "service.py").write_text(blocks(SERVICE, "python"), encoding="utf-8")
-    shown = json.loads(blocks(SERVICE, "console").splitlines()[-1])
+    shown = json.loads(blocks(SERVICE, "text").splitlines()[-1])
     with subprocess.Popen(
         [sys.executable, "service.py"], cwd=folder, env={**environment, "PORT": str(port)}
     ) as service:
