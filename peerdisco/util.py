@@ -56,44 +56,54 @@ def kvgroup(pairs: Iterable[tuple[K, V]]) -> Iterator[tuple[K, Iterator[V]]]:
 
 
 def kvify(entries: Iterable[Any]) -> Iterator[tuple[Any, Any]]:
-    """Make every entry a pair; one that is not a pair becomes (entry, None)."""
+    """Yield each entry as a pair. An entry that is not a pair becomes `(entry, None)`."""
     return (entry if iskv(entry) else (entry, None) for entry in entries)
 
 
 def iskv(value: object) -> bool:
-    """Whether a value is a pair."""
+    """Return True if the value is a key-value pair, which is a tuple of two elements."""
     return isinstance(value, tuple) and len(value) == 2
 
 
 def key(pair: tuple[K, Any]) -> K:
-    """The key of a pair."""
+    """Return the key of a key-value pair."""
     return pair[0]
 
 
 def isiterable(value: object) -> bool:
-    """Whether a value is a collection of others; text and bytes are not."""
+    """Return True if the value is iterable and is neither a string nor bytes."""
     return hasattr(value, "__iter__") and not isinstance(value, str | bytes)
 
 
 def iterify(value: Any) -> Iterable[Any]:
-    """A collection unchanged, None as an empty tuple, and any other value as a tuple of one."""
+    """Convert a value to an iterable.
+
+    A collection is returned unchanged, and None becomes an empty tuple. Any other value, including
+    a string, becomes a one-element tuple.
+    """
     if value is None:
         return ()
     return value if isiterable(value) else (value,)
 
 
 def listify(value: Any) -> list[Any]:
-    """`iterify` as a list."""
+    """Convert a value to a list. None becomes `[]`, and a string or scalar becomes `[value]`."""
     return list(iterify(value))
 
 
 def chainify(iterables: Iterable[Iterable[T]]) -> list[T]:
-    """The elements of all iterables in one list."""
+    """Concatenate the iterables into one list."""
     return list(chain.from_iterable(iterables))
 
 
 def flatten(values: Iterable[Any]) -> Iterator[Any]:
-    """The elements of nested collections, at any depth."""
+    """Yield the elements of nested collections at any depth, without splitting strings or bytes.
+
+    Example:
+        >>> from peerdisco.util import flatten
+        >>> list(flatten([1, [2, ("abc", [3])]]))
+        [1, 2, 'abc', 3]
+    """
     for value in values:
         if isiterable(value):
             yield from flatten(value)
@@ -102,7 +112,13 @@ def flatten(values: Iterable[Any]) -> Iterator[Any]:
 
 
 def partition(iterable: Iterable[T], group: Callable[[T], K]) -> dict[K, list[T]]:
-    """Group elements into lists by the key that `group` returns."""
+    """Group the elements by the result of `group(element)`, and return a dictionary of lists.
+
+    Example:
+        >>> from peerdisco.util import partition
+        >>> partition(["a", "bc", "d"], len)
+        {1: ['a', 'd'], 2: ['bc']}
+    """
     parts: dict[K, list[T]] = {}
     for element in iterable:
         parts.setdefault(group(element), []).append(element)
@@ -110,14 +126,16 @@ def partition(iterable: Iterable[T], group: Callable[[T], K]) -> dict[K, list[T]
 
 
 def ilen(iterable: Iterable[Any]) -> int:
-    """How many elements an iterable yields; this consumes it."""
+    """Consume an iterable and return the number of elements."""
     return sum(1 for _ in iterable)
 
 
 def argument_count(function: Callable[..., Any]) -> int:
-    """How many positional arguments a call may pass: bound ones do not count.
+    """Return the number of positional parameters, excluding `*args` and bound parameters.
 
-    Raises TypeError for C functions without a signature, and for a `partial` with wrong arguments.
+    Raises:
+        TypeError: The function is a C function without a signature, or a `partial` with invalid
+            arguments.
     """
     return len(_positional(function))
 
@@ -135,7 +153,10 @@ def _positional(function: Callable[..., Any]) -> list[inspect.Parameter]:
 
 
 def takes_out(reduce: Callable[..., Any]) -> bool:
-    """Whether a reduce is `(iter, out, params)`, and not `(iter, params)` with options."""
+    """Return True if a reduce function has the signature `(iter, out, params)`.
+
+    Return False for `(iter, params)`, even if optional parameters follow.
+    """
     parameters = _positional(reduce)
     if len(parameters) < 3:
         return False
@@ -148,7 +169,7 @@ def takes_out(reduce: Callable[..., Any]) -> bool:
 def call_reader(
     reader: Callable[..., Iterable[T]], file: IO[bytes], size: int, url: str, params: Any
 ) -> Iterable[T]:
-    """Call a map_reader, with `params` only if it takes them, and return its entries."""
+    """Call a `map_reader` and return its entries. Pass `params` only if the reader accepts it."""
     return reader(file, size, url, *optional_params(reader, params))
 
 
@@ -163,7 +184,10 @@ def optional_params(stream: Callable[..., Any], params: Any) -> tuple[Any, ...]:
 
 
 def fourth_option(stream: Callable[..., Any]) -> inspect.Parameter | None:
-    """The last of four parameters, if its name and default suggest that it is not for `params`."""
+    """Return a stream function's fourth and last parameter if it looks like an option, else None.
+
+    An option is not named `params`, and its default value is a string, bytes or a number.
+    """
     parameters = _positional(stream)
     if len(parameters) != 4 or parameters[3].name == "params":
         return None

@@ -107,12 +107,12 @@ def _default_peer() -> str:
 
 
 class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignore[misc]  # no types
-    """The tags of a cluster as files.
+    """An fsspec file system that presents a cluster's tags as files under `ddfs://`.
 
     Args:
-        peer: `host:port` of any node, or a client string; None for the current default, see
-            `peerdisco.client.resolve`.
-        token: Token for protected tags.
+        peer: The `host:port` of any node, or a client string. If omitted, the default cluster is
+            used, as described in `peerdisco.client.resolve`.
+        token: The token for protected tags.
     """
 
     protocol = PROTOCOL
@@ -131,9 +131,11 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         return path_of(tag_of(str(path).removeprefix(f"{PROTOCOL}://").strip("/")))
 
     def info(self, path: str, **_: Any) -> dict[str, Any]:
-        """Describe a file, with its size, version, owner and time, or a directory.
+        """Return a dictionary that describes a file or directory.
 
-        The size is None for a tag that cannot be read as a file; opening it says why.
+        For a file, the dictionary includes the size, version, owner and modification time. The size
+        is None if the tag cannot be read as a file. Opening such a tag raises an error that
+        explains why.
         """
         path = self._strip_protocol(path)
         if path:
@@ -149,9 +151,10 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         return _directory(path)
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
-        """List a directory; the sizes of files are not looked up (`info` does that).
+        """List a directory, as dictionaries if `detail` is true and as paths otherwise.
 
-        A path that is both a file and a directory has two entries.
+        The listing omits file sizes, which `info` provides. A detailed listing has two entries for
+        a path that is both a file and a directory.
         """
         path = self._strip_protocol(path)
         found: dict[tuple[str, str], dict[str, Any]] = {}
@@ -175,9 +178,9 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         detail: bool = False,
         **kwargs: Any,
     ) -> Any:
-        """All files at and below a path, from one list of tags; sizes are not looked up.
+        """List all files at or below a path, without looking up their sizes.
 
-        A path that is both a file and a directory counts as a file.
+        A path that is both a file and a directory is listed as a file.
         """
         del kwargs  # fsspec would pass them to `ls`, which needs none
         if maxdepth is not None and maxdepth < 1:
@@ -204,10 +207,11 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         return {name: found[name] for name in names} if detail else names
 
     def glob(self, path: str, maxdepth: int | None = None, **kwargs: Any) -> Any:
-        """The paths that match a pattern, also those of the Parquet files in tags.
+        """Return the paths that match a glob pattern, including Parquet files inside tags.
 
-        A tag is searched only if no tag at or below it matches, so that no row is found twice.
-        Tags that a wildcard stands for are searched only for patterns that end with `.parquet`.
+        To avoid returning the same data twice, a tag's contents are searched only if neither that
+        tag nor a tag below it matches. If the directory part of the pattern contains a wildcard,
+        tag contents are searched only if the pattern ends with `.parquet`.
         """
         detail = kwargs.pop("detail", False)
         parent, _, pattern = self._strip_protocol(path).rpartition("/")
@@ -264,7 +268,11 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         return None
 
     def du(self, path: str, total: bool = True, maxdepth: int | None = None, **kwargs: Any) -> Any:
-        """Bytes of all files at and below a path; a tag that is not a readable file counts as 0."""
+        """Return the total size in bytes of the files at or below a path.
+
+        A tag that cannot be read as a file counts as 0 bytes. With `total=False`, return a
+        dictionary of sizes by path instead.
+        """
         sizes = super().du(path, total=False, maxdepth=maxdepth, **kwargs)
         for name in [name for name, size in sizes.items() if size == 0]:  # it may be a folder
             sizes[name] = sum(
@@ -282,21 +290,22 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         return any(True for _ in self._below(path))
 
     def exists(self, path: str, **_: Any) -> bool:
-        """Whether there is such a file or directory; this needs no token."""
+        """Return True if the file or directory exists. Checking for a tag requires no token."""
         path = self._strip_protocol(path)
         if not path or self.ddfs.exists(tag_of(path)) or self._has_children(path):
             return True
         return self._file_of_folder(path) is not None
 
     def created(self, path: str) -> datetime:
-        """The time of the last change, since a tag has no creation time."""
+        """Return the modification time, because tags do not record a creation time."""
         return self.modified(path)
 
     def modified(self, path: str) -> datetime:
+        """Return the time of the file's last change, in UTC."""
         return datetime.fromtimestamp(self._get(path).modified, UTC)
 
     def ukey(self, path: str) -> str:
-        """Return a key that changes with every change of the tag."""
+        """Return the tag's version as a string, which changes whenever the tag changes."""
         return str(self._get(path).version)
 
     def get(
@@ -308,10 +317,11 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         maxdepth: int | None = None,
         **kwargs: Any,
     ) -> None:
-        """Copy files to this machine, with `recursive` whole directories.
+        """Download files from `rpath` to the local `lpath`. Use `recursive` for directories.
 
-        Raises FileExistsError before anything is copied if a path is both a file and a directory,
-        which a local disk cannot store.
+        Raises:
+            FileExistsError: A path is both a file and a directory, which a local disk cannot
+                represent. Nothing is downloaded in that case.
         """
         if recursive and not isinstance(lpath, list):
             names = self.expand_path(rpath, recursive=True, maxdepth=maxdepth)
@@ -326,7 +336,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
 
     @_folders(shown=True)
     def get_file(self, rpath: str, lpath: Any = None, *args: Any, **kwargs: Any) -> None:
-        """Copy a file to this machine, or a folder of Parquet files."""
+        """Download one file, or one tag that contains several Parquet files."""
         super().get_file(rpath, lpath, *args, **kwargs)
         if isinstance(lpath, str | os.PathLike) and os.path.isdir(lpath):
             for file in self._files_in(folder := self._strip_protocol(rpath)):
@@ -342,9 +352,10 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         maxdepth: int | None = None,
         **kwargs: Any,
     ) -> None:
-        """Copy files of this machine, with `recursive` whole directories.
+        """Upload files from the local `lpath` to `rpath`. Use `recursive` for directories.
 
-        Raises FileExistsError before anything is copied if two files map to the same tag.
+        Raises:
+            FileExistsError: Two files map to the same tag. Nothing is uploaded in that case.
         """
         if not isinstance(rpath, list):
             found = LocalFileSystem().expand_path(lpath, recursive=recursive, maxdepth=maxdepth)
@@ -353,15 +364,16 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
 
     @_folders(shown=False)
     def copy(self, *args: Any, **kwargs: Any) -> None:
-        """Copy tags, with `recursive` whole directories."""
+        """Copy files within the cluster. Pass `recursive=True` to copy directories."""
         super().copy(*args, **kwargs)
 
     def cp_file(
         self, path1: str, path2: str, copied: dict[str, str] | None = None, **_: Any
     ) -> None:
-        """Copy the entries of a tag to another; no data moves. Directories need no copy.
+        """Copy the file `path1` to `path2`. Both tags share the same blobs, so no data moves.
 
-        Source and target are recorded in `copied`.
+        Nothing happens if `path1` is a directory. If `copied` is provided, the target path is
+        stored in it under the source path.
         """
         source, target = self._strip_protocol(path1), self._strip_protocol(path2)
         try:
@@ -382,7 +394,10 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         maxdepth: int | None = None,
         **kwargs: Any,
     ) -> None:
-        """Move files, with `recursive` whole directories: exactly what was copied is deleted."""
+        """Move files by copying them and then deleting the originals that were copied.
+
+        Pass `recursive=True` to move directories.
+        """
         del kwargs  # as fsspec does
         copied: dict[str, str] = {}
         self.copy(
@@ -396,6 +411,13 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
                 self.rm_file(source)
 
     def rm_file(self, path: str) -> None:
+        """Delete the tag at a path.
+
+        Raises:
+            FileNotFoundError: The path does not exist.
+            IsADirectoryError: The path is a directory.
+            PermissionError: The tag is protected, or the path is a Parquet file inside a tag.
+        """
         path = self._strip_protocol(path)
         if self.ddfs.exists(tag_of(path)):
             with _as_os_errors():
@@ -412,9 +434,9 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
 
     @_folders(shown=False)
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
-        """Delete tags; directories only with `recursive`.
+        """Delete files. Pass `recursive=True` to delete directories.
 
-        Deleting every tag is refused: that is most likely an empty variable.
+        An empty path raises ValueError, so that an unset variable cannot delete every tag.
         """
         paths = self._strip_protocol(path)
         if not paths or ("" in paths and isinstance(paths, list)):
@@ -427,10 +449,10 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         """Do nothing: a directory exists as long as it contains a tag."""
 
     def makedirs(self, path: str, exist_ok: bool = False) -> None:
-        """Do nothing, like `mkdir`."""
+        """Do nothing, because directories exist implicitly when they contain a tag."""
 
     def rmdir(self, path: str) -> None:
-        """Do nothing, like `mkdir`."""
+        """Do nothing, because a directory disappears when its last tag is deleted."""
 
     def open_whole(self, path: str) -> tuple[TagFile, dict[str, Any]]:
         """Return a snapshot of a file's contents, and the file's `info`."""
@@ -440,7 +462,10 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         return content, _file(path, content.size, tag)
 
     def store(self, path: str, blob: BlobView, *, exclusive: bool) -> None:
-        """Make a blob the contents of a file; with `exclusive` the file must not exist."""
+        """Replace a file's contents with a blob.
+
+        If `exclusive` is true, raise FileExistsError instead of replacing an existing file.
+        """
         path = self._strip_protocol(path)
         self._put(path, [entry_of(blob, path.rpartition("/")[2])], exclusive=exclusive)
 
@@ -488,7 +513,10 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
 
 
 class DDFSFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no types
-    """A tag as a file: read in ranges through fsspec's cache, or written and stored on close."""
+    """A file object for reading or replacing a tag.
+
+    Reads use range requests and fsspec's cache. Writes are stored when the file is closed.
+    """
 
     def __init__(self, fs: DDFSFileSystem, path: str, mode: str, **options: Any) -> None:
         self._spool: IO[bytes] | None = None
@@ -527,9 +555,11 @@ class DDFSFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no typ
             self._spool.close()
 
     def close(self) -> None:
-        """Commit what was written, unless the file is closed because of an exception.
+        """Close the file and commit any written data.
 
-        Text wrappers and the `with` blocks of fsspec and pandas do not pass the exception on.
+        If the file is closed while a new exception is being handled, the data is discarded with a
+        warning. This method checks for the exception itself, because text wrappers, fsspec and
+        pandas do not pass it on.
         """
         error = sys.exception()
         if error is not None and error is not self._earlier_error:
@@ -556,12 +586,12 @@ class DDFSFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no typ
 
 
 def tag_of(path: str) -> str:
-    """The tag that a path means."""
+    """Convert a path to a tag name. For example, `logs/2026.csv` becomes `logs:2026@csv`."""
     return _ESCAPED.sub(_escape, path).translate(_TO_TAG)
 
 
 def path_of(tag: str) -> str:
-    """The path of a tag."""
+    """Convert a tag name to a path. For example, `logs:2026@csv` becomes `logs/2026.csv`."""
     return "/".join(map(_file_name, _SLASH.split(tag)))
 
 
@@ -612,19 +642,19 @@ def _directory(path: str) -> dict[str, Any]:
 
 
 class NoFile(NotFound, FileNotFoundError):
-    """There is no such tag."""
+    """Raised when the tag for a path does not exist."""
 
     errno = ENOENT
 
 
 class FileProtected(TokenNeeded, PermissionError):
-    """The tag is protected by a token."""
+    """Raised when a protected tag is accessed without the correct token."""
 
     errno = EACCES
 
 
 class FileThere(Refused, FileExistsError):
-    """The tag already exists."""
+    """Raised when a file is created in exclusive mode, but its tag already exists."""
 
     errno = EEXIST
 

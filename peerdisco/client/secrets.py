@@ -16,21 +16,29 @@ PATH = "/api/v1/secrets"
 
 
 class Secrets:
-    """Values such as API keys, which jobs receive by `secrets=`. They cannot be read back."""
+    """Manages a cluster's secrets, such as API keys. Available as `Cluster.secrets`.
+
+    A job receives the secrets that its `secrets=` option names. This API never returns their
+    values.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session
 
     def set(self, name: str, value: str) -> None:
-        """Store a secret, or replace its value."""
+        """Store a secret, replacing any existing secret with the same name.
+
+        A name contains up to 128 ASCII letters, digits, underscores, dots and hyphens, and cannot
+        start with a dot or a hyphen. Any other name raises BadInput.
+        """
         self._change("PUT", name, NewSecret(value=value))
 
     def remove(self, name: str) -> None:
-        """Remove a secret. Raises NotFound."""
+        """Remove a secret. Raises NotFound if the secret does not exist."""
         self._change("DELETE", name, None)
 
     def list(self) -> tuple[SecretView, ...]:
-        """Return the names of the secrets, and who has set them when."""
+        """Return each secret's name, who set it and when. The values are not included."""
         with newer_route("secrets"):
             return self._session.call("GET", PATH, SecretPage).secrets
 

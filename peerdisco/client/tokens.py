@@ -23,7 +23,11 @@ OLDER_NODE = (
 
 
 class Tokens:
-    """A token with a name, a `ttl_s` or `read_only` is strict: see docs/reference/access.md."""
+    """Creates, lists and revokes a cluster's access tokens. Available as `Cluster.tokens`.
+
+    A token that is created with `name`, `ttl_s` or `read_only` is a *strict* token, and creating it
+    requires a majority of the nodes. See docs/reference/access.md.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -31,27 +35,53 @@ class Tokens:
     def create(
         self, *, name: str = "", ttl_s: float | None = None, read_only: bool = False
     ) -> ClientString:
-        """A value for PEERDISCO, by default for 30 days."""
+        """Create an access token for a program.
+
+        Args:
+            name: A name that identifies the token when you list or revoke it.
+            ttl_s: The token's lifetime in seconds. The default is 30 days.
+            read_only: If true, the token does not permit changes.
+
+        Returns:
+            An object whose `client` attribute is a value for the `PEERDISCO` environment variable.
+        """
         return self._new(PATH, ClientString, NewToken(name=name, ttl_s=ttl_s, read_only=read_only))
 
     def join(self, *, name: str = "", ttl_s: float | None = None) -> JoinCommand:
-        """A command that joins machines, by default for a day."""
+        """Create a token that lets machines join the cluster.
+
+        Args:
+            name: A name that identifies the token when you list or revoke it.
+            ttl_s: The token's lifetime in seconds. The default is one day.
+
+        Returns:
+            An object whose `command` attribute is the command to run on each new machine.
+        """
         return self._new("/api/v1/join-command", JoinCommand, NewToken(name=name, ttl_s=ttl_s))
 
     def login(
         self, *, name: str = "", ttl_s: float | None = None, read_only: bool = False
     ) -> LoginLink:
-        """A single-use link that logs a browser in, by default for twelve hours."""
+        """Create and return a single-use link that logs a browser in to the web UI.
+
+        Args:
+            name: A name that identifies the token when you list or revoke it.
+            ttl_s: How long the login lasts, in seconds. The default is twelve hours.
+            read_only: If true, the login does not permit changes.
+        """
         wish = NewToken(name=name, ttl_s=ttl_s, read_only=read_only)
         return self._new("/api/v1/login-links", LoginLink, wish)
 
     def list(self) -> TokenPage:
-        """The valid tokens, without their secrets."""
+        """List the valid tokens, oldest first, without their secret values.
+
+        The list is in the `tokens` attribute of the result.
+        """
         with _known_route():
             return self._session.call("GET", PATH, TokenPage)
 
     def revoke(self, token: str) -> Revoked:
-        """Revoke a token, given by id, by name or itself."""
+        """Revoke a token. Pass the token's ID, its name, or the token itself."""
         with _known_route():
             return self._session.call("POST", f"{PATH}/revoke", Revoked, value=Revoke(token=token))
 

@@ -35,14 +35,14 @@ PAUSE_MS = 100.0
 
 
 class Disco:
-    """A cluster, in which any node serves as the master.
+    """A Disco-compatible cluster client. Any node can take the place of Disco's master.
 
-    Methods that take a `jobname` call the method of the same name of that `Job`.
+    Methods that take a `jobname` accept either a name or a `Job`.
 
     Args:
-        master: The URL of a node; the default cluster when left out.
-        settings: Default: those of the environment.
-        proxy: Ignored, since any node serves every request.
+        master: The URL of any node. If omitted, the default cluster is used.
+        settings: The Disco settings. By default they are read from the environment.
+        proxy: Ignored, because any node can serve any request.
     """
 
     def __init__(
@@ -54,23 +54,30 @@ class Disco:
 
     @property
     def cluster(self) -> Cluster:
+        """The underlying `peerdisco.Cluster`, which is created on first use."""
         self.peer = connect(self.peer)
         return self.peer
 
     @property
     def master(self) -> str:
-        """The address by which another client reaches the cluster."""
+        """The address that another client can use to connect to this cluster."""
         return master_of(self.peer)
 
     @property
     def ddfs(self) -> DDFS:
+        """A Disco-compatible `DDFS` client for this cluster."""
         return DDFS(self.cluster)
 
     def new_job(self, name: str, **jobargs: Any) -> Job:
+        """Submit a job and return it. `name` is a name prefix, and `jobargs` go to `Job.run`."""
         return self._job(name).run(**jobargs)
 
     def submit(self, jobpack: bytes) -> str:
-        """Submit a Disco job pack, or one that `jobpack` returned, and return the job's name."""
+        """Submit a serialized job pack and return the new job's name.
+
+        Pass either a pack in Disco's format or the unmodified result of `jobpack(name).dumps()`.
+        Raises DiscoError if the pack is rejected.
+        """
         if name := referred_job(jobpack):
             if jobpack != self.jobpack(name).dumps():
                 raise DiscoError(
@@ -87,7 +94,14 @@ class Disco:
     def request(
         self, url: str, data: str | bytes | None = None, offset: int = 0, as_bytes: bool = False
     ) -> str | bytes:
-        """The response to a request to Disco's REST API: a GET, or a POST of `data`."""
+        """Send a request to Disco's REST API and return the response body.
+
+        Args:
+            url: The path to request.
+            data: The body of a POST request. If omitted, a GET request is sent.
+            offset: The first byte to return from a GET request.
+            as_bytes: Return bytes even if the response is valid UTF-8.
+        """
         session = self.cluster.session
         if data is not None:
             body = bytes(session.call("POST", url, msgspec.Raw, body=str_to_bytes(data)))
@@ -103,40 +117,48 @@ class Disco:
             return body
 
     def joblist(self) -> list[list[Any]]:
-        """[time of submission, status, name] of each job, newest first. Raises CommError."""
+        """Return `[submission time, status, name]` for each job, newest first.
+
+        Raises CommError if the complete list is unavailable.
+        """
         return get_control(self.cluster, "joblist")  # type: ignore[no-any-return]  # as is all JSON
 
     def nodeinfo(self) -> dict[str, dict[str, Any]]:
-        """The state and the tasks of each node, by its name."""
+        """Return a dictionary that maps each node's name to its state and tasks."""
         return get_control(self.cluster, "nodeinfo")  # type: ignore[no-any-return]
 
     def get_config(self) -> list[list[str]]:
-        """The nodes and how many tasks each runs at once."""
+        """Return a `[name, number of slots]` pair for each node."""
         return get_control(self.cluster, "load_config_table")  # type: ignore[no-any-return]
 
     def set_config(self, config: Any) -> None:
-        """Set the slots of nodes, or disable and enable them. Raises CommError for new nodes."""
+        """Set the nodes' slot counts from a table in the format that `get_config` returns.
+
+        Nodes that are missing from the table are paused and drained. Raises CommError if the table
+        names a node that has not joined the cluster.
+        """
         post_control(self.cluster, "save_config_table", config)
 
     config = property(get_config, set_config)
 
     def blacklist(self, node: str) -> None:
-        """Give a node no new tasks."""
+        """Stop assigning new tasks to a node."""
         self.cluster.pause_node(node)
 
     def whitelist(self, node: str) -> None:
-        """Give a node tasks again."""
+        """Resume assigning tasks to a node that was blacklisted."""
         self.cluster.resume_node(node)
 
     def master_version(self) -> str:
-        """The version of Disco whose interface the nodes implement."""
+        """Return the Disco version whose API the nodes implement."""
         return self.cluster.session.call("GET", "/disco/version", str)
 
     def results(self, jobspec: Jobs, timeout: float = 2000) -> Any:
-        """(status, URLs) of one job; for several jobs, two lists: the ended and the active ones.
+        """Wait up to `timeout` milliseconds for a job to end, and return the status and results.
 
-        Waits at most `timeout` milliseconds for a job to end. Each list has pairs of a name and
-        (status, URLs); the list of active jobs can be passed in again.
+        For a single job, return `(status, urls)`. For a list of jobs, return two lists: the jobs
+        that have ended and the jobs that are still active. Both lists contain `(name, (status,
+        urls))` pairs. Pass the second list to this method to keep waiting.
         """
         if isinstance(jobspec, str | Job):
             return self._job(jobspec).results(timeout)
@@ -150,48 +172,60 @@ class Disco:
             timeout -= PAUSE_MS
 
     def wait(self, jobname: str | Job, *arguments: Any, **more: Any) -> list[Any]:
+        """Wait for a job to end and return its result URLs. See `Job.wait` for the options."""
         return self._job(jobname).wait(*arguments, **more)
 
     def check_results(self, jobname: str | Job, *arguments: Any, **more: Any) -> list[Any]:
+        """Poll a job once and return its result URLs if it is ready. See `Job.check_results`."""
         return self._job(jobname).check_results(*arguments, **more)
 
     def events(self, jobname: str | Job, offset: int = 0) -> Iterator[Any]:
+        """Yield a job's events as `(next offset, (time, node, message))`, starting at `offset`."""
         return self._job(jobname).events(offset)
 
     def rawevents(self, jobname: str | Job, offset: int = 0) -> str:
-        """The events as text: on each line the time, the node and the message as a JSON list."""
+        """Return a job's events as text, with one `[time, node, message]` JSON list per line."""
         events = (event for _, event in self.events(jobname, offset))
         return "".join(f"{json.dumps(event, separators=(',', ':'))}\n" for event in events)
 
     def jobinfo(self, jobname: str | Job) -> dict[str, Any]:
+        """Return a dictionary that describes a job and its progress, in Disco's format."""
         return self._job(jobname).jobinfo()
 
     def jobpack(self, jobname: str | Job) -> JobPack:
+        """Return a `JobPack` that describes a job. The job's functions stay in the cluster."""
         return self._job(jobname).jobpack()
 
     def stageresults(self, jobname: str | Job, stage: str = "map") -> list[Any]:
+        """Return the output URLs of a finished stage. See `Job.stageresults`."""
         return self._job(jobname).stageresults(stage)
 
     def oob_get(self, jobname: str | Job, key: str) -> bytes | None:
+        """Return a job's side (out-of-band) result for `key`, or None if there is none."""
         return self._job(jobname).oob_get(key)
 
     def oob_list(self, jobname: str | Job) -> list[str]:
+        """Return the keys of a job's side (out-of-band) results."""
         return self._job(jobname).oob_list()
 
     def profile_stats(self, jobname: str | Job, mode: str = "", stream: Any = None) -> Any:
+        """Return a job's profiling statistics. See `Job.profile_stats` for the options."""
         return self._job(jobname).profile_stats(mode, stream)
 
     def kill(self, jobname: str | Job) -> None:
+        """Stop a job. Nothing happens if the job does not exist."""
         self._job(jobname).kill()
 
     def clean(self, jobname: str | Job) -> None:
+        """Stop a job and hide it from Disco clients. Its results remain until it is purged."""
         self._job(jobname).clean()
 
     def purge(self, jobname: str | Job) -> None:
+        """Stop a job and delete it with its results. Results that were saved in a tag remain."""
         self._job(jobname).purge()
 
     def result_iterator(self, *arguments: Any, **more: Any) -> Iterator[Any]:
-        """Call the function `result_iterator` with this cluster."""
+        """Iterate over result records from this cluster. See the `result_iterator` function."""
         return result_iterator(*arguments, **{**more, "ddfs": self.cluster})
 
     def _job(self, job: str | Job) -> Job:
@@ -211,16 +245,17 @@ def result_iterator(
     *,
     trusted: bool = False,
 ) -> Iterator[Any]:
-    """Iterate over the records of a job's results.
+    """Iterate over the records in a job's results.
 
     Args:
-        urls: What `Job.wait` returned, or any inputs.
-        reader: The last input stream; None for lines.
-        input_stream: Functions that are chained to turn each file into records.
-        notifier: Called with the URLs of each result before it is opened.
-        params: Passed to streams that take four arguments.
-        ddfs: The cluster, if it is not the default one.
-        trusted: See `peerdisco.result_iterator`.
+        urls: The result URLs that `Job.wait` returned, or any other job inputs.
+        reader: A function that parses records after `input_stream` is applied. Pass None to read
+            lines.
+        input_stream: Stream functions that are applied to each file, in order.
+        notifier: A function that is called with each result's URLs before the result is opened.
+        params: A value that is passed to stream functions that take four arguments.
+        ddfs: The cluster to read from. If omitted, the default cluster is used.
+        trusted: Allow arbitrary objects to be unpickled. See `peerdisco.result_iterator`.
     """
 
     def read(file: Any, size: int, url: str) -> Iterator[Any]:
@@ -250,7 +285,7 @@ classic_iterator = result_iterator
 
 
 def client_version() -> str:
-    """The version of this library."""
+    """Return the installed version of peerdisco."""
     return __version__
 
 

@@ -59,14 +59,14 @@ class _Blobs(Entries):
 
 
 class DDFS:
-    """The file system of a cluster.
+    """A Disco-compatible client for the cluster's distributed file system.
 
-    Other methods are those of `peerdisco.DDFS`, which have Disco's names and arguments.
+    Methods that are not defined here are forwarded to `peerdisco.DDFS`.
 
     Args:
-        master: The URL of any node, a `Disco`, or None for the default cluster.
-        proxy: Ignored, since any node serves every request.
-        settings: Default: those of the environment.
+        master: The URL of any node, or a `Disco` object. If omitted, the default cluster is used.
+        proxy: Ignored, because any node can serve any request.
+        settings: The Disco settings. By default they are read from the environment.
     """
 
     safe_name = client.DDFS.safe_name
@@ -85,23 +85,23 @@ class DDFS:
 
     @property
     def master(self) -> str:
-        """The address by which another client reaches the cluster."""
+        """The address that another client can use to connect to this cluster."""
         return master_of(self.peer)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._files, name)
 
     def get(self, tag: Any, token: str | None = None) -> Any:
-        """The tag, with `urls` and `user-data`."""
+        """Return a tag as a dictionary, with entries in `urls` and attributes in `user-data`."""
         found = self._files.get(tag, token)
         return _Tag(msgspec.structs.replace(found, urls=tuple(map(_outward, found.urls))))
 
     def urls(self, tag: Any, token: str | None = None) -> Entries:
-        """The entries of a tag, newest first."""
+        """Return a tag's entries, newest first. Each entry is a list of replica URLs."""
         return list(map(_outward, self._files.urls(tag, token)))
 
     def blobs(self, tag: Any, ignore_missing: bool = True, token: str | None = None) -> Entries:
-        """The entries of a tag and of all tags that it links to."""
+        """Return the replica URLs of each blob in a tag, following links to other tags."""
         return _Blobs(map(_outward, self._files.blobs(tag, ignore_missing, token)))
 
     def walk(self, tag: Any, ignore_missing: bool = True, token: str | None = None) -> Any:
@@ -115,10 +115,11 @@ class DDFS:
             yield tag, named, list(map(_outward, blobs))
 
     def list(self, prefix: str = "") -> list[str]:
+        """Return the names of all tags that start with `prefix`."""
         return list(self._files.list(prefix))
 
     def exists(self, tag: Any) -> bool:
-        """Whether the tag exists; False for an invalid name."""
+        """Return True if the tag exists, and False if it is missing or its name is invalid."""
         try:
             return self._files.exists(tag)
         except client.Refused as refusal:
@@ -129,7 +130,7 @@ class DDFS:
             return False
 
     def delete(self, tag: Any, token: str | None = None, *, now: bool = False) -> str:
-        """Delete a tag, if it exists."""
+        """Delete a tag if it exists. With `now=True`, the tag cannot be restored afterwards."""
         self._files.delete(tag, token, now=now)
         return DELETED
 
@@ -145,7 +146,11 @@ class DDFS:
         return self._files.cluster.session.call("GET", path, object)
 
     def setattr(self, tag: Any, attr: str, val: str, token: str | None = None) -> None:
-        """Set an attribute of a tag. Raises CommError, with 404 for an unknown `ddfs:` name."""
+        """Set the tag's attribute `attr` to `val`.
+
+        The prefix `ddfs:` is reserved. An unknown name with that prefix raises CommError with
+        status 404.
+        """
         if attr.startswith("ddfs:") and attr not in (URLS, *TOKENS):
             raise client.NotFound(
                 NOT_FOUND, f"tags have no attribute {attr}: choose a name without ddfs:"
@@ -158,7 +163,11 @@ class DDFS:
         blobfilter: Callable[[str], bool] = lambda _: True,
         token: str | None = None,
     ) -> Iterator[Any]:
-        """Each blob of a tag as an open file, whose `url` contains its name."""
+        """Yield an open file for each of the tag's blobs whose name passes `blobfilter`.
+
+        The file's `url` attribute contains the blob's name. Each file is closed when the iteration
+        continues.
+        """
         for entry in self.blobs(tag, ignore_missing=False, token=token):
             if blobfilter(self.blob_name(entry[0])):
                 file: Any = open_any(self._files.cluster, entry)
@@ -167,9 +176,10 @@ class DDFS:
                     yield file
 
     def push(self, tag: Any, files: Iterable[Any], *arguments: Any, **more: Any) -> Any:
-        """Store files. With `update`, only the first of several files with one name is stored.
+        """Upload files to a tag, and return `(tag URLs, replica URLs of each file)`.
 
-        Returns the URLs of the tag as it is now, and those of each file.
+        With `update=True`, only the first of several files with the same name is stored. See
+        `peerdisco.DDFS.push` for the other options.
         """
         sources = list(map(_binary, iterify(files)))
         if more.get("update"):
@@ -187,7 +197,12 @@ class DDFS:
         params: Any = None,
         **more: Any,
     ) -> Any:
-        """Store inputs as chunks of lines, or of what the streams and the reader yield."""
+        """Store inputs in a tag as chunks, and return `(tag URLs, replica URLs of each chunk)`.
+
+        The chunks contain lines by default. If you pass `reader` or `input_stream`, the chunks
+        contain the records that these functions yield. See `peerdisco.DDFS.chunk` for the other
+        options.
+        """
         urls = [
             input_url(literal_raw(url)) if isinstance(url, str) else url for url in iterify(urls)
         ]
@@ -200,11 +215,11 @@ class DDFS:
         return _urls(stored), list(map(_outward, chunks))
 
     def tag(self, tag: Any, urls: Iterable[Any], *arguments: Any, **more: Any) -> Any:
-        """Prepend entries to a tag."""
+        """Add entries to the start of a tag, and return the URLs of the tag's new version."""
         return _urls(self._files.tag(tag, _inward(urls), *arguments, **more))
 
     def put(self, tag: Any, urls: Iterable[Any], *arguments: Any, **more: Any) -> Any:
-        """Replace all entries of a tag."""
+        """Replace all entries of a tag, and return the URLs of the tag's new version."""
         return _urls(self._files.put(tag, _inward(urls), *arguments, **more))
 
 

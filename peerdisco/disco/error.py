@@ -16,7 +16,7 @@ RETRIED = (DataError, OSError, MemoryError)
 
 
 class JobError(client.JobError):
-    """A job died, or did not end in time. The attribute `job` is the job object."""
+    """Raised when a job fails, is killed or times out. The `job` attribute is the job object."""
 
     __module__ = "peerdisco.disco.job"  # where pickles of earlier releases look for it
 
@@ -32,7 +32,10 @@ class JobError(client.JobError):
 
 
 def unsupported(name: str, instead: str) -> Callable[..., NoReturn]:
-    """A stub for an unsupported function of Disco, whose error says what to use instead."""
+    """Return a stub for an unsupported Disco function.
+
+    Calling the stub raises a DiscoError that names the alternative in `instead`.
+    """
 
     def refuse(*_: object, **__: object) -> NoReturn:
         raise DiscoError(f"{name} is not supported: {instead}")

@@ -49,7 +49,7 @@ TIME_FORMAT = "%Y/%m/%d %H:%M:%S"
 
 
 class Continue(Exception):
-    """The job is still running: poll again."""
+    """Raised by `check_results` when the job is still running and should be polled again."""
 
 
 class _Cluster:
@@ -60,13 +60,14 @@ class _Cluster:
 
 
 class Job(client.Job):
-    """A job with Disco's constructor, arguments and return values.
+    """A job with the same constructor, arguments and return values as Disco's `Job`.
 
     Args:
-        name: The name of an existing job, or the prefix of a new one. Default: the class's name.
-        master: The URL of any node, or a `Disco`.
-        worker: Supplies the parameters that neither the job nor `run` sets.
-        settings: Default: those of the environment.
+        name: The name of an existing job, or the name prefix for a new job. The default is the
+            class name.
+        master: The URL of any node, or a `Disco` object.
+        worker: A `Worker` that provides defaults for the job's parameters.
+        settings: The Disco settings. By default they are read from the environment.
     """
 
     Worker: type[worker.Worker] = classic.Worker
@@ -101,7 +102,7 @@ class Job(client.Job):
 
     @property
     def disco(self) -> Any:
-        """The cluster, as a `Disco`; assigning one moves the job to its cluster."""
+        """The job's `Disco` client. Assign another client to use a different cluster."""
         # Disco's interface is circular here: a `Disco` makes jobs, and a job has its `Disco`.
         return import_module("peerdisco.disco.core").Disco(self._native.cluster, self.settings)
 
@@ -120,7 +121,11 @@ class Job(client.Job):
         return native
 
     def run(self, **jobargs: Any) -> Self:
-        """Submit the job. Arguments that are unknown to Disco too are ignored with a warning."""
+        """Submit the job and return it, without waiting for it to end.
+
+        Arguments that neither peerdisco nor Disco recognizes are ignored with a warning, unless the
+        job has a custom worker that may use them.
+        """
         worker = self.worker
         if "nr_reduces" in jobargs:  # the name of `partitions` in early Disco
             jobargs.setdefault("partitions", jobargs.pop("nr_reduces"))
@@ -169,10 +174,17 @@ class Job(client.Job):
         clean: bool = False,
         show: Any = None,
     ) -> list[Any]:
-        """Wait until the job has ended, and return the URLs of its results.
+        """Wait for the job to end and return its result URLs.
 
-        With `show` or DISCO_EVENTS, print its events meanwhile, which include what its functions
-        print. Raises JobError, also on timeout.
+        Args:
+            poll_interval: The number of seconds between checks for new events to print.
+            timeout: The maximum number of seconds to wait. By default there is no limit.
+            clean: Call `clean` after the job succeeds.
+            show: Print the job's events, including printed output from tasks. The default is the
+                `DISCO_EVENTS` setting.
+
+        Raises:
+            JobError: The job failed, was killed, does not exist, or did not end within `timeout`.
         """
         monitor = EventMonitor(self, self.settings["DISCO_EVENTS"] if show is None else show)
         deadline = time.monotonic() + timeout if timeout else float("inf")
@@ -202,7 +214,11 @@ class Job(client.Job):
             return urls
 
     def results(self, timeout: float = 2000) -> tuple[str, list[Any]]:  # type: ignore[override]
-        """The status and the result URLs, after waiting up to `timeout` ms for the job to end."""
+        """Wait up to `timeout` milliseconds for the job to end, and return `(status, urls)`.
+
+        The status is "ready", "active", "dead" or "unknown job". The list of result URLs is empty
+        unless the job is ready.
+        """
         host = self._native._job_host  # noqa: SLF001 - of the base class
         try:
             job = host.job(self.name, since=VERSION_NEVER, wait_s=timeout / 1000)
@@ -217,10 +233,12 @@ class Job(client.Job):
     def check_results(
         self, start_time: float, timeout: float | None, poll_interval: float
     ) -> list[Any]:
-        """The URLs of the results, if the job ends within `poll_interval` milliseconds.
+        """Wait up to `poll_interval` milliseconds, and return the result URLs if the job is ready.
 
-        Raises JobError for a job that died or has run for `timeout` seconds since `start_time`,
-        and Continue for one that still runs, or while no node responds.
+        Raises:
+            JobError: The job is dead or unknown, or `timeout` seconds have passed since
+                `start_time`.
+            Continue: The job is still running, or no node responded.
         """
         try:
             status, urls = self.results(poll_interval)
@@ -246,10 +264,11 @@ class Job(client.Job):
         return urls
 
     def stageresults(self, stage: str = "map") -> list[Any]:  # type: ignore[override]
-        """The URLs of a finished stage's outputs, as inputs for another job.
+        """Return the output URLs of a finished stage, for use as another job's inputs.
 
-        A job that is ready has deleted all outputs but its results. So the earlier stages run
-        again, as a separate job; only the program that submitted this job can do that.
+        A job deletes its intermediate outputs when it succeeds. If you request them afterwards,
+        this method recomputes them in a separate job, which works only in the program that
+        submitted the original job.
         """
         job = self._native.status()
         names = [one.name for one in job.stages]
@@ -263,35 +282,43 @@ class Job(client.Job):
         return first.submit(up_to_stage(self._run_arguments, names.index(stage))).wait()
 
     def submit(self, arguments: dict[str, Any]) -> Self:
-        """Submit a job with arguments that have been adapted already."""
+        """Submit the job with arguments that are already in peerdisco's format, and return it.
+
+        Most programs should call `run`, which converts Disco's arguments first.
+        """
         submitted = self._native._submit_job(arguments)  # noqa: SLF001 - of the base class
         vars(self).update(vars(submitted))
         return self
 
     def events(self, offset: int = 0) -> Iterator[tuple[int, tuple[Any, str, str]]]:
-        """The job's events from an offset on, as (next offset, (time, node, text))."""
+        """Yield the events as `(next offset, (time, node, message))`, starting at `offset`."""
         for following, (at, node, text) in self._native.events(offset):
             timestamp = time.strftime(TIME_FORMAT, time.localtime(at))
             yield following, (timestamp, node or "master", text)
 
     def jobinfo(self) -> dict[str, Any]:
+        """Return a dictionary that describes the job and its progress, in Disco's format."""
         info: dict[str, Any] = get_control(self._native.cluster, "jobinfo", name=self.name)
         return info
 
     def jobpack(self) -> JobPack:
-        """The job's pack. It refers to the job's functions, which stay in the cluster."""
+        """Return a `JobPack` that describes the job. The job's functions stay in the cluster."""
         return reference_pack(self._native.cluster, self.name)
 
     def oob_list(self) -> list[str]:
-        """The keys of what tasks have `put`, and of what programs saved with `save_oob`."""
+        """Return the keys of the side (out-of-band) results stored with `put` or `save_oob`."""
         return oob.keys(self._native)
 
     def oob_get(self, key: str) -> bytes | None:  # type: ignore[override]
-        """The side result under a key; None when there is none."""
+        """Return the side (out-of-band) result for `key`, or None if there is none."""
         return oob.load(self._native, key)
 
     def profile_stats(self, mode: str = "", stream: Any = None) -> Any:
-        """The profile of the job's functions, which prints to `stream`."""
+        """Return the statistics of a job that ran with `profile=True`, as a `pstats.Stats`.
+
+        `mode` selects one stage by name, and `stream` is the file to which reports are printed.
+        Raises JobError if there is no profile data.
+        """
         try:
             stats = self._native.profile_stats(mode)
         except NotFound:
@@ -316,7 +343,10 @@ class Job(client.Job):
         return self._inline_job is None and _exists(self._native.cluster, CLEANED_TAG + self.name)
 
     def purge(self) -> None:
-        """Stop and forget the job and delete its results, if there is one; a saved tag stays."""
+        """Stop the job and delete it with its results. Results that were saved in a tag remain.
+
+        Nothing happens if the job does not exist.
+        """
         try:
             self._native.purge()
         except NotFound:
@@ -337,16 +367,26 @@ def _exists(cluster: client.Cluster, tag: str) -> bool:
 
 
 class SimpleJob(Job):
-    """A job whose methods `map(self, worker, task, **jobargs)` and `reduce` do everything."""
+    """A job whose `map` and `reduce` methods read their own input and write their own output.
+
+    Both methods have the signature `(self, worker, task, **jobargs)`.
+    """
 
     Worker = simple.Worker
 
 
 class JobChain(dict[Job, Any]):
-    """Maps jobs to their inputs: URLs, other jobs of the chain, or a mix of both."""
+    """A dictionary of dependent jobs, which `wait` runs in dependency order.
+
+    Each key is a job, and each value lists that job's inputs. An input is either a URL or another
+    job in the chain.
+    """
 
     def wait(self, poll_interval: float = 1) -> Self:
-        """Run each job as soon as its inputs are ready, and wait for all. Raises JobError."""
+        """Run each job when its inputs are ready, and return the chain when all jobs are done.
+
+        `poll_interval` is in seconds. Raises JobError if any job fails.
+        """
         while sum(self.walk()) < len(self):
             running = next((job for job in self if job.results(0)[0] == "active"), None)
             if running is not None:
@@ -354,7 +394,7 @@ class JobChain(dict[Job, Any]):
         return self
 
     def walk(self) -> Iterator[int]:
-        """Start the jobs whose inputs are ready; yields 1 for each job that is ready."""
+        """Start the jobs whose inputs are ready, and yield 1 for each job that has succeeded."""
         for job in self:
             status, _ = job.results(0)
             if status == UNKNOWN:
@@ -368,7 +408,7 @@ class JobChain(dict[Job, Any]):
                 yield 1
 
     def inputs(self, job: Job) -> Iterator[Iterable[Any] | None]:
-        """Each input of a job as a list; None for one that is a job and not ready yet."""
+        """Yield a list of URLs for each input of `job`, or None for an unfinished input job."""
         for part in iterify(self[job]):
             if not isinstance(part, client.Job):
                 yield [part]
@@ -379,6 +419,7 @@ class JobChain(dict[Job, Any]):
             yield results if status == "ready" else None
 
     def purge(self) -> None:
+        """Purge every job in the chain."""
         for job in self:
             job.purge()
 

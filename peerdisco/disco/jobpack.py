@@ -47,29 +47,32 @@ class JobPack:
 
     @classmethod
     def header(cls, offsets: Iterable[int], magic: int = MAGIC, version: int = 1) -> bytes:
-        """The header of a pack, with the offsets of its four parts."""
+        """Build the binary header of a job pack from the offsets of its four sections."""
         return HEADER.pack(magic, version, *offsets).ljust(HEADER_BYTES, b"\0")
 
     def contents(self, offset: int = HEADER_BYTES) -> Iterator[tuple[int, bytes]]:
-        """The four parts of the file, each with its offset."""
+        """Yield `(offset, bytes)` for each of the job pack's four sections."""
         described = (json.dumps(one).encode() for one in (self.jobdict, self.jobenvs))
         for part in (*described, self.jobhome, self.jobdata):
             yield offset, part
             offset += len(part)
 
     def dumps(self) -> bytes:
-        """The pack as a file."""
+        """Serialize the job pack to bytes."""
         offsets, parts = zip(*self.contents(), strict=True)
         return self.header(offsets, version=self.version) + b"".join(parts)
 
     @classmethod
     def offsets(cls, jobfile: BinaryIO) -> list[int]:
-        """The offsets of the parts of the pack in a file. Raises DiscoError for any other file."""
+        """Read the section offsets from a job pack file.
+
+        Raises DiscoError for an invalid header.
+        """
         return _header(jobfile.read())[1]
 
     @classmethod
     def load(cls, jobfile: BinaryIO) -> Self:
-        """Read a pack from a file. Raises DiscoError if the file is not one."""
+        """Read a job pack from a binary file. Raises DiscoError for an invalid header."""
         data = jobfile.read()
         version, offsets = _header(data)
         described, envs, home, rest = (

@@ -49,7 +49,10 @@ DEFAULTS = {
 
 
 class DiscoSettings(dict[str, Any]):
-    """Settings that are given here, else those of the environment, else defaults."""
+    """A dictionary of Disco settings.
+
+    A missing key is looked up in the environment variables, and then in the built-in defaults.
+    """
 
     def __missing__(self, name: str) -> Any:
         if name == "DISCO_MASTER":
@@ -67,7 +70,7 @@ class DiscoSettings(dict[str, Any]):
 
 
 def master(peer: Any = None) -> str:
-    """The address by which another client reaches the same cluster; any node serves as master."""
+    """Return an address that another client can use to connect to the same cluster."""
     peer = peer_of(peer)
     if text := peer if isinstance(peer, str) else configured_peer():
         return text
@@ -75,10 +78,10 @@ def master(peer: Any = None) -> str:
 
 
 def peer_of(master: Any, settings: DiscoSettings | None = None) -> Peer:
-    """Convert Disco's `master`, a URL or a `Disco`, to the `peer` of peerdisco's clients.
+    """Convert Disco's `master` argument, a URL or a `Disco` object, to a `peer` argument.
 
-    Without one, the given settings decide, then peerdisco's own configuration, and last Disco's
-    host and port in the environment.
+    If `master` is empty, the address comes from `settings`, then from peerdisco's configuration,
+    and finally from the `DISCO_MASTER_HOST` and `DISCO_PORT` environment variables.
     """
     given: dict[str, Any] = settings or {}
     master = master or given.get("DISCO_MASTER")

@@ -33,19 +33,19 @@ def put(key: str, value: str | bytes) -> None:
 
 
 class DiscoTask:
-    """The running task, with Disco's attributes added to those of `peerdisco.functions.Task`."""
+    """Describes the running task. Adds Disco's attributes to `peerdisco.functions.Task`."""
 
     get = staticmethod(get)
     put = staticmethod(put)
 
     @property
     def master(self) -> str:
-        """The address by which a client in this task reaches the cluster."""
+        """The address that code in this task can use to connect to the cluster."""
         return master()
 
     @property
     def disco_port(self) -> int:
-        """The nodes' port, according to the settings."""
+        """The value of the `DISCO_PORT` setting."""
         return int(DiscoSettings()["DISCO_PORT"])
 
     put_port = disco_port
@@ -73,25 +73,25 @@ class DiscoTask:
 
     @property
     def uid(self) -> str:
-        """A name that no other attempt of the job has."""
+        """A name for this task attempt that is unique within the job."""
         return f"{RunningTask.stage}:{self.group}-{RunningTask.taskid}-{RunningTask.attempt}"
 
     @property
     def taskpath(self) -> str:
-        """The working directory, which is the task's own."""
+        """The task's private working directory."""
         return os.getcwd()
 
     jobpath = taskpath
 
     def makedirs(self) -> None:
-        """Does nothing: the working directory exists."""
+        """Do nothing, because the working directory already exists."""
 
     def output_filename(self, label: int) -> str:
-        """A file name for the task's output with this label."""
+        """Return a file name for the task's output partition `label`."""
         return f"{self.stage}-{self.group}-{label}"
 
     def path(self, name: str) -> str:
-        """The path of a file in the working directory."""
+        """Return the absolute path of a file in the task's working directory."""
         return os.path.join(self.taskpath, name)
 
     def __getattr__(self, name: str) -> Any:
@@ -108,5 +108,5 @@ Task = DiscoTask()
 
 
 def this_master() -> str:
-    """The address by which a client in this task reaches the cluster."""
+    """Return the address that code in the running task can use to connect to the cluster."""
     return Task.master

@@ -163,8 +163,10 @@ class PlainStream:
         self._stream = stream
 
     def add(self, key: Any, value: Any) -> None:
+        """Write one record. A key or value that is not bytes is converted with `str`."""
         parts = [p if isinstance(p, bytes) else str(p).encode() for p in (key, value)]
         self._stream.write(b" ".join(b"%d %s" % (len(part), part) for part in parts) + b"\n")
 
     def close(self) -> None:
+        """Close the underlying stream."""
         self._stream.close()

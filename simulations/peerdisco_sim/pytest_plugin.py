@@ -31,7 +31,7 @@ SimulateJob = Callable[..., "Trial"]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the options that repeat one seed and that set the number of seeds."""
+    """Add the `--peerdisco-seed` and `--peerdisco-seeds` command-line options to pytest."""
     group = parser.getgroup("peerdisco", "jobs under simulated faults")
     group.addoption("--peerdisco-seed", type=int, help="run this seed only")
     group.addoption("--peerdisco-seeds", type=int, help="how many seeds instead of the tests' own")
@@ -39,17 +39,21 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture
 def simulate_job(request: pytest.FixtureRequest) -> SimulateJob:
-    """Runs a job under faults; the test fails when a result is ever wrong.
+    """Provide a function that runs a job on simulated clusters with injected failures.
 
-    The function takes:
+    The test fails if any result differs from the result of a run without failures. Otherwise the
+    function returns a `Trial`, whose `facts()` method reports statistics such as the job's
+    duration.
 
-    - `job`: a Job class or object, a path, or a mapping of functions;
-    - `input`: what it reads instead of its own `input`;
-    - `nodes`, `seeds`, `first_seed`: the size of the cluster, and the seeds of its faults;
-    - `duration_s`: how long each fault phase lasts, in virtual seconds;
-    - `processes`: the number of clusters that run concurrently, 1 by default;
-
-    and returns the Trial, whose `facts()` report what the failures cost.
+    The function accepts these arguments:
+        job: A `Job` class or instance, the path of a Python file, or a mapping of job functions.
+        input: Inputs to use instead of the job's own `input`.
+        nodes: The number of nodes in each cluster. The default is 5.
+        seeds: The number of runs, each with a different random seed. The default is 10.
+        first_seed: The seed of the first run. The default is 1.
+        duration_s: How long failures are injected in each run, in virtual seconds. The default is
+            30.
+        processes: The number of clusters to simulate in parallel. The default is 1.
     """
 
     def simulate(

@@ -19,7 +19,7 @@ TagLike = str | Iterable[str]
 
 
 class InvalidTag(PeerdiscoError):
-    """The argument is not the name or URL of a tag. Nothing was sent."""
+    """Raised before any request is sent if an argument is not a valid tag name or URL."""
 
     exit_code = 2
 
@@ -43,25 +43,28 @@ def parse_tag(tag: TagLike) -> TagRef:
 
 
 def istag(text: str) -> bool:
-    """Whether a text is the URL of a tag."""
+    """Return True if the string starts with `tag://`."""
     return text.startswith(TAG)
 
 
 def tagname(tag: TagLike) -> str:
-    """The name of a tag. Raises InvalidTag."""
+    """Extract the plain name from a tag name or URL. Raises InvalidTag if the tag is malformed."""
     return parse_tag(tag).name
 
 
 def canonizetag(tag: TagLike) -> str:
-    """`tag://name`, without host and token. Raises InvalidTag."""
+    """Return a tag's URL in the form `tag://name`, without a host or token.
+
+    Raises InvalidTag if the tag is malformed.
+    """
     return tag_url(parse_tag(tag).name)
 
 
 def relativizetag(tag: TagLike, parent: TagLike) -> str:
-    """`tag://name` of a tag that `parent` refers to. Raises InvalidTag.
+    """Return the `tag://name` URL of a tag that `parent` links to.
 
-    Disco looked the tag up at the parent's host. Here every node finds every tag, so the result has
-    no host.
+    Disco added the parent's host to the URL. In peerdisco every node can find every tag, so the
+    result has no host. Raises InvalidTag if either argument is malformed.
     """
     parse_tag(parent)
     return canonizetag(tag)

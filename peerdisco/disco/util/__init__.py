@@ -48,12 +48,18 @@ def identity(value: Any) -> Any:
 
 
 def iterify(value: Any) -> Iterable[Any]:
-    """The value if it is a collection, else a tuple that holds only the value."""
+    """Return a collection unchanged.
+
+    Any other value, including a string or None, becomes a one-element tuple.
+    """
     return value if isiterable(value) else (value,)
 
 
 def listify(value: Any) -> list[Any]:
-    """Return a collection as a list, and any other value as a list of one."""
+    """Convert a collection to a list.
+
+    Any other value, including a string or None, becomes a one-element list.
+    """
     return list(iterify(value))
 
 
@@ -63,7 +69,7 @@ def kvify(entry: Any) -> tuple[Any, Any]:
 
 
 def partition(iterable: Iterable[Any], fn: Callable[[Any], Any]) -> tuple[list[Any], list[Any]]:
-    """The elements for which `fn` is true, and the others."""
+    """Return two lists: the elements for which `fn` returns true, and the remaining elements."""
     parts: tuple[list[Any], list[Any]] = [], []
     for element in iterable:
         parts[not fn(element)].append(element)
@@ -71,14 +77,17 @@ def partition(iterable: Iterable[Any], fn: Callable[[Any], Any]) -> tuple[list[A
 
 
 def shuffled(value: Any) -> list[Any]:
-    """The elements in random order."""
+    """Return a new list that contains the elements in random order."""
     elements = listify(value)
     random.shuffle(elements)
     return elements
 
 
 def reify(dotted_name: str, globals: dict[str, Any] | None = None) -> Any:  # noqa: A002 - Disco's
-    """The object with a dotted name such as `package.module.function`, or a Python literal."""
+    """Import and return the object with a dotted name such as `package.module.function`.
+
+    Any other string is evaluated with `eval` in `globals`, so never pass untrusted input.
+    """
     module, _, name = dotted_name.rpartition(".")
     if module and all(part.isidentifier() for part in dotted_name.split(".")):
         return getattr(import_module(module), name)
@@ -86,7 +95,7 @@ def reify(dotted_name: str, globals: dict[str, Any] | None = None) -> Any:  # no
 
 
 def globalize(function: Any, names: dict[str, Any]) -> None:
-    """Give a function global names that it lacks."""
+    """Add `names` to a function's global variables, without replacing existing variables."""
     while isinstance(function, partially):
         function = function.func
     for name, value in names.items() if hasattr(function, "__globals__") else ():
@@ -94,13 +103,13 @@ def globalize(function: Any, names: dict[str, Any]) -> None:
 
 
 def hexhash(string: str | bytes) -> str:
-    """A hash of two hexadecimal digits."""
+    """Return the first two hexadecimal digits of the string's MD5 hash."""
     data = string if isinstance(string, bytes) else string.encode()
     return hashlib.md5(data, usedforsecurity=False).hexdigest()[:2]
 
 
 def format_size(num: float) -> str:
-    """A number of bytes in human-readable form."""
+    """Format a number of bytes for display. For example, 1536 becomes `1.5KB`."""
     for unit in (" bytes", "KB", "MB", "GB"):
         if num < 1024:
             return f"{num:3.1f}{unit}"
@@ -109,22 +118,25 @@ def format_size(num: float) -> str:
 
 
 def msg(message: object) -> None:
-    """Print a message, which becomes an event of the job."""
+    """Print a message. In a task, the message is recorded in the job's events."""
     print(message)
 
 
 def err(message: str) -> None:
-    """Fail the job."""
+    """Raise DiscoError. In a task, this fails the job without a retry."""
     raise DiscoError(message)
 
 
 def data_err(message: str, url: str) -> None:
-    """Fail this attempt, so that the task is retried."""
+    """Raise DataError for the input at `url`. In a task, this causes the task to be retried."""
     raise DataError(message, url)
 
 
 def external(files: Iterable[str]) -> dict[str, bytes]:
-    """Package a program as `map` or `reduce`: the first file, and the others that it needs."""
+    """Package an external program for use as a job's `map` or `reduce`.
+
+    The first path in `files` is the executable, and the remaining paths are files that it needs.
+    """
     program, *others = map(Path, files)
     return {
         EXTERNAL_PROGRAM: program.read_bytes(),
@@ -133,36 +145,42 @@ def external(files: Iterable[str]) -> dict[str, bytes]:
 
 
 def inputlist(inputs: Iterable[Any], **_: Any) -> list[Any]:
-    """The URLs of inputs, each with its replicas; tags are expanded."""
+    """Return the replica URLs of each input, expanding tags to the blobs that they contain."""
     return list(expand(connect(peer_of(None)), inputs, token=default_token(write=False)))
 
 
 def inputexpand(input: Any, **_: Any) -> list[Any]:  # noqa: A002 - Disco's name
-    """The URLs that one input stands for."""
+    """Expand a single input, such as a tag, to a list of replica URLs for each of its files."""
     return inputlist([input])
 
 
 def deref(inputs: Iterable[Any], resolve: bool = False) -> Iterator[list[str]]:
-    """The URLs of the replicas of each input; with `resolve`, as HTTP URLs."""
+    """Expand tags and `dir://` indexes, and yield a list of replica URLs for each file.
+
+    If `resolve` is true, the URLs are converted to HTTP URLs.
+    """
     cluster = connect(peer_of(None))
     for replicas in indexes.expand_indexes(cluster, inputlist(inputs)):
         yield indexes.resolved(cluster, replicas) if resolve else replicas
 
 
 def read_index(dir: str) -> Iterator[tuple[int, str, int]]:  # noqa: A002 - Disco's name
-    """(label, URL, size) of each file that a `dir://` URL names."""
+    """Yield `(label, url, size)` for each file in the index at a `dir://` URL."""
     yield from indexes.read_index(connect(peer_of(None)), dir)
 
 
 def parse_dir(dir: str, label: int | None = None) -> list[str]:  # noqa: A002 - Disco's name
-    """The files that a `dir://` URL names, of one label or all; any other URL is a file itself."""
+    """Return the file URLs in a `dir://` index, optionally only for the partition `label`.
+
+    Any other kind of URL is returned as a one-element list.
+    """
     if not dir.startswith(DIR):
         return [dir]
     return [url for number, url, _ in sorted(read_index(dir)) if label in (None, number)]
 
 
 def ispartitioned(input: Any) -> bool:  # noqa: A002 - Disco's name
-    """Whether an input, or each of a list of inputs, is a `dir://` URL of partitions."""
+    """Return True if the input is a `dir://` URL, or a non-empty list of such URLs."""
     if isiterable(input):
         return bool(input) and all(map(ispartitioned, input))
     return str(input).startswith(DIR)
@@ -174,7 +192,10 @@ def proxy_url(url: str, **_: Any) -> str:
 
 
 def jobname(url: Any) -> str:
-    """Return the name of the job that made a result. Raises DiscoError if the URL lacks it."""
+    """Return the name of the job that produced a result.
+
+    Raises DiscoError if the result's URL does not identify a job.
+    """
     if job := getattr(url, "job", ""):
         return str(job)
     named: str = next(iter(iterify(url)))
@@ -186,12 +207,12 @@ def jobname(url: Any) -> str:
 
 
 def save_oob(host: Any, name: str, key: str, value: str | bytes, ddfs_token: Any = None) -> None:
-    """Save a value among the side results of a job, until the job is purged."""
+    """Store a side (out-of-band) result for the job `name`. Purging the job deletes the result."""
     oob.save(peer_of(host), name, key, str_to_bytes(value), ddfs_token)
 
 
 def load_oob(host: Any, name: str, key: str) -> bytes | None:
-    """A side result of any job, or None if the key is unknown."""
+    """Return the side (out-of-band) result `key` of the job `name`, or None if there is none."""
     return oob.load(Job(name, peer_of(host)), key)
 
 

@@ -34,7 +34,14 @@ def dsorted(
     tempdir: str = ".",
     by: Callable[[Any], Any] | None = None,
 ) -> Iterator[Any]:
-    """The elements in order, sorted on disk with at most `buffer_size` of them in memory."""
+    """Sort elements on disk, and return an iterator over the sorted elements.
+
+    Args:
+        iterable: The elements, which must be picklable.
+        buffer_size: The number of elements to sort in memory at a time.
+        tempdir: The directory for temporary files.
+        by: A function that returns an element's sort key.
+    """
     elements = iter(iterable)
     runs = []
     while some := sorted(islice(elements, int(buffer_size)), key=by):
@@ -52,13 +59,17 @@ def disk_sort(
     filename: str,
     sort_buffer_size: Any = None,
 ) -> Iterator[Any]:
-    """Pairs in the order of their keys, sorted on disk in the directory of `filename`."""
+    """Sort key-value pairs by key on disk, and return an iterator over the sorted pairs.
+
+    Temporary files are created in the directory of `filename`. The arguments `worker` and
+    `sort_buffer_size` are ignored.
+    """
     del worker, sort_buffer_size
     return dsorted(input, tempdir=_directory(filename), by=key)
 
 
 def unix_sort(filename: str, sort_buffer_size: Any = None) -> None:
-    """Sort the records in a file by key."""
+    """Sort a file in Disco's sort format by key, in place. `sort_buffer_size` is ignored."""
     del sort_buffer_size
     with open(filename, "rb") as file:
         records = dsorted(_records(file, READ_BYTES), tempdir=_directory(filename), by=_key)
@@ -69,7 +80,11 @@ def unix_sort(filename: str, sort_buffer_size: Any = None) -> None:
 def sort_reader(
     fd: BinaryIO, fname: str, read_buffer_size: int = READ_BYTES
 ) -> Iterator[tuple[bytes, Any]]:
-    """The keys and values in a file of records. Raises DataError for any other file."""
+    """Yield key-value pairs from a file in Disco's sort format.
+
+    The values are unpickled, so the file must be trusted. Raises DataError if a record has no
+    value.
+    """
     for record in _records(fd, read_buffer_size):
         name, separator, value = record.partition(SEPARATOR)
         if not separator:
@@ -85,7 +100,7 @@ def encode(data: bytes) -> bytes:
 
 
 def decode(data: bytes) -> bytes:
-    """The inverse of `encode`."""
+    """Restore the bytes that `encode` escaped."""
     return re.sub(b"\x01[abc]", lambda found: PLAIN[found[0]], data)
 
 

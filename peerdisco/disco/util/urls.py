@@ -25,10 +25,12 @@ class netloc(tuple[str, str]):  # noqa: N801 - Disco's name
 
     @property
     def host(self) -> str:
+        """The host name, or an empty string."""
         return self[0]
 
     @property
     def port(self) -> str:
+        """The port as a string, which is empty if no port was specified."""
         return self[1]
 
     def __bool__(self) -> bool:
@@ -39,7 +41,7 @@ class netloc(tuple[str, str]):  # noqa: N801 - Disco's name
 
 
 def schemesplit(url: str | bytes) -> list[str]:
-    """The scheme, which may be empty, and the rest."""
+    """Split a URL at `://` into `[scheme, rest]`. The scheme is empty if the URL has none."""
     text = bytes_to_str(url)
     return text.split("://", 1) if "://" in text else ["", text]
 
@@ -47,7 +49,11 @@ def schemesplit(url: str | bytes) -> list[str]:
 def urlsplit(
     url: str | bytes, localhost: Any = None, disco_port: Any = None, **data: Any
 ) -> tuple[str, netloc, str]:
-    """Split a URL into scheme, host and path. One on `localhost` becomes a local file's path."""
+    """Split a URL into `(scheme, netloc, path)`.
+
+    A `disco://` URL is converted to HTTP on `disco_port`. If its host equals `localhost`, or
+    `localhost` is True, the URL is converted to a local file path instead.
+    """
     scheme, rest = schemesplit(url)
     place, _, path = rest.partition("/")
     if scheme == "tag":
@@ -63,7 +69,7 @@ def urlsplit(
 
 
 def urljoin(parts: tuple[str, Any, str]) -> str:
-    """The inverse of `urlsplit`."""
+    """Build a URL from a `(scheme, netloc, path)` tuple such as `urlsplit` returns."""
     scheme, place, path = parts
     return f"{scheme}://{place}/{path}" if scheme or place else path
 
@@ -92,6 +98,6 @@ def _url_of(peer: str) -> str:
 
 
 def urltoken(url: str) -> str | None:
-    """The token in a URL, if it has one."""
+    """Return the token from a URL such as `tag://user:token@host/name`, or None if it has none."""
     user, at, _ = schemesplit(url)[1].partition("/")[0].rpartition("@")
     return user.rpartition(":")[2] if at else None

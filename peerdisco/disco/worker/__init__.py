@@ -34,10 +34,11 @@ active_task = Task
 
 
 class Worker(dict[str, Any]):
-    """A dict of default job parameters, with the methods that pack a job and run its tasks.
+    """A dictionary of default job parameters, with methods that package a job and run its tasks.
 
-    A subclass may override any method. Those from `start` on run on the nodes, where each task gets
-    its own copy of the worker, the job and the arguments of `run`.
+    A subclass may override any method. `start`, `run`, `end` and the input and output methods run
+    on the nodes, where each task receives its own copy of the worker, the job and the job's
+    arguments.
     """
 
     jobpack_version: ClassVar[int] = JOBPACK_VERSION1
@@ -48,7 +49,7 @@ class Worker(dict[str, Any]):
 
     @property
     def bin(self) -> str:
-        """The worker's name in `jobdict`: its module."""
+        """The name of the module that defines the worker's class."""
         return type(self).__module__
 
     def defaults(self) -> dict[str, Any]:
@@ -70,7 +71,7 @@ class Worker(dict[str, Any]):
         return getattr(job, key) if hasattr(job, key) else self.get(key, default)
 
     def jobdict(self, job: Any, **jobargs: Any) -> dict[str, Any]:
-        """The description of the job for the cluster."""
+        """Return a dictionary of the job's name prefix, owner, inputs and scheduling options."""
 
         def get(key: str, default: Any = None) -> Any:
             return self.getitem(key, job, jobargs, default)
@@ -88,18 +89,21 @@ class Worker(dict[str, Any]):
         }
 
     def jobenvs(self, job: Any, **jobargs: Any) -> dict[str, str]:
-        """Environment variables of the tasks; PYTHONPATH is relative to the working directory."""
+        """Return the environment variables for the job's tasks.
+
+        The entries in `PYTHONPATH` are relative to the task's working directory.
+        """
         del job, jobargs
         return {"PYTHONPATH": ":".join(path.strip("/") for path in sys.path if path.strip("/"))}
 
     def jobhome(self, job: Any, **jobargs: Any) -> bytes:
-        """The archive of the files that tasks find in their working directory."""
+        """Return a ZIP archive, as bytes, of the files to put in each task's working directory."""
         archive = self.jobzip(job, **jobargs)
         archive.close()
         return archive.dumps()
 
     def jobzip(self, job: Any, **jobargs: Any) -> DiscoZipFile:
-        """The archive for `jobhome`, still open so that a subclass can add files."""
+        """Return an open ZIP archive of `required_files`. Override this method to add files."""
         files, archive = self.getitem("required_files", job, jobargs) or {}, DiscoZipFile()
         if isinstance(files, Mapping):
             for path, content in files.items():
@@ -115,39 +119,40 @@ class Worker(dict[str, Any]):
         return archive
 
     def get_modules(self, job: Any, **jobargs: Any) -> list[Any]:
-        """The modules that the job's functions name; see `required_modules`."""
+        """Return the modules that the job's functions use, in the format of `required_modules`."""
         # Imported late: the subpackage imports this module, which would be a cycle.
         from peerdisco.disco.worker.classic.modutil import find_modules
 
         return find_modules(filter(callable, (self.getitem(key, job, jobargs) for key in self)))
 
     def start(self, task: Any, job: Any, **jobargs: Any) -> None:
-        """Run a task."""
+        """Run a task by calling `run` and then `end`."""
         self.run(task, job, **jobargs)
         self.end(task, job, **jobargs)
 
     def run(self, task: Any, job: Any, **jobargs: Any) -> None:
-        """Process the input with the job's function that is named after the stage."""
+        """Call the job function that has the same name as the task's stage, such as `map`."""
         self.getitem(task.stage, job, jobargs)(task, job, **jobargs)
 
     def end(self, task: Any, job: Any, **jobargs: Any) -> None:
-        """Called after `run`. Outputs are closed automatically."""
+        """Do nothing. Override this method to clean up after `run`; outputs close automatically."""
 
     def input(self, task: Any, merged: bool = False, **_: Any) -> Iterable[Any]:  # noqa: ARG002
-        """The task's input entries; with `merged`, sorted."""
+        """Return an iterable of the task's input entries, which are sorted if `merged` is true."""
         entries = chain.from_iterable(self.get_inputs())
         return sorted(entries) if merged else entries
 
     def output(self, task: Any, label: int | None = None, **_: Any) -> Any:
-        """The task's output with this label, which has `add(key, value)`."""
+        """Return the output for the partition `label`. Write records with its `add(key, value)`."""
         return task.output(label)
 
     def get_inputs(self, *_: Any, **__: Any) -> Iterator[Iterable[Any]]:
-        """The inputs of the running task. All records of a reduce count as one input."""
+        """Yield a single iterable that contains all input records of the running task."""
         yield vars(self)["task"].records
 
     @classmethod
     def get_task(cls) -> Any:
+        """Return the `Task` object, which describes the running task."""
         return Task
 
     get_input = staticmethod(unsupported("Worker.get_input", READ))
@@ -156,7 +161,11 @@ class Worker(dict[str, Any]):
 
     @classmethod
     def send(cls, type: str, payload: Any = "") -> str:  # noqa: A002 - Disco's name
-        """Send a protocol message: MSG becomes an event, ERROR and FATAL end the task."""
+        """Handle a message of Disco's worker protocol.
+
+        "MSG" records `payload` as a job event. "ERROR" raises DataError, which retries the task.
+        "FATAL" and all other types raise DiscoError, which fails the job.
+        """
         if type == "MSG":
             print(payload)
             return "ok"
@@ -166,7 +175,7 @@ class Worker(dict[str, Any]):
 
     @classmethod
     def main(cls) -> None:
-        """Does nothing: peerdisco's task processes run the worker, not its module."""
+        """Do nothing. Unlike Disco, peerdisco does not run the worker's module as a script."""
 
 
 __all__ = [

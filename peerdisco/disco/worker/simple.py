@@ -13,7 +13,8 @@ from peerdisco.disco import worker
 
 
 class Worker(worker.Worker):
-    """Passes itself to a method of the job, which uses its `input` and `output`."""
+    """The worker for a `SimpleJob`, whose methods call `worker.input` and `worker.output`."""
 
     def run(self, task: Any, job: Any, **jobargs: Any) -> None:
+        """Call the job's method for the current stage, passing this worker and the task."""
         self.getitem(task.stage, job, jobargs)(self, task, **jobargs)

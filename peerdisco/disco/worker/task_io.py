@@ -34,9 +34,10 @@ def chain_reader(
     *,
     ignore_corrupt: bool = False,
 ) -> Iterator[Any]:
-    """The records of a result, a chunk or a file of netstrings; the lines of any other file.
+    """Yield the records in a job result, chunk or netstring file, or the lines of any other file.
 
-    Raises DataError where a file is damaged, unless `ignore_corrupt` skips the rest of it.
+    Corrupt data raises DataError. With `ignore_corrupt=True`, the rest of the file is skipped
+    instead.
     """
     del size, params
     try:
@@ -65,7 +66,7 @@ def entries(stream: BinaryIO, url: str = "", *, trusted: bool) -> Iterator[Any]:
 
 
 def gzip_line_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Iterator[bytes]:
-    """Yield the lines of a gzip file; on damage, report it as an event and stop."""
+    """Yield the lines of a gzip file. If the file is corrupt, print a message and skip the rest."""
     file = gzip_reader(stream, size, url, params)[0]
     try:
         yield from file
@@ -74,7 +75,7 @@ def gzip_line_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Iter
 
 
 def string_input_stream(string: str | bytes, size: int, url: str, params: Any) -> Any:
-    """Turn a text or bytes into a file."""
+    """Wrap a string or bytes in a file object, and return `(file, length, url)`."""
     del size, params
     file = io.StringIO(string) if isinstance(string, str) else io.BytesIO(string)
     return file, len(string), url
@@ -83,9 +84,9 @@ def string_input_stream(string: str | bytes, size: int, url: str, params: Any) -
 def old_netstr_reader(
     stream: BinaryIO, size: int | None, url: str, head: bytes = b""
 ) -> Iterator[tuple[str, str]]:
-    """The keys and values that `plain_output_stream` wrote; `head` was read already.
+    """Yield the key-value pairs from a file that `plain_output_stream` wrote.
 
-    Raises DataError where a file is damaged.
+    `head` contains any bytes that were already read from the stream. Corrupt data raises DataError.
     """
     del size
     file = rewound(head, stream) if head else stream
@@ -96,11 +97,11 @@ def old_netstr_reader(
 
 
 class InputStream:
-    """The base class for what custom input streams return: an iterable, or one with `read`."""
+    """The base class for custom input streams, which are iterable or have a `read` method."""
 
 
 class OutputStream:
-    """The base class for what custom output streams return: it has `add` and `close`."""
+    """The base class for custom output streams, which have `add` and `close` methods."""
 
 
 class StreamCombiner:
@@ -134,10 +135,11 @@ class StreamCombiner:
         return iter(self.fds[-1])
 
     def add(self, key: Any, value: Any) -> None:
+        """Write a key-value pair to the last stream in the chain."""
         self.fds[-1].add(key, value)
 
     def close(self) -> None:
-        """Write what is left, and close the file."""
+        """Flush any buffered records and close the file."""
         for file in reversed(self.fds):
             if hasattr(file, "close"):
                 file.close()

@@ -47,11 +47,11 @@ map_output_stream = reduce_output_stream = task_output_stream
 
 
 def init(entries: Any, params: Any) -> None:
-    """The default `map_init` and `reduce_init`: does nothing."""
+    """Do nothing. This is the default `map_init` and `reduce_init` function."""
 
 
 def notifier(urls: Any) -> None:
-    """The default `notifier` of `result_iterator`: does nothing."""
+    """Do nothing. This is the default `notifier` for `result_iterator`."""
 
 
 __all__ = [

@@ -37,18 +37,20 @@ DEFAULTS = {
 
 
 class Worker(worker.Worker):
-    """Calls the functions of a job; `map` and `reduce` may be overridden, too."""
+    """The default worker for MapReduce jobs. Subclasses may override `map` and `reduce`."""
 
     def defaults(self) -> dict[str, Any]:
+        """Return the default parameters of a MapReduce job."""
         return {**super().defaults(), **DEFAULTS, "params": Params(), "ext_params": {}}
 
     def run(self, task: Any, job: Any, **jobargs: Any) -> None:
+        """Load the job's parameters, and then call `map` or `reduce` according to the stage."""
         for key in self:
             self[key] = self.getitem(key, job, jobargs)
         getattr(self, task.stage)(task, self["params"])
 
     def map(self, task: Any, params: Any) -> None:
-        """Run a map task."""
+        """Apply the map function to each entry, then partition, combine and write the pairs."""
         entries = iter(self.input(task, open=self.opener("map", "in", params)))
         self["map_init"](entries, params)
         combiner, buffers = self["combiner"], defaultdict[int, dict[Any, Any]](dict)
@@ -66,7 +68,7 @@ class Worker(worker.Worker):
                 self.output(task, label).add(*record)
 
     def reduce(self, task: Any, params: Any) -> None:
-        """Run a reduce task."""
+        """Apply the job's reduce function to the task's input, and write the resulting records."""
         entries = iter(self.input(task, open=self.opener("reduce", "in", params)))
         self["reduce_init"](entries, params)
         output = self.output(task, None)
@@ -77,7 +79,10 @@ class Worker(worker.Worker):
             output.add(*record)
 
     def opener(self, stage: str, direction: str, params: Any) -> Callable[[str], Iterable[Any]]:
-        """Return the `open(url)` function for an `Input`, which reads as the stage's tasks do."""
+        """Return a function that opens a URL with the stage's input streams and reader.
+
+        Raises ValueError unless `direction` is "in".
+        """
         if direction != "in":
             raise ValueError("only inputs can be opened: tasks write to `output`")
 
@@ -90,7 +95,7 @@ class Worker(worker.Worker):
 
 
 def this_inputs() -> list[str]:
-    """Return a name by which each input of the task can be opened, one for each chunk."""
+    """Return a name or URL for opening each input of the running task, with one entry per chunk."""
     names = functions.this_inputs()
     return names if len(names) == len(Task.inputs) else list(Task.inputs)
 

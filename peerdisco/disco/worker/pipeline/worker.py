@@ -11,7 +11,7 @@ from peerdisco.disco.task import Task
 
 
 class TaskInfo(NamedTuple):
-    """The running task, as `Stage.taskinfo` describes it."""
+    """The job name, host, stage, group and label of a task. Returned by `Stage.taskinfo`."""
 
     jobname: str
     host: str
@@ -21,24 +21,25 @@ class TaskInfo(NamedTuple):
 
 
 class Stage(stages.Stage):
-    """One step of a pipeline; see `peerdisco.Stage`."""
+    """A Disco-compatible pipeline stage. See `peerdisco.Stage` for the arguments."""
 
     repeats_input: ClassVar[bool] = True
     """Makes each loop of `process` over its input start again at the first record."""
 
     @property
     def taskinfo(self) -> TaskInfo:
+        """The job name, host, stage, group and label of the running task."""
         return TaskInfo(Task.jobname, Task.host, Task.stage, Task.group, Task.group_label)
 
 
 def input_hook(state: Any, input_labels: Sequence[int]) -> Sequence[int]:
-    """The default `input_hook`: all labels, in their order."""
+    """Return the input labels unchanged. This is the default `input_hook` of a stage."""
     del state
     return input_labels
 
 
 class Worker(worker.Worker):
-    """Marks a job as a pipeline, as its `pipeline` attribute also does."""
+    """The worker for pipeline jobs. It is optional if the job has a `pipeline` attribute."""
 
     jobpack_version: ClassVar[int] = JOBPACK_VERSION2
 
