@@ -51,6 +51,10 @@ if TYPE_CHECKING:
     from peerdisco.client.items.mapping import Map
     from peerdisco.client.items.mapping import map as map  # noqa: A004 - see _NOT_STARRED
     from peerdisco.client.remembered import Remembered as Remembered
+    from peerdisco.client.runs.current import run_interval as run_interval
+    from peerdisco.client.runs.current import run_time as run_time
+    from peerdisco.client.runs.run import Run as Run
+    from peerdisco.client.runs.run import run_program as run_program
     from peerdisco.dataflow.columns.columns import Columns
     from peerdisco.dataflow.texts.csv_rows import csv_reader
     from peerdisco.dataset.dataset import Dataset as Dataset
@@ -107,11 +111,17 @@ _NOT_STARRED = [
     "Dataset",
     "BadQuery",
     "Remembered",
+    "run_program",
+    "Run",
+    "run_time",
+    "run_interval",
 ]
 """Public too, but `import *` must not hide a builtin, or a name that programs have used."""
 
 _HOMES = {
     **dict.fromkeys(("read", "from_items", "Dataset"), "peerdisco.dataset.dataset"),
+    **dict.fromkeys(("run_program", "Run"), "peerdisco.client.runs.run"),
+    **dict.fromkeys(("run_time", "run_interval"), "peerdisco.client.runs.current"),
     "sql": "peerdisco.dataset.sql.expressions",
     "BadQuery": "peerdisco.errors",
     "Backups": "peerdisco.client.backup.backups",

@@ -136,7 +136,7 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         return settings
 
     def _fitting(self, n_jobs: int) -> int:
-        slots = peerdisco.connect(self.backend_kwargs.get("peer")).slots()
+        slots = peerdisco.connect(self.backend_kwargs.get("peer")).status().slots
         cpus = self._settings().get("cpus")
         if isinstance(cpus, int) and cpus > 0:  # the executor refuses other values
             slots //= cpus

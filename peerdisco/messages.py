@@ -50,12 +50,14 @@ class Resources(Message, frozen=True, array_like=True):
         memory_bytes: Memory reserved for the task.
         gpus: In thousandths of a device: a share of one, or a multiple of `GPU` for whole ones.
         labels: `name` or `name=value`; its node must have all of them.
+        is_run: Whether the task is the program of a run.
     """
 
     cpus: int = 0
     memory_bytes: int = 0
     gpus: int = 0
     labels: tuple[str, ...] = ()
+    is_run: bool = False
 
     @property
     def slots(self) -> int:
@@ -417,6 +419,24 @@ class TableChange(Message, frozen=True, array_like=True):
     snapshot: TableSnapshot | None = None
 
 
+class RunInfo(Message, frozen=True, array_like=True):
+    """What distinguishes a *run*, which is a job whose only task runs a whole program.
+
+    Attributes:
+        command: The program and its arguments, for display.
+        time: The result of `run_time()`, or 0 for the time of submission.
+        since: The `time` of the schedule's previous run, or 0 if there is no such run.
+        timezone: The IANA name of the zone in which the program sees these times; empty for UTC.
+        schedule: The name of the schedule that has started the run, if any.
+    """
+
+    command: str
+    time: float = 0.0
+    since: float = 0.0
+    timezone: str = ""
+    schedule: str = ""
+
+
 class JobSpec(Message, frozen=True, array_like=True):
     """What the cluster must know of a job without unpickling anything.
 
@@ -428,6 +448,8 @@ class JobSpec(Message, frozen=True, array_like=True):
         submitted_at: Wall time at the client, for display.
         worker: The program in another language that runs the tasks, for display.
         function: The name of a map's function, or of that of an open job's first call, for display.
+        run: Set if the job is a run.
+        parent_run: The name of the run whose program has submitted the job, if any.
     Input, which is either `inputs` (see `listed_inputs`) or `blocks`:
         inputs: For each input, the URLs of its replicas; `tag://` stands for all blobs of a tag.
         origins, labels, input_names: The `origin`, `label` and `name` of each Input; may be empty.
@@ -494,6 +516,8 @@ class JobSpec(Message, frozen=True, array_like=True):
     cuts: tuple[Cut, ...] = ()
     function: str = ""
     output_change: TableChange | None = None
+    run: RunInfo | None = None
+    parent_run: str = ""
 
     @property
     def calls(self) -> dict[int, CallLimits]:

@@ -97,6 +97,8 @@ BACK_BY_S = 600.0
 """A stopping node announces that it returns within this time; until then its data stays."""
 
 STOP_GRACE_S = 2.0
+RUN_GRANT_LIFE_S = 90 * 86400.0
+"""How long one attempt of a run can use a cluster that requires tokens."""
 STORE_CHECK_INTERVAL_S = 1.0
 UDP_PORTS = {UdpLibrary.AIOUDP: open_aioudp_port, UdpLibrary.ASYNCIO: open_asyncio_port}
 JOIN_AFTER_S = {True: 2.0, False: 30.0}
@@ -339,6 +341,7 @@ class Node:
             lend=lambda *args: self.coordination.agent.lend(*args),
             calls=lambda *args: self.coordination.agent.ask_for_calls(*args),
             variables=self._variables,
+            client_of_run=self._client_of_run,
         )
         return Runner(
             self.identity.node_id,
@@ -391,6 +394,7 @@ class Node:
             is_ephemeral=self.config.is_ephemeral,
             on_forgetting=self.storage.on_forgetting,
             admit=self._variables.admit,
+            end_run=lambda *args: self.coordination.end_run(*args),
         )
 
     def _weakest(self) -> Weakest:
@@ -567,6 +571,9 @@ class Node:
     def client_string(self, grant: str = "") -> str:
         """A value for PEERDISCO; by default with a fresh grant."""
         return self.access.client_string(self.http_address, grant, self._others())
+
+    def _client_of_run(self) -> str:
+        return self.client_string(self.access.issue(TokenKind.CLIENT, RUN_GRANT_LIFE_S)[0])
 
     def _pythons(self) -> list[str]:
         living = filter(None, map(self.membership.member, self.membership.alive()))

@@ -37,6 +37,7 @@ from peerdisco.api.jobs.job_details import JobDetailsApi
 from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.api.jobs.outputs import OutputsApi
 from peerdisco.api.jobs.rerun import RerunApi
+from peerdisco.api.jobs.runs import RunsApi
 from peerdisco.api.jobs.submissions import Submissions
 from peerdisco.api.jobs.tasks import TasksApi
 from peerdisco.api.storage.blobs import BlobsApi
@@ -136,11 +137,10 @@ class Api:
         add(SecretsApi(secrets))
         self.deployments = add(DeploymentsApi(machine, config, access, invitations))
         add(InstallerApi(machine, config, identity, access, invitations, self.tokens))
-        self.blobs = add(BlobsApi(storage, peers.movers))
-        self.tags = add(TagsApi(storage, self.blobs))
-        self.files = add(FilesApi(storage, self.tags, self.blobs, machine.wall_time))
+        self._add_data(machine, storage, peers)
         self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of))
         self.jobs = add(JobsApi(jobs, name_of, submissions.pack, coordination.items))
+        self.runs = add(RunsApi(self.jobs, storage, identity.secret.cluster_id))
         self.space = add(SpaceApi(storage.tree, retention, self.tags))
         self.tasks = add(TasksApi(coordination.details, name_of))
         self.job_details = add(JobDetailsApi(self.jobs, coordination.details, name_of))
@@ -156,11 +156,16 @@ class Api:
         self._add_disco(disco, machine, storage, access)
 
     def routes(self) -> tuple[Route, ...]:
-        return tuple(self._routes)
+        return tuple(map(self.runs.add_fence, self._routes))
 
     def _add(self, subject: S) -> S:
         self._routes += subject.routes()
         return subject
+
+    def _add_data(self, machine: Machine, storage: Storage, peers: Peers) -> None:
+        self.blobs: BlobsApi = self._add(BlobsApi(storage, peers.movers))
+        self.tags: TagsApi = self._add(TagsApi(storage, self.blobs))
+        self.files = self._add(FilesApi(storage, self.tags, self.blobs, machine.wall_time))
 
     def _exporting(self, machine: Machine, runner: Runner) -> Exporting:
         limits = with_overrides(machine.setting, "exports", ExportConfig())

@@ -27,14 +27,22 @@ from peerdisco.cli.tagging import (
 )
 from peerdisco_common.plural import plural
 from peerdisco_common.units import size
-from peerdisco_common.urls import BLOB, INPUT_TAG, JOB_TAG, PINNED_INPUTS_TAG, REUSE_TAG, blob_id
+from peerdisco_common.urls import (
+    BLOB,
+    INPUT_TAG,
+    JOB_TAG,
+    PINNED_INPUTS_TAG,
+    REUSE_TAG,
+    RUN_TAG,
+    blob_id,
+)
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Printer
     from peerdisco.client.ddfs import DDFS
     from peerdisco_common.rest.messages import TagEvent, TagView
 
-JOBS_TAGS = (INPUT_TAG, PINNED_INPUTS_TAG, JOB_TAG, REUSE_TAG)
+JOBS_TAGS = (INPUT_TAG, PINNED_INPUTS_TAG, JOB_TAG, REUSE_TAG, RUN_TAG)
 """Prefixes of the tags in which jobs keep their inputs and results."""
 
 

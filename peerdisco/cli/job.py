@@ -13,7 +13,14 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from peerdisco.cli.job_insight import insight_keys, show_insight, show_stacks, tell, timeline_of
+from peerdisco.cli.job_insight import (
+    insight_keys,
+    show_insight,
+    show_run,
+    show_stacks,
+    tell,
+    timeline_of,
+)
 from peerdisco.cli.job_lists import list_jobs, owner_option, state_option
 from peerdisco.cli.job_purge import JobFilter, is_pattern, purge_selected, retention
 from peerdisco.cli.lazy import Group
@@ -225,6 +232,7 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
     show_insight(view, timeline, output)
     if view.bad_records:
         click.echo(f"{bad_record_tally(view)} skipped; see `peerdisco job bad-records {view.name}`")
+    show_run(view, cluster)
     if view.resumes:
         click.echo(f"resumes {view.resumes}")
     if may_reuse(view):

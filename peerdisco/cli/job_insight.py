@@ -131,3 +131,16 @@ def show_stacks(
         for one in stacks
     )
     output.value(stacks, "\n\n".join(texts))
+
+
+def show_run(view: JobView, cluster: Cluster) -> None:
+    """Print a run's program and jobs, or the run that has submitted a job."""
+    if view.parent_run:
+        click.echo(f"submitted by the run {escape_line(view.parent_run)}")
+    if view.program:
+        from peerdisco.client.runs.run import Run
+
+        click.echo(f"program: {escape_line(view.program)}")
+        for name in Run(view.name, cluster).details().jobs:
+            click.echo(f"submitted {escape_line(name)}")
+        click.echo(f"To print its output: peerdisco run --attach {view.name}")

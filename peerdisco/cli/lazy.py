@@ -49,7 +49,7 @@ class Group(click.Group):
         command = self.get_command(ctx, rest[0]) if leading else None
         # Some commands take all words after their first argument verbatim, so options go first.
         is_verbatim = command and command.context_settings.get("allow_interspersed_args") is False
-        place = 1 if is_verbatim else len(rest)
+        place = 1 if is_verbatim else [*rest, "--"].index("--")
         return super().parse_args(ctx, [*rest[:place], *leading, *rest[place:]])
 
 

@@ -21,6 +21,7 @@ COMMANDS = {
         "List the nodes of the cluster, pause and resume them.",
     ),
     "job": ("peerdisco.cli.job:job", "Submit, watch and stop jobs."),
+    "run": ("peerdisco.cli.run:run_command", "Run a whole Python program on the cluster."),
     "map": ("peerdisco.cli.map:map_command", "Run a shell command for each argument."),
     "worker": ("peerdisco.cli.worker:worker", "Run and test workers in other languages."),
     "ddfs": ("peerdisco.cli.ddfs:ddfs", "Store files in the cluster and read them back."),
@@ -46,7 +47,6 @@ COMMANDS = {
 }
 DISCO = {
     "jobs": "job list",
-    "run": "job submit",
     "submit": "job submit",
     **{
         name: f"job {name}"

@@ -15,6 +15,7 @@ from urllib.parse import quote
 from peerdisco.client.earlier_nodes import filtered, newer_release, newer_route
 from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.names import owner, unique_job_name
+from peerdisco.client.runs.current import Steps
 from peerdisco.client.secrets import Secrets
 from peerdisco.client.storage.chunks import size_for
 from peerdisco.client.tagging.tagnames import default_token
@@ -137,7 +138,7 @@ class Cluster:
 
     def slots(self) -> int:
         """Return the maximum number of tasks that the cluster can run at the same time."""
-        return self.status().slots
+        return Steps.current.read("count the slots", dict, lambda: self.status().slots)
 
     def chunk_bytes(self, total: int) -> int:
         """Return the recommended chunk size in bytes for a job that reads `total` bytes."""
@@ -205,10 +206,14 @@ class Cluster:
         Raises:
             BadJob: No node has the resources that the job requests.
         """
-        try:
-            response = self.session.call(
+
+        def send() -> Submitted:
+            return self.session.call(
                 "POST", "/api/v1/jobs", Submitted, body=pack, timeout_s=SUBMIT_TIMEOUT_S
             )
+
+        try:
+            response = Steps.current.send_pack(pack, send)
         except Refused as error:
             if error.status == NO_NODE_FITS:
                 raise BadJob(str(error)) from None
@@ -291,7 +296,7 @@ class Cluster:
         """
         query = {"since": since, "wait_s": wait_s} if wait_s > 0 else None
         with WAITS.waiting_for(name, wait_s):
-            return self.session.call(
+            job = self.session.call(
                 "GET",
                 _job_path(name),
                 JobView,
@@ -299,6 +304,9 @@ class Cluster:
                 timeout_s=wait_s + 10,
                 total_timeout_s=patience_s,
             )
+        if job.state.is_final and not job.items:
+            Steps.current.note_ended(name)
+        return job
 
     def events(self, name: str, *, after: int = 0, limit: int = 1000) -> tuple[EventView, ...]:
         """Return up to `limit` job events whose numbers are greater than `after`, oldest first."""
@@ -436,7 +444,9 @@ class Cluster:
         If the job reads protected tags, pass their `token`. The default is `DDFS_READ_TOKEN`.
         """
         headers = _token_header(default_token(write=False) if token is None else token)
-        query = {"name": unique_job_name(name.partition("@")[0].replace(":", "-")[:100])}
+        prefix = name.partition("@")[0].replace(":", "-")[:100]
+        # A restarted run receives the same name, so it does not create a second copy.
+        query = {"name": Steps.current.read(f"rerun {name}", dict, lambda: unique_job_name(prefix))}
         path = f"{_job_path(name)}/rerun"
         return self.session.call(
             "POST", path, Submitted, query=query, headers=headers, timeout_s=SUBMIT_TIMEOUT_S

@@ -32,7 +32,7 @@ from peerdisco.client.jobs.left_running import how_to_stop
 from peerdisco.client.jobs.links import linked
 from peerdisco.client.jobs.output import check_target
 from peerdisco.client.jobs.packing import packed, worker_pack
-from peerdisco.client.jobs.planning import planned, takes_job_options
+from peerdisco.client.jobs.planning import JobPlan, planned, takes_job_options
 from peerdisco.client.jobs.progress import (
     Show,
     display,
@@ -49,6 +49,7 @@ from peerdisco.client.names import input_tag, unique_job_name
 from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import ResultUrls
+from peerdisco.client.runs.current import Parts, Steps, current_run
 from peerdisco.client.submitting.stages import Pipeline
 from peerdisco.spec import written_output
 from peerdisco.spec.job_options import DISCO_PACK
@@ -229,28 +230,28 @@ class Job(Future):
         if arguments.get("runner") == "inline":
             from peerdisco.client.jobs.inline import InlineJob  # imports the worker's code
 
+            if self._output and current_run():
+                raise BadJob(
+                    f"a restart of this run would write {self._output} twice. Remove "
+                    "runner='inline' from the job"
+                )
             self._inline_job, self.name = InlineJob(self._peer, name, arguments), name
             self._shown_forecasts = ()
             return self
         plan = planned(arguments)
-        check_target(self.cluster, plan.values.get("output", ""))
-        packages = Packages(self.cluster, plan.values)
-        with packages.as_libraries():
-            pack, pushed = packed(self.cluster, name, plan, packages)
-        is_sent = False
-        try:
-            if pushed:
-                self.cluster.append(input_tag(name), pushed, owner=name, brief=True)
-            is_sent = True
-            packages.submit(pack)
-        except BaseException as error:
-            refused = isinstance(error, Refused) and error.status in REFUSALS
-            if pushed and (refused or isinstance(error, BadJob) or not is_sent):
-                # There is no job whose purge would delete these files.
-                with suppress(PeerdiscoError):
-                    self.cluster.delete_tag(input_tag(name), now=True)
-            raise
-        self.name, self._run_arguments = name, arguments
+
+        def describe() -> Parts:
+            from peerdisco.client.runs.job_requests import describe_job  # only runs load it
+
+            return describe_job(self.cluster, plan)
+
+        self.name = Steps.current.submit_job(
+            name,
+            describe,
+            lambda: _upload_and_submit(self.cluster, name, plan),
+            self.cluster.submit,
+        )
+        self._run_arguments = arguments
         self._has_shown_messages, self._shown_forecasts = False, ()
         WAITS.submitted(name)
         return self
@@ -526,3 +527,23 @@ class Job(Future):
                 show_warnings(events)
                 if has_command:
                     show_printed(events)
+
+
+def _upload_and_submit(cluster: Cluster, name: str, plan: JobPlan) -> None:
+    check_target(cluster, plan.values.get("output", ""))
+    packages = Packages(cluster, plan.values)
+    with packages.as_libraries():
+        pack, pushed = packed(cluster, name, plan, packages)
+    is_sent = False
+    try:
+        if pushed:
+            cluster.append(input_tag(name), pushed, owner=name, brief=True)
+        is_sent = True
+        packages.submit(pack)
+    except BaseException as error:
+        refused = isinstance(error, Refused) and error.status in REFUSALS
+        if pushed and (refused or isinstance(error, BadJob) or not is_sent):
+            # There is no job whose purge would delete these files.
+            with suppress(PeerdiscoError):
+                cluster.delete_tag(input_tag(name), now=True)
+        raise

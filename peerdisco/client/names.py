@@ -10,6 +10,7 @@ import socket
 import time
 
 from peerdisco.client.errors import BadJob
+from peerdisco.client.runs.current import current_attempt
 from peerdisco.spec.job_names import job_name
 from peerdisco_common import urls
 
@@ -32,7 +33,9 @@ def default_owner() -> str:
 
 
 def owner() -> str:
-    """`user@host` of this process."""
+    """`user@host` of this process, or the owner of the run that it belongs to."""
+    if attempt := current_attempt():
+        return attempt.owner
     try:
         user = getpass.getuser()
     except (OSError, KeyError):  # no such user in the passwd file, as in many containers

@@ -55,6 +55,7 @@ from peerdisco.coordination.voters import choose_voters
 from peerdisco.jobpack import PACK_BYTES_MAX
 from peerdisco.messages import LOGGED_BYTES_MAX, JobSpec
 from peerdisco.reuse.names import resume_tag
+from peerdisco.spec.run_logs import journal_tag, output_tag
 from peerdisco.spec.variables import MissingSecret
 from peerdisco.spec.wire_versions import (
     Feature,
@@ -114,6 +115,8 @@ class Jobs:
         try:
             spec = await self._ports.read_spec(pack)
             check_limits(spec.inputs, spec.input_names)
+            if spec.run and not supports(common_wire(self._ports.members.wires()), Feature.RUNS):
+                raise JobRefused("a run needs peerdisco 0.6.0 on all nodes. Finish the upgrade")
             if self._ports.admit is not None:
                 await self._ports.admit(spec)
         except MissingSecret as error:
@@ -228,7 +231,10 @@ class Jobs:
             has_majority = 2 * sum(node in able for node in voters) > len(voters)
             if voters and (has_majority or not supports(wire, Feature.VERSIONED_GROUPS)):
                 now = self._ports.wall_time()
-                return JobRecord(RecordState.ACTIVE, voters, digest, (), wire, spec.owner, now)
+                run = "" if spec.is_open else spec.parent_run  # an Executor's calls are repeated
+                return JobRecord(
+                    RecordState.ACTIVE, voters, digest, (), wire, spec.owner, now, needed_by_run=run
+                )
             await asyncio.sleep(backoff.next())
 
     async def _form(self, name: str, voters: tuple[str, ...], wire: int) -> bool:
@@ -398,6 +404,8 @@ class Jobs:
                 return
             if not self._leader_client.is_lost(record.voters):  # the job has other voters by now
                 raise self._leader_client.unreachable(name, Route("", record.voters))
+            if self._ports.end_run is not None:
+                await self._ports.end_run(name, JobPhase.KILLED)
             await self._groups.voterless.kill(name, record)
         except STORAGE_ERRORS as error:
             raise JobUnreachable(
@@ -411,7 +419,7 @@ class Jobs:
         """
         await self.purge_all([name])
 
-    async def purge_all(self, names: Sequence[str]) -> None:
+    async def purge_all(self, names: Sequence[str], *, has_run_ended: bool = False) -> None:
         """Purge jobs together, so that they share calls and syncs; up to PURGES_MAX of them.
 
         One that fails keeps no other from being purged; the first failure is raised at the end.
@@ -431,7 +439,10 @@ class Jobs:
 
         async def delete(name: str) -> None:
             with noting_failure(name), contextlib.suppress(NoSuchJob):
-                read = await self._end_for_purge(name)
+                read = await self._job_records.versioned(name)
+                if read and not has_run_ended and await self._defer_purge(name, read[1]):
+                    return
+                read = await self._end_for_purge(name, read)
                 deleted[name] = read, await self._delete(name, is_alone=is_alone and bool(read))
 
         async def finish(name: str) -> None:
@@ -448,13 +459,30 @@ class Jobs:
         if failures:
             raise failures[0]
 
-    async def _end_for_purge(self, name: str) -> tuple[int, JobRecord] | None:
+    async def _defer_purge(self, name: str, record: JobRecord) -> bool:
+        """Stop a job that an active run still needs, and leave its deletion to `end_run`."""
+        if not record.needed_by_run or record.state is RecordState.PURGED:
+            return False
+        # The request is stored first, so either this call or `end_run` is sure to act on it.
+        await self._job_records.defer_purge(name)
+        if not await self._is_running(record.needed_by_run):
+            return False
+        if await self._is_running(name):
+            await self.kill(name)
+        return True
+
+    async def _is_running(self, name: str) -> bool:
+        try:
+            return (await self.status(name)).status is JobPhase.ACTIVE
+        except NoSuchJob:
+            return False
+
+    async def _end_for_purge(
+        self, name: str, read: tuple[int, JobRecord] | None
+    ) -> tuple[int, JobRecord] | None:
         """Wait until a job is archived; return its record and version if it was already."""
-        if self._groups.route(name) is None:
-            with contextlib.suppress(*STORAGE_ERRORS):
-                read = await self._job_records.versioned(name)
-                if read is not None and read[1].state is RecordState.DONE:
-                    return read
+        if self._groups.route(name) is None and read and read[1].state is RecordState.DONE:
+            return read
         await self.kill(name)
         await self._until_over(name)
         return None
@@ -465,6 +493,10 @@ class Jobs:
         if (job := await self._left_to_purge(name)) is not None:
             await self._drop_finished(job.status)
             await self.folders.clear(job)
+            if job.spec is None or job.spec.run is not None:  # a lost job may have been a run
+                for tag in (journal_tag(name), output_tag(name)):
+                    if await self._ports.tags.exists(tag):
+                        await self._ports.tags.delete(tag, now=True)
             stages = range(len(job.status.stages) if job.status.resumable_until else 0)
             owners += [resume_tag(name, stage) for stage in stages]
         await self._archive.delete(name, disowns=True, is_alone=is_alone)

@@ -26,6 +26,7 @@ from peerdisco_common.urls import (
     JOB_TAG,
     OOB_TAG,
     REUSE_TAG,
+    RUN_TAG,
     TAG,
     WEB,
     blob_id,
@@ -72,7 +73,7 @@ class Needed:
             page = await tags.list(after=after)
             if page.missing:
                 raise JobUnreachable("cannot list all tags, since not all nodes respond")
-            own = (*DELETED_WITH_JOB, REUSE_TAG)
+            own = (*DELETED_WITH_JOB, REUSE_TAG, RUN_TAG)
             await each([tag for tag in page.names if not tag.startswith(own)], read)
             after = page.next
         return needed

@@ -6,6 +6,7 @@ import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
+from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.execution import Runner
 from peerdisco.joining.entrance import ClusterMembers
 from peerdisco.messages import JobSpec
@@ -58,3 +59,5 @@ class Ports:
     on_forgetting: Callable[[Callable[[], None]], None] = lambda _listener: None
     admit: Callable[[JobSpec], Awaitable[None]] | None = None
     """Prepares for a new job. Raises MissingSecret."""
+    end_run: Callable[[str, JobPhase], Awaitable[None]] | None = None
+    """Cleans up after a run, and does nothing for any other job; see `runs.py`."""

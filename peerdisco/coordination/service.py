@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 from peerdisco.coordination.agent.agent import Agent
 from peerdisco.coordination.details.reader import DetailReader
@@ -11,6 +12,7 @@ from peerdisco.coordination.job_groups import JobGroups
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.runs import end_run
 from peerdisco.coordination.scheduling.config import CoordinationConfig
 
 
@@ -34,6 +36,7 @@ class Coordination:
             ports, config, self.agent.over, lambda *ended: self.jobs.folders.ended(*ended)
         )
         self.jobs = Jobs(ports, self.groups, config)
+        self.end_run = partial(end_run, ports, self.jobs)
         self.details = DetailReader(ports, config, self.jobs)
         self.items = ItemJobs(ports, config, self.jobs)
 

@@ -13,6 +13,7 @@ from typing import Any, Literal
 
 import numpy as np
 
+from peerdisco.client.runs.current import Steps
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.python_steps import DRAW_BITS, Draw
 from peerdisco.dataset.sql.expressions import Sql, column, expression
@@ -97,7 +98,9 @@ def build_samples(fractions: Sequence[float], seed: int | None) -> list[Draw]:
                 f"a share of the rows is from 0 to 1; got {fraction!r:.100}. For a number of rows, "
                 'use sort("random()").limit(n)'
             )
-    seed_string = str(secrets.randbits(64) if seed is None else operator.index(seed))
+    if seed is None:
+        seed = Steps.current.read("choose a random seed", dict, lambda: secrets.randbits(64))
+    seed_string = str(operator.index(seed))
     sums = accumulate(map(float, fractions), initial=0.0)
     ends = (int((1 << DRAW_BITS) * (1 if math.isclose(end, 1) else end)) for end in sums)
     return [Draw(seed_string, range(start, end)) for start, end in pairwise(ends)]

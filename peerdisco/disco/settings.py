@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 from typing import Any, cast
 
@@ -73,7 +74,8 @@ def master(peer: Any = None) -> str:
     """Return an address that another client can use to connect to the same cluster."""
     peer = peer_of(peer)
     if text := peer if isinstance(peer, str) else configured_peer():
-        return text
+        is_address = re.fullmatch(r"([\w.-]+|\[.+\]):\d+", text.strip())
+        return f"http://{text.strip()}" if is_address else text
     return f"http://{format_address(connect(peer).session.addresses[0])}"
 
 

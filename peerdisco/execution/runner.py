@@ -129,6 +129,7 @@ class JobServices:
         logged_pack: Reads a job's pack, by its id, from the job's log; None if it is a blob.
         lend: Lends an attempt's slots to the jobs that it now waits for.
         calls: Passes on what an attempt asks about its calls with limits.
+        client_of_run: Creates the client string for a run's program, if the node requires one.
     """
 
     side_result: Callable[[Assignment, str], Awaitable[bytes | None]]
@@ -139,6 +140,7 @@ class JobServices:
     lend: Callable[[Assignment, tuple[str, ...]], None]
     calls: Callable[[Assignment, CallRequest], Awaitable[CallResponse]]
     variables: JobVariables = field(default_factory=JobVariables)
+    client_of_run: Callable[[], str] = str
 
 
 def _as_stored(local: LocalInput) -> LocalInput:
@@ -523,7 +525,7 @@ class Runner:
         request = RunTask(assignment, pack, tuple(inputs), target, memory, work, self._name)
         request = msgspec.structs.replace(
             request,
-            client=self._client,
+            client=self._client_for(assignment),
             ranges_path=running.ranges,
             blob_paths=running.blob_paths,
             streams=staging.take_streams(),
@@ -570,6 +572,11 @@ class Runner:
         staging.notes.add(completed.observed)
         running.inline, running.has_files = completed.inline, completed.has_files
         return completed.outcome
+
+    def _client_for(self, assignment: Assignment) -> str:
+        if assignment.resources.is_run and not self._client:
+            return self._services.client_of_run()
+        return self._client
 
     async def _respond(
         self, running: Running, staging: Staging, response: InterimResponse

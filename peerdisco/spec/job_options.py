@@ -107,6 +107,13 @@ class Option(NamedTuple):
         return self.check is checks.one_function
 
 
+RUN_OPTIONS = (
+    *("packages", "wheels", "secrets", "env", "cpus", "memory", "gpus", "labels"),
+    *("priority", "timeout", "retries", "owner"),
+)
+"""The options that apply to a whole program on the cluster."""
+
+
 def checked(arguments: Mapping[str, Any]) -> dict[str, Any]:
     """The canonical values of the options that are set, in the table's order. Raises BadOption."""
     values = {

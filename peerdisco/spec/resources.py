@@ -92,6 +92,7 @@ def resources_of(spec: JobSpec, stage: int) -> Resources:
         memory_bytes=0 if is_only_limit else memory_limit(spec, stage),
         gpus=job.gpus if own.gpus is None else own.gpus,
         labels=job.labels if own.labels is None else own.labels,
+        is_run=spec.run is not None,
     )
 
 

@@ -73,6 +73,7 @@ class Feature(enum.Enum):
     VARIABLES = 6, "Tasks receive the job's `env` and `secrets` as environment variables."
     CALL_BATCHES = 6, "Calls with limits may have a `batch_size` and `max_failures`."
     SHOWN_RESULTS = 6, "Nodes can read remembered objects of any type into a table."
+    RUNS = 6, "Whole programs run as jobs, which hold no slot and may be scheduled."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

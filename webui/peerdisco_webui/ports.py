@@ -23,6 +23,7 @@ from peerdisco_common.rest.messages import (
     TagPage,
     TagView,
 )
+from peerdisco_common.rest.runs import RunView
 from peerdisco_common.rest.settings import SettingList
 from peerdisco_common.rest.space import RetentionView, TreeOrder, TreePage
 from peerdisco_common.rest.tasks import JobTimeline, StackList, TaskList
@@ -223,6 +224,16 @@ class Tokens(Protocol):
         """The valid tokens, without their secrets."""
 
 
+class Runs(Protocol):
+    """Whole programs that run as jobs."""
+
+    async def details(self, name: str) -> RunView:
+        """Return the jobs, the number of attempts and the exit status of a run."""
+
+    async def output_tail(self, name: str, size: int) -> str:
+        """Return up to `size` bytes from the end of a run's output."""
+
+
 class Views(Protocol):
     """Gives the pages access to all of a node's data."""
 
@@ -237,6 +248,10 @@ class Views(Protocol):
     @property
     def jobs(self) -> Jobs:
         """Running and finished jobs."""
+
+    @property
+    def runs(self) -> Runs:
+        """The output and the jobs of runs."""
 
     @property
     def bad_records(self) -> BadRecords:

@@ -258,6 +258,9 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         contributions: Once the job has ended, the stage, name, size and URL of what each task has
             passed on to later stages.
         calls: One for each function whose calls have limits.
+        program: The command line of a run. It is empty for any other job.
+        schedule: The schedule that has started this run, if any.
+        parent_run: The run whose program has submitted this job, if any.
     """
 
     version: int = 0
@@ -282,6 +285,9 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     findings: tuple[tuple[str, bytes], ...] | None = None
     contributions: tuple[tuple[int, str, int, str], ...] = ()
     calls: tuple[CallsView, ...] = ()
+    program: str = ""
+    schedule: str = ""
+    parent_run: str = ""
 
 
 class ResumableStages(View, frozen=True, kw_only=True):

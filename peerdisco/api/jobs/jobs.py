@@ -415,6 +415,9 @@ class JobsApi:
             resumes=job.resumes,
             cache_changes=job.cache_changes,
             calls=tuple(calls_of(job)),
+            program=mask(job.run.command) if job.run else "",
+            schedule=job.run.schedule if job.run else "",
+            parent_run=job.parent_run,
         )
 
 

@@ -74,7 +74,9 @@ class RerunApi:
             kept += [(wheel.url,) for wheel in environment.wheels]
         tag = INPUT_TAG + new if kept else ""
         # A retry must make the same pack, so the pack has no time of submission.
-        spec = msgspec.structs.replace(pack.spec, name=new, submitted_at=0.0, temporary_tag=tag)
+        spec = msgspec.structs.replace(
+            pack.spec, name=new, submitted_at=0.0, temporary_tag=tag, parent_run=""
+        )
         if spec.reuse is not None and spec.blocks is None:  # the resumed job may be gone
             afresh = msgspec.structs.replace(spec.reuse, resumes="", resumed_stages=0, ranges=None)
             spec = msgspec.structs.replace(spec, reuse=afresh if afresh.recipes else None)

@@ -18,10 +18,11 @@ from peerdisco_common.urls import (
     OOB_TAG,
     PINNED_INPUTS_TAG,
     REUSE_TAG,
+    RUN_TAG,
     tag_name,
 )
 
-OF_JOBS = (JOB_TAG, INPUT_TAG, PINNED_INPUTS_TAG, CLEANED_TAG, REUSE_TAG)
+OF_JOBS = (JOB_TAG, INPUT_TAG, PINNED_INPUTS_TAG, CLEANED_TAG, REUSE_TAG, RUN_TAG)
 """Prefixes of the tags that jobs keep for themselves."""
 SAVED_BY_PROGRAMS = (OOB_TAG, DISCO_RESULTS_TAG)
 """The exceptions among the prefixes of `OF_JOBS`: tags that programs have saved."""

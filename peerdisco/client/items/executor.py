@@ -184,7 +184,7 @@ def _need(options: dict[str, Any]) -> Resources:
 def _workers(cluster: Cluster, limit: int | None, need: Resources) -> int:
     """Count how many calls can run at a time."""
     if need == Resources():
-        fitting = cluster.slots()
+        fitting = cluster.status().slots
     else:
         nodes = (one for one in cluster.members() if one.state == "alive" and not one.paused)
         has = [Capacity(one.slots, one.memory_bytes, one.gpus, one.labels) for one in nodes]

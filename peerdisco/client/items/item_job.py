@@ -42,6 +42,7 @@ from peerdisco.client.names import input_tag, owner, unique_job_name
 from peerdisco.client.opening import read_any
 from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer
+from peerdisco.client.runs.current import Parts, Steps, current_run
 from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.dataflow.errors import CorruptRecords
 from peerdisco.dataflow.record_stream import item_results
@@ -167,10 +168,33 @@ class ItemJob:
             self._limits = self._settled(limits, function, maker, resume)
         with self._submitting():
             blocks = maker.of_items(function, items)
+            pieces = blocks
             if old is not None:
-                blocks, self.resumed = old.plan(blocks, maker.setup, self._store, self._keep)
-            self._submit(maker, blocks)
+                pieces, self.resumed = old.plan(blocks, maker.setup, self._store, self._keep)
+
+            def describe() -> Parts:
+                from peerdisco.client.runs.job_requests import describe_map  # only runs load it
+
+                values = {**maker.values, "function": function, "limits": limits, "resume": resume}
+                return describe_map(self.job.cluster, values, maker, blocks)
+
+            submit = partial(self._submit, maker, pieces)
+            name = Steps.current.submit_job(
+                self.job.name, describe, submit, self.job.cluster.submit
+            )
+        if name != self.job.name:
+            self._reattach(name, maker.count)
         return self
+
+    def _reattach(self, name: str, count: int) -> None:
+        """Use the job that an earlier attempt of this run has submitted for the same items."""
+        if self._has_tag:
+            self.job.cluster.delete_tag(input_tag(self.job.name), now=True)
+        self.job.name = name
+        self.count = count
+        self.outages = Outages(name, is_known=True)
+        self.echo = Echo(name, self.echo.show_output)
+        self._exists = True
 
     def _settled(
         self, limits: CallLimits, function: Function, maker: BlockMaker, resume: str | None
@@ -351,6 +375,7 @@ class ItemJob:
                 blocks,
                 self._limits,
                 is_nested=is_in_task(),
+                parent_run=current_run(),
                 submitted_at=now,
                 temporary_tag=tag,
                 function=self._function_name,

@@ -23,6 +23,7 @@ from peerdisco.client.indexes import over_http, read_index
 from peerdisco.client.jobs.output import check_ended, only_committed, written_table
 from peerdisco.client.jobs.remote_files import remote_files
 from peerdisco.client.results import Replicas
+from peerdisco.client.runs.current import current_run, read_recorded
 from peerdisco.client.storage.entries import as_stored, entry_of, without_second_urls
 from peerdisco.client.storage.folders import local_table
 from peerdisco.client.storage.sources import FILES_AT_ONCE, is_plain, sources_of
@@ -109,9 +110,36 @@ def find_inputs(
 
     `schemes` are those that functions of the job open.
     """
+    listed = _as_list(inputs)
+    if not (current_run() and listed and all(map(is_external, listed))):
+        return _locate(cluster, listed, schemes, protected, in_table)
+
+    def list_files() -> tuple[list[Location], list[str]]:
+        table_files: list[str] = []
+        return _locate(cluster, listed, schemes, protected, table_files.append), table_files
+
+    found, table_files = read_recorded("list input files", listed, list_files)
+    for name in table_files:
+        in_table(name)
+    return found
+
+
+def is_external(entry: object) -> bool:
+    """Return True for a URL in an object store or a shared folder, whose files may change."""
+    url = entry[0] if isinstance(entry, list | tuple) and entry else entry
+    return isinstance(url, str) and (url.startswith(FILE) or is_foreign(url))
+
+
+def _locate(
+    cluster: Cluster,
+    inputs: Sequence[Input],
+    schemes: Iterable[str],
+    protected: OnProtectedTag,
+    in_table: OnTableFile,
+) -> list[Location]:
     found: list[Location] = []
     named: set[Location] = set()
-    for given in _as_list(inputs):
+    for given in inputs:
         if isinstance(given, str | Path) and (parts := written_table(given)):
             table = [(one,) if has_scheme(one) else Path(one) for one in parts]
             for one in parts:

@@ -17,6 +17,7 @@ from urllib.parse import quote, unquote
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, TokenNeeded
+from peerdisco.client.runs.current import read_recorded
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.folders import table_files
@@ -166,7 +167,9 @@ def parts_in(cluster: Cluster, output: str) -> dict[str, Sequence[str]]:
 
 def committed_parts(folder: str) -> list[str]:
     """Return the paths of the parts that form the table in a folder. Raises BadInput."""
-    return _ledger(folder).parts
+    if not has_scheme(folder):
+        return _ledger(folder).parts
+    return read_recorded(f"list {shown(folder)}", folder, lambda: _ledger(folder).parts)
 
 
 def parts_by_table(names: Iterable[str]) -> dict[str, list[str]]:

@@ -264,12 +264,17 @@ class _Recipes:
 
     @cached_property
     def _spare(self) -> Spare:
-        functions = self._plan.functions
-        for holder in (functions, *functions.get(STAGES, {}).values()):
-            for job in (getattr(one, "__self__", None) for one in holder.values() if callable(one)):
-                if issubclass(job if isinstance(job, type) else type(job), Future):
-                    return Spare(job, _SPARE_ATTRIBUTES)
-        return Spare()
+        return find_spare_attributes(self._plan)
+
+
+def find_spare_attributes(plan: JobPlan) -> Spare:
+    """Return the attributes to leave out of hashes if the job's functions are its own methods."""
+    functions = plan.functions
+    for holder in (functions, *functions.get(STAGES, {}).values()):
+        for job in (getattr(one, "__self__", None) for one in holder.values() if callable(one)):
+            if issubclass(job if isinstance(job, type) else type(job), Future):
+                return Spare(job, _SPARE_ATTRIBUTES)
+    return Spare()
 
 
 def _sent_classes(fingerprints: Iterable[Fingerprint]) -> list[type]:

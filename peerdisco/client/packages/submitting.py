@@ -21,6 +21,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound, PeerdiscoError, Refused
 from peerdisco.client.jobs.progress import show_step
 from peerdisco.client.names import input_tag
+from peerdisco.client.runs.current import current_attempt
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.upload import upload
 from peerdisco.client.warnings import warn
@@ -75,7 +76,11 @@ class Packages:
             from peerdisco.client.packages.provided import provided_among
 
             self.provided = provided_among(self._resolve(self._wanted).modules)
-        elif self._wanted is None and is_in_task() and (inherited := _of_this_task()):
+        elif (
+            self._wanted is None
+            and (is_in_task() or current_attempt())
+            and (inherited := _of_this_task())
+        ):
             self._wanted, self._resolution = (), inherited
 
     @property
@@ -279,7 +284,8 @@ def _of_this_task() -> Resolution | None:
 
     if not is_in_environment():
         return None
-    with open(os.environ[PACK_VARIABLE], "rb") as file:
+    attempt = current_attempt()
+    with open(attempt.pack if attempt else os.environ[PACK_VARIABLE], "rb") as file:
         head = file.read(PACK_HEAD_BYTES)
         head += file.read(jobpack.header_end(head))
     environment = jobpack.parse(head).spec.environment

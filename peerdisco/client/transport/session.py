@@ -33,6 +33,7 @@ from peerdisco.client.errors import (
     Unavailable,
     WrongCluster,
 )
+from peerdisco.client.runs.current import current_attempt
 from peerdisco.client.target import Target, parse_http
 from peerdisco.client.transport import uploads
 from peerdisco.client.transport.connection import (
@@ -118,6 +119,11 @@ class Session:
         with self._lock:
             return tuple(self._addresses)
 
+    @property
+    def cluster_id(self) -> str:
+        """The ID of the cluster, or an empty string if no node has responded yet."""
+        return self._cluster
+
     def call(
         self,
         method: str,
@@ -139,17 +145,32 @@ class Session:
 
         Raises NoCluster, Unavailable, NotFound or Refused.
         """
-        all_headers = self._headers(headers)
-        if value is not None:
-            body = msgspec.json.encode(value)
-            all_headers["Content-Type"] = "application/json"
         if query:
             path += "?" + urlencode(query)
-        request = NodeRequest(
-            method, path, body, all_headers, timeout_s, resumable, total_timeout_s=total_timeout_s
-        )
-        with self._response(request) as response:
-            status, data = response.status, response.read()
+
+        def send(value: object, more_headers: Mapping[str, str]) -> tuple[int, bytes]:
+            all_headers = self._headers({**(headers or {}), **more_headers})
+            if value is not None:
+                all_headers["Content-Type"] = "application/json"
+            sent = body if value is None else msgspec.json.encode(value)
+            request = NodeRequest(
+                method,
+                path,
+                sent,
+                all_headers,
+                timeout_s,
+                resumable,
+                total_timeout_s=total_timeout_s,
+            )
+            with self._response(request) as response:
+                return response.status, response.read()
+
+        if (attempt := current_attempt()) is None:
+            status, data = send(value, {})
+        else:
+            from peerdisco.client.runs.tag_requests import send_for_run  # only runs load it
+
+            status, data = send_for_run(attempt, method, path, value, send)
         if response_type is NoneType:
             return response_type()
         try:

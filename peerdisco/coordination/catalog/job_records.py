@@ -126,6 +126,10 @@ class JobRecords:
 
         await self._change(job, kept)
 
+    async def defer_purge(self, job: str) -> None:
+        """Record that a job is to be purged when its run ends."""
+        await self._change(job, lambda record: msgspec.structs.replace(record, is_purge_due=True))
+
     async def finish(self, job: str, state: RecordState) -> bool:
         """Record that the group is over; False when the job has no record or is purged."""
 

@@ -227,6 +227,8 @@ class Finalizer:
         if status.saved and status.status is JobPhase.KILLED and self._replica.state.complete:
             # The write of withheld results may have taken effect during or after the kill.
             await self._archive.drop_results(self._job)
+        if status.run is not None and self._ports.end_run is not None:
+            await self._ports.end_run(self._job, status.status)
         await self._archive.write(record)
         await pins.release()
         if not await self._job_records.finish(self._job, RecordState.DONE):

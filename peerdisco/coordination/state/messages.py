@@ -17,6 +17,7 @@ from peerdisco.messages import (
     Library,
     Outcome,
     Resources,
+    RunInfo,
     SideResults,
     TaskError,
 )
@@ -219,6 +220,8 @@ class JobStatus(Message, frozen=True, array_like=True):
     findings: Findings = ()
     subject: str = ""
     calls: tuple[tuple[CallLimits, CallCounts], ...] = ()
+    run: RunInfo | None = None
+    parent_run: str = ""
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):
@@ -322,6 +325,8 @@ class JobRecord(Message, frozen=True, array_like=True):
         owner: The user who submitted the job, for lists when its voters are down.
         submitted: Wall time of the submission; 0 if an earlier release created the record.
         keepers: The tags for which the job's segments stay after its end (`finished_work.py`).
+        needed_by_run: The run that would reattach to this job after a restart, if any.
+        is_purge_due: Whether the job is to be purged when that run ends.
     """
 
     state: RecordState
@@ -332,6 +337,8 @@ class JobRecord(Message, frozen=True, array_like=True):
     owner: str = ""
     submitted: float = 0.0
     keepers: tuple[Keeper, ...] = ()
+    needed_by_run: str = ""
+    is_purge_due: bool = False
 
 
 class ResponseCode(enum.StrEnum):

@@ -75,6 +75,8 @@ def job_status(
         commands_failed=commands_failed(state.history.errors),
         findings=state.findings_for(len(state.stages)),
         subject=state.spec.stages[0].subject if state.spec and state.spec.stages else "",
+        run=state.spec.run if state.spec else None,
+        parent_run=state.spec.parent_run if state.spec else "",
         calls=tuple(
             (limits, state.calls.get(step) or CallCounts(step, spent=limits.spent))
             for step, limits in (state.spec.calls.items() if state.spec else ())

@@ -59,25 +59,27 @@ def _with_columns(
         name for name, kind in kinds.items() if kind == TEXT or declared.get(name) is str
     ]
     reader = partial(reader, text_partitions=string_partitions, allow_missing_columns=True)
-    folders: dict[str, dict[str, Any]] = {}
 
-    def schema_of(content: Any, file: File) -> pa.Schema:
+    def inspect(content: Any, file: File) -> tuple[pa.Schema, dict[str, dict[str, Any]]]:
         # This fails if the file is not seekable. Then only a task can read it.
         content.seek(0, io.SEEK_END)
         constants = partition_values(file.name, string_partitions)
+        partitions: dict[str, dict[str, Any]] = {}
 
         def note(added: Mapping[str, Any]) -> None:
-            folders[file.name] = dict(added)
+            partitions[file.name] = dict(added)
 
         read = partial(read_parquet, is_needed=lambda _: False, on_added=note)
-        return next(read(content, file.name, None, constants, 1)).schema
+        return next(read(content, file.name, None, constants, 1)).schema, partitions
 
-    schemas = inspect_files(cluster, files, schema_of)
+    inspected = inspect_files(cluster, files, inspect)
     overrides = declared_schema(declared)
-    if isinstance(schemas, Exception):
+    if isinstance(inspected, Exception):
         schema = overrides if declared else None
         read = Read(decoding.tables, False, schema, declared=tuple(declared))
         return replace(source, read=read, reader=reader, schema=schema)
+    schemas = [file_schema for file_schema, _ in inspected]
+    folders = {name: values for _, partitions in inspected for name, values in partitions.items()}
     known = list(dict.fromkeys(name for file_schema in schemas for name in file_schema.names))
     check_declared(source.name, declared, known)
     # Names that differ only in case are one column, named as in the first file that has it.

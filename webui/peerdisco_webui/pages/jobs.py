@@ -24,6 +24,7 @@ from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import query_int
 from peerdisco_webui.job_lists import StageLoader
 from peerdisco_webui.pages.frame import REFRESH_HEADER, Frame, Page
+from peerdisco_webui.pages.runs import load_run
 from peerdisco_webui.pages.stages import StageReports
 from peerdisco_webui.ports import Views
 
@@ -114,7 +115,8 @@ class JobPages:
             async with asyncio.timeout(None if tab == "overview" else DETAILS_TIMEOUT_S):
                 values = await values_of(request, job)
         values |= {"job": job, "tab": tab, "is_outdated": is_outdated, "is_loaded": bool(values)}
-        return Page(f"job_{tab}.html", **values).still(when=job.state.is_final)
+        template = "run.html" if job.program and tab == "overview" else f"job_{tab}.html"
+        return Page(template, **values).still(when=job.state.is_final)
 
     async def _status(self, request: web.Request) -> tuple[JobView, bool]:
         """Return a job's status, and whether it is an outdated one from the cache."""
@@ -133,6 +135,8 @@ class JobPages:
 
     async def _overview(self, request: web.Request, job: JobView) -> Values:
         """The first tab of a job: its progress or error, timeline, results and stages."""
+        if job.program:
+            return {"run": await load_run(self._views, job.name)}
         results = await self._preview(request, job)
         if results and len(rows := results.preview.rows) > OVERVIEW_ROWS_MAX:
             brief = replace(results.preview, rows=rows[:OVERVIEW_ROWS_MAX], has_more=True)

@@ -1,0 +1,97 @@
+"""Recognizes Disco's form of `peerdisco run`, which means the same as `peerdisco job submit`."""
+
+from __future__ import annotations
+
+import ast
+import io
+import symtable
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+
+from peerdisco.cli.job import submit
+
+JOB_NAMES = frozenset({"map", "reduce", "pipeline"})
+INPUT_NAMES = frozenset({"input", "inputs"})
+
+
+class RunOrSubmit(click.Command):
+    """A command that hands over to `job submit` if its arguments name a job and its input."""
+
+    def make_context(
+        self,
+        info_name: str | None,
+        args: list[str],
+        parent: click.Context | None = None,
+        **extra: Any,
+    ) -> click.Context:
+        if self._means_submit(args):
+            return submit.make_context(info_name, args, parent, **extra)
+        return super().make_context(info_name, args, parent, **extra)
+
+    def _means_submit(self, args: list[str]) -> bool:
+        values = _parse(submit, args)
+        if values is None or "--help" in args:
+            return False
+        program = values.get("program")
+        if not isinstance(program, str):
+            return not sys.stdin.isatty()  # Standard input may contain a job pack.
+        if not program.endswith(".py") or _parse(self, args) is None:
+            return True
+        try:
+            source = _Source(Path(program))
+        except (OSError, SyntaxError, ValueError):
+            return False
+        has_inputs = isinstance(values.get("inputs"), tuple) and bool(values["inputs"])
+        if has_inputs and "--" not in args:
+            return source.defines_job or source.may_import_job
+        if not source.is_script:
+            return source.defines_job or source.may_import_job
+        return source.defines_job and "--" not in args and (source.has_input or _has_stdin())
+
+
+class _Source:
+    """What a Python file defines, as far as that is visible without importing it."""
+
+    def __init__(self, path: Path) -> None:
+        tree = ast.parse(path.read_bytes())
+        module = symtable.symtable(ast.unparse(tree), str(path), "exec")
+        names = _bound_names(module)
+        subclasses = [node for node in tree.body if isinstance(node, ast.ClassDef) and node.bases]
+        for scope in module.get_children():
+            if scope.get_name() in {node.name for node in subclasses}:
+                names |= _bound_names(scope)
+        bases = " ".join(ast.unparse(base) for node in subclasses for base in node.bases)
+        aliases = {node.name for node in ast.walk(tree) if isinstance(node, ast.alias)}
+        self.defines_job = bool(names & JOB_NAMES) or "Job" in bases
+        self.may_import_job = bool(subclasses) or "*" in aliases
+        self.has_input = bool(names & INPUT_NAMES)
+        self.is_script = any(map(_is_action, tree.body))
+
+
+def _bound_names(scope: symtable.SymbolTable) -> set[str]:
+    symbols = scope.get_symbols()
+    return {symbol.get_name() for symbol in symbols if symbol.is_assigned() or symbol.is_imported()}
+
+
+def _is_action(statement: ast.stmt) -> bool:
+    if isinstance(statement, ast.Expr):
+        return isinstance(statement.value, ast.Call)
+    return isinstance(statement, ast.If | ast.For | ast.While | ast.With | ast.Try)
+
+
+def _parse(command: click.Command, args: list[str]) -> dict[str, Any] | None:
+    """Return the unconverted values of a command's parameters, or None for an unknown option."""
+    try:
+        return command.make_parser(click.Context(command)).parse_args(list(args))[0]
+    except click.UsageError:
+        return None
+
+
+def _has_stdin() -> bool:
+    """Return True if standard input lists inputs, and leave them there for `job submit`."""
+    listed = "" if sys.stdin.isatty() else sys.stdin.read()
+    sys.stdin = io.StringIO(listed)
+    return bool(listed.strip())

@@ -1,0 +1,159 @@
+"""The run that this process belongs to, if any, and the hooks through which it records steps.
+
+Outside a run, the hooks only perform the step. `main.py` installs the journal of a run.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import os
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
+from typing import ClassVar, TypeVar
+
+import msgspec
+
+from peerdisco.errors import PeerdiscoError
+
+T = TypeVar("T")
+
+RUN_VARIABLE = "PEERDISCO_RUN"
+
+Parts = Mapping[str, str]
+"""The named parts of a request. A restarted program must make a request with equal parts."""
+
+
+class Attempt(msgspec.Struct, frozen=True):
+    """One execution of a run's program, as stored in `RUN_VARIABLE`.
+
+    Attributes:
+        cluster: The ID of the run's cluster.
+        pack: The path of the run's job pack.
+        secrets: The names of the environment variables that contain secrets.
+        time, since, timezone: See `RunInfo`.
+    """
+
+    run: str
+    number: int
+    cluster: str
+    owner: str
+    pack: str
+    secrets: tuple[str, ...]
+    time: float
+    since: float
+    timezone: str
+
+
+def current_attempt() -> Attempt | None:
+    """Return the attempt that this process belongs to, or None outside a run."""
+    encoded = os.environ.get(RUN_VARIABLE)
+    return msgspec.json.decode(encoded, type=Attempt) if encoded else None
+
+
+def current_run() -> str:
+    """Return the name of the run that this process belongs to, or an empty string."""
+    attempt = current_attempt()
+    return attempt.run if attempt else ""
+
+
+class Steps:
+    """Performs a program's steps without recording them. `Journal` overrides each method.
+
+    The `action` of a step is a phrase for error messages, such as "read the tag orders". The
+    function `describe` is called only in a run, because it may have to hash large values.
+    """
+
+    current: ClassVar[Steps]
+
+    def read(self, action: str, describe: Callable[[], Parts], perform: Callable[[], T]) -> T:
+        """Perform a step that changes nothing, but whose result may differ when it is repeated."""
+        del action, describe
+        return perform()
+
+    def change_tag(
+        self, action: str, tag: str, describe: Callable[[], Parts], perform: Callable[[str], T]
+    ) -> T:
+        """Change a tag. `perform` receives an operation ID, or "" if it should use its own."""
+        del tag, describe
+        _refuse_in_child_process(action)
+        return perform("")
+
+    def submit_job(
+        self,
+        name: str,
+        describe: Callable[[], Parts],
+        perform: Callable[[], object],
+        resubmit: Callable[[bytes], object],
+    ) -> str:
+        """Submit a job under `name`, and return the name of the job that the program should use."""
+        del describe, resubmit
+        _refuse_in_child_process("submit a job")
+        perform()
+        return name
+
+    def send_pack(self, pack: bytes, send: Callable[[], T]) -> T:
+        """Send a job pack to the cluster."""
+        del pack
+        return send()
+
+    def note_ended(self, job: str) -> None:
+        """Note that the program has seen the end of a job."""
+
+
+Steps.current = Steps()
+
+
+def read_recorded(action: str, subject: object, perform: Callable[[], T]) -> T:
+    """Perform a read that a restarted run replays. The `repr` of `subject` identifies the read."""
+
+    def describe() -> Parts:
+        return {"hash of the names": hashlib.sha256(ascii(subject).encode()).hexdigest()[:32]}
+
+    return Steps.current.read(action, describe, perform)
+
+
+def _refuse_in_child_process(action: str) -> None:
+    if run := current_run():
+        raise PeerdiscoError(
+            f"a child process of the run {run} cannot {action}, because a restart of the run would "
+            "repeat that step. Use the program's own process or a thread. If repeating the step "
+            f"is harmless, remove {RUN_VARIABLE} from the child's environment"
+        )
+
+
+def run_time() -> datetime:
+    """Return the logical time of this run, which is the same in every attempt.
+
+    Use this function instead of `datetime.now()` in a program that you start with `peerdisco run`.
+    For a scheduled run, the result is the time at which the run was due, in the schedule's time
+    zone. For any other run, it is the time of submission in UTC. Outside a run, it is the time of
+    the first call, so the same program also works on your own machine.
+
+    Example:
+        >>> import peerdisco
+        >>> peerdisco.run_time() == peerdisco.run_time()
+        True
+    """
+    return run_interval()[1]
+
+
+def run_interval() -> tuple[datetime | None, datetime]:
+    """Return the start and the end of the interval that this run covers.
+
+    The end is `run_time()`. The start is the end of the interval of the schedule's previous run, so
+    the interval includes any times that were missed. The start is None if there is no previous run.
+    """
+    from zoneinfo import ZoneInfo
+
+    attempt = current_attempt()
+    if attempt is None:
+        return None, _time_of_first_call()
+    zone = ZoneInfo(attempt.timezone) if attempt.timezone else UTC
+    start = datetime.fromtimestamp(attempt.since, zone) if attempt.since else None
+    return start, datetime.fromtimestamp(attempt.time, zone)
+
+
+@functools.cache
+def _time_of_first_call() -> datetime:
+    return datetime.now(UTC)

@@ -1,0 +1,108 @@
+"""`FencedLog`: an append-only log in a tag, which only the newest attempt of a run can extend.
+
+Every append is a compare-and-set on the tag's version. A new attempt begins by appending its
+number, so the next append of any earlier attempt fails.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from http import HTTPStatus
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import NoCluster, NotFound, Refused, Unavailable
+from peerdisco.client.resolve import connect
+from peerdisco.client.runs.current import Attempt
+from peerdisco.client.transport.session import Session
+from peerdisco.spec import run_logs
+from peerdisco_common.urls import BLOB, blob_id
+
+OUTAGE_S_MAX = 600.0
+"""How long an attempt waits for an unreachable cluster before it gives up."""
+INLINE_BYTES_MAX = 2048
+"""A larger record is stored as a blob."""
+CLAIMS_MAX = 20
+"""How often a new attempt tries to claim a log to which an earlier attempt is still appending."""
+
+
+class Interrupted(Exception):
+    """This attempt of a run cannot continue, although its program has not failed."""
+
+
+class FencedLog:
+    """Reads and claims the log in `tag`. All methods raise Interrupted, and are thread-safe.
+
+    Attributes:
+        earlier: The entries that earlier attempts have written, oldest first.
+    """
+
+    def __init__(self, tag: str, attempt: Attempt) -> None:
+        self.cluster = Cluster(Session(connect().session.target, retry_timeout_s=OUTAGE_S_MAX))
+        self.earlier: list[str] = []
+        self._tag = tag
+        self._attempt = attempt
+        self._version = 0
+        self._lock = threading.Lock()
+        with self._interrupting():
+            self._claim()
+
+    def records(self) -> Iterator[bytes]:
+        """Yield the records that earlier attempts have written."""
+        with self._interrupting():
+            for entry in filter(run_logs.is_record, self.earlier):
+                if entry.startswith(BLOB):
+                    with self.cluster.open_blob(blob_id(entry)) as blob:
+                        yield blob.read()
+                else:
+                    yield run_logs.decode_inline(entry)
+
+    def append(self, record: bytes, *markers: str) -> None:
+        """Append a record and the markers that follow it, atomically and durably."""
+        with self._interrupting():
+            if len(record) <= INLINE_BYTES_MAX:
+                entry = run_logs.encode_inline(record)
+            else:
+                entry = self.cluster.put_blob(record, owner=self._attempt.run).url
+            self._append_entries([entry, *markers])
+
+    def _claim(self) -> None:
+        for tries_left in reversed(range(CLAIMS_MAX)):
+            self._read()
+            numbers = map(int, run_logs.find_markers(self.earlier, run_logs.ATTEMPT))
+            if run_logs.CLOSED in self.earlier or max(numbers, default=0) > self._attempt.number:
+                raise Interrupted("the run has ended, or a newer attempt has replaced this attempt")
+            try:
+                self._append_entries([f"{run_logs.ATTEMPT}{self._attempt.number}"])
+                return
+            except Refused as error:
+                if error.status != HTTPStatus.CONFLICT or not tries_left:
+                    raise
+
+    def _read(self) -> None:
+        try:
+            tag = self.cluster.tag(self._tag)
+        except NotFound:
+            return
+        self._version = tag.version
+        self.earlier = [urls[0] for urls in reversed(tag.urls)]
+
+    def _append_entries(self, entries: list[str]) -> None:
+        newest_first = [[entry] for entry in reversed(entries)]
+        with self._lock:
+            tag = self.cluster.append(
+                self._tag,
+                newest_first,
+                if_version=self._version,
+                owner=self._attempt.run,
+                brief=True,
+            )
+            self._version = tag.version
+
+    @contextmanager
+    def _interrupting(self) -> Iterator[None]:
+        try:
+            yield
+        except (NoCluster, Unavailable, Refused) as error:
+            raise Interrupted(f"cannot use the run's log in {self._tag}: {error}") from None

@@ -1,0 +1,135 @@
+"""Describes a job in named parts, so that a restarted program's job can be compared with it.
+
+Job packs cannot be compared directly, because pickles contain paths and random IDs. The parts use
+the same fingerprints as the cache.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import hashlib
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadJob
+from peerdisco.client.items.item_keys import ItemKeys
+from peerdisco.client.jobs.inputs import Location, find_inputs
+from peerdisco.client.jobs.packing import PICKLING
+from peerdisco.client.jobs.planning import JobPlan
+from peerdisco.client.jobs.recipes import find_spare_attributes
+from peerdisco.client.runs.current import Parts
+from peerdisco.client.runs.tag_requests import identify_entry, summarize
+from peerdisco.items.blocks import BlockMaker
+from peerdisco.messages import Block
+from peerdisco.program.fingerprint import Fingerprint, Spare, Unkeyable
+from peerdisco.program.modules import own_modules_by_value
+from peerdisco.spec.job_options import DISCO_PACK
+from peerdisco_common.plural import plural
+from peerdisco_common.urls import blob_id
+
+PREVIEW_ITEMS_MAX = 8
+PREVIEW_DEPTH_MAX = 3
+_COMPARED_SEPARATELY = frozenset({"input", "inputs", "pipeline"})
+_SCALARS = (type(None), int, float, str, dt.date, dt.time, dt.timedelta)
+
+
+def describe_job(cluster: Cluster, plan: JobPlan) -> Parts:
+    """Return the parts of a MapReduce job, a pipeline or a query. Raises BadJob and BadInput."""
+    values = plan.values | plan.functions
+    values = {name: value for name, value in values.items() if name not in _COMPARED_SEPARATELY}
+    if DISCO_PACK in values:
+        values[DISCO_PACK] = _unzip_worker(values[DISCO_PACK])
+    # The texts of a stage may mention temporary files.
+    values["pipeline"] = [
+        repr(replace(stage, description="", subject="", decisions=())) for stage in plan.stages
+    ]
+    parts = _describe_values(values, find_spare_attributes(plan))
+    for name, input_plan in (plan.by_input or {"": plan}).items():
+        given: Any = input_plan.values.get("input")
+        if isinstance(given, Iterator):
+            given = input_plan.values["input"] = list(given)
+        found = find_inputs(cluster, given, input_plan.values.get("schemes", ()))
+        parts[f"input {name}".strip()] = summarize(", ".join(map(_identify_input, found)))
+    return parts
+
+
+def describe_map(
+    cluster: Cluster, values: Mapping[str, Any], maker: BlockMaker, blocks: Sequence[Block]
+) -> Parts:
+    """Return the parts of a map, given its function and options in `values`. Raises BadJob."""
+
+    def read(url: str) -> bytes:
+        with cluster.open_blob(blob_id(url)) as blob:
+            return blob.read()
+
+    item_keys = ItemKeys(read)
+    digest = hashlib.sha256()
+    for block in blocks:
+        data = block.data or read(block.url)
+        keys = item_keys.of_block(data, maker.setup)
+        # If an item has no key, only identical pickles prove that it is unchanged.
+        digest.update(data if None in keys else b"".join(filter(None, keys)))
+    items = summarize(plural(maker.count, "item"), digest.digest())
+    return {**_describe_values(values, Spare()), "items": items}
+
+
+def _describe_values(values: Mapping[str, Any], spare: Spare) -> dict[str, str]:
+    parts = {}
+    with PICKLING, own_modules_by_value():
+        for name, value in values.items():
+            try:
+                fingerprint = Fingerprint(value, spare=spare)
+            except Unkeyable as error:
+                raise BadJob(
+                    f"cannot pickle the job's {name}: {error}. Create such an object inside the "
+                    "function"
+                ) from error.__cause__
+            parts[name] = summarize(_preview(value), fingerprint.digest)
+            # The fingerprint covers the globals, but an error should name the one that differs.
+            for variable, content in fingerprint.globals.items():
+                if isinstance(content, _SCALARS):
+                    parts[f"the global {variable}"] = summarize(_preview(content))
+    return parts
+
+
+def _preview(value: Any, depth: int = PREVIEW_DEPTH_MAX) -> str:
+    """Like `repr`, but short, and without the addresses that differ between processes."""
+    if isinstance(value, _SCALARS):
+        return repr(value) if type(value) is str else str(value)
+    if depth and isinstance(value, list | tuple):
+        items = (_preview(item, depth - 1) for item in value[:PREVIEW_ITEMS_MAX])
+        return f"[{', '.join(items)}]"
+    if depth and isinstance(value, dict):
+        pairs = islice(value.items(), PREVIEW_ITEMS_MAX)
+        items = (f"{_preview(key, 0)}: {_preview(item, depth - 1)}" for key, item in pairs)
+        return f"{{{', '.join(items)}}}"
+    if type(value).__name__ == "Params":
+        return _preview(vars(value), depth)
+    return str(getattr(value, "__qualname__", type(value).__qualname__))
+
+
+def _identify_input(location: Location) -> str:
+    if not isinstance(location, Path):
+        return identify_entry(location)
+    if not location.is_file():
+        raise BadJob(f"a run cannot compare {location} after a restart. Save it to a file first")
+    with location.open("rb") as file:
+        return f"a file with the hash {hashlib.file_digest(file, 'sha256').hexdigest()[:32]}"
+
+
+def _unzip_worker(data: bytes) -> object:
+    """Return the contents of a Disco job pack without the timestamps of its ZIP archive."""
+    from io import BytesIO
+    from zipfile import ZipFile
+
+    from peerdisco.foreign.packs import parse_disco
+
+    pack = parse_disco(data)
+    with ZipFile(BytesIO(pack.home)) as home:
+        files = {name: home.read(name) for name in sorted(home.namelist())}
+    return pack.worker, sorted(pack.environment.items()), files

@@ -1,0 +1,117 @@
+"""`OutputWriter`: stores what a run's program prints, without the lines that a restart repeats."""
+
+from __future__ import annotations
+
+import time
+from itertools import groupby
+
+from peerdisco.client.runs.fenced_log import FencedLog
+from peerdisco.spec import run_logs
+from peerdisco.spec.masking import Mask
+from peerdisco.spec.run_logs import OutputChunk
+from peerdisco_common.codec import decode, encode
+
+OUTPUT_BYTES_MAX = 64 << 20
+TAIL_BYTES = 64 << 10
+"""How much of the end of standard error is kept although the output has exceeded its limit."""
+LINE_BYTES_MAX = 64 << 10
+"""A longer line is stored in pieces."""
+RECORD_BYTES_MAX = 1 << 20
+FLUSH_S = 0.2
+FLUSH_S_PER_RECORD = 0.002
+"""The interval between records grows, so that a run that prints for days has a short log."""
+
+
+class _Stream:
+    """Standard output or standard error, and the bytes that earlier attempts have stored of it."""
+
+    def __init__(self, earlier: bytes) -> None:
+        self._earlier = memoryview(earlier)
+        self._partial_line = b""
+
+    def take_new_lines(self, data: bytes) -> bytes:
+        """Return the complete lines that are not stored yet. Empty `data` ends the last line."""
+        pending = self._partial_line + data
+        end = max(pending.rfind(b"\n"), pending.rfind(b"\r")) + 1
+        if not data or len(pending) - end > LINE_BYTES_MAX:
+            end = len(pending)
+        self._partial_line = pending[end:]
+        lines = Mask.current.apply(pending[:end])
+        repeated = 0
+        for line in lines.splitlines(keepends=True) if self._earlier else ():
+            if self._earlier[: len(line)] != line:
+                self._earlier = memoryview(b"")
+                break
+            self._earlier = self._earlier[len(line) :]
+            repeated += len(line)
+        return lines[repeated:]
+
+
+class OutputWriter:
+    """Appends a program's output to its log. All methods raise Interrupted.
+
+    Attributes:
+        error_tail: The end of the program's standard error.
+    """
+
+    def __init__(self, log: FencedLog) -> None:
+        self._log = log
+        chunks = [chunk for data in log.records() for chunk in decode(data, list[OutputChunk])]
+        stdout = b"".join(chunk.data for chunk in chunks if not chunk.is_stderr)
+        stderr = b"".join(chunk.data for chunk in chunks if chunk.is_stderr)
+        self._streams = {False: _Stream(stdout), True: _Stream(stderr)}
+        self._total_bytes = self._flushed_bytes = len(stdout) + len(stderr)
+        self._records = len(log.earlier)
+        self._pending: list[OutputChunk] = []
+        self._flush_at = 0.0
+        self._omitted_errors = b""
+        self.error_tail = stderr[-TAIL_BYTES:]
+
+    def write(self, data: bytes, *, is_stderr: bool) -> None:
+        """Buffer bytes that the program has printed."""
+        lines = self._streams[is_stderr].take_new_lines(data)
+        if not lines:
+            return
+        if is_stderr:
+            self.error_tail = (self.error_tail + lines)[-TAIL_BYTES:]
+        if self._total_bytes > OUTPUT_BYTES_MAX:
+            if is_stderr:
+                self._omitted_errors = (self._omitted_errors + lines)[-TAIL_BYTES:]
+            return
+        self._pending.append(OutputChunk(is_stderr, lines))
+        self._total_bytes += len(lines)
+        if self._total_bytes > OUTPUT_BYTES_MAX:
+            self.note(
+                f"the output exceeds {OUTPUT_BYTES_MAX >> 20} MiB. The rest is discarded, except "
+                "for the end of standard error. Write large results to a tag."
+            )
+
+    def note(self, text: str) -> None:
+        """Buffer a message from peerdisco itself."""
+        self._pending.append(OutputChunk(True, f"peerdisco: {text}\n".encode()))
+
+    def flush_if_due(self) -> None:
+        """Store the buffered output if it is large or has waited long enough."""
+        is_large = self._total_bytes - self._flushed_bytes >= RECORD_BYTES_MAX
+        if self._pending and (is_large or time.monotonic() >= self._flush_at):
+            self.flush()
+
+    def flush(self, *markers: str) -> None:
+        """Store the buffered output, followed by the markers."""
+        merged = [
+            OutputChunk(is_stderr, b"".join(chunk.data for chunk in chunks))
+            for is_stderr, chunks in groupby(self._pending, lambda chunk: chunk.is_stderr)
+        ]
+        self._log.append(encode(merged), *markers)
+        self._pending.clear()
+        self._flushed_bytes = self._total_bytes
+        self._records += 1
+        self._flush_at = time.monotonic() + FLUSH_S + FLUSH_S_PER_RECORD * self._records
+
+    def close(self, status: int) -> None:
+        """Store the remaining output and the program's exit status."""
+        for is_stderr in self._streams:
+            self.write(b"", is_stderr=is_stderr)
+        if self._omitted_errors:
+            self._pending.append(OutputChunk(True, self._omitted_errors))
+        self.flush(f"{run_logs.EXIT}{status}")

@@ -1,0 +1,120 @@
+"""`Replay`: matches the requests of a restarted program with the steps in its journal.
+
+A step is either a *read*, or a *change* such as a job or an update of a tag. Three rules apply:
+
+1. A request only ever matches a step with the same action and the same parts.
+2. The main thread must repeat its changes in their original order. Other threads may make their
+   requests in any order, because their order depends on timing.
+3. The program may do something new only after it has repeated every recorded change.
+
+A restarted program may make fewer reads. For example, it skips a loop that reads a tag while a job
+is running, because that job has finished by now. Each read therefore records how many jobs the
+program had seen end, so that a read after the loop does not receive a value from inside the loop.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Iterable
+
+from peerdisco_common.codec import Message
+
+OTHER_THREAD = -1
+
+
+class Request(Message, frozen=True, array_like=True):
+    """What a program asks for.
+
+    Attributes:
+        position: The number of changes that the main thread has made before this request, or
+            `OTHER_THREAD`.
+    """
+
+    action: str
+    parts: tuple[tuple[str, str], ...]
+    is_change: bool
+    position: int
+
+
+class Step(Message, frozen=True, array_like=True):
+    """A record in the journal. A later record with the same number replaces an earlier record.
+
+    Attributes:
+        jobs_ended: The number of jobs that the main thread had seen end.
+        outcome: The pickled result and exception, or None if a change has only been announced.
+        pack: The job pack of a submission that has been announced.
+    """
+
+    number: int
+    request: Request
+    jobs_ended: int
+    started_at: float
+    outcome: bytes | None = None
+    pack: bytes = b""
+
+
+class Replay:
+    """The recorded steps that the program has not repeated yet."""
+
+    def __init__(self, steps: Iterable[Step]) -> None:
+        self._steps: defaultdict[Request, deque[Step]] = defaultdict(deque)
+        self._changes: dict[int, Step] = {}
+        for step in sorted(steps, key=lambda step: step.number):
+            self._steps[step.request].append(step)
+            if step.request.is_change:
+                self._changes[step.number] = step
+
+    @property
+    def next_change(self) -> Request | None:
+        """The oldest change that the program has yet to repeat."""
+        return next((step.request for step in self._changes.values()), None)
+
+    def take(self, request: Request, jobs_ended: int) -> Step | None:
+        """Remove and return the step that matches a request, if there is such a step."""
+        candidates = self._steps.get(request)
+        if not candidates:
+            return None
+        if not request.is_change:
+            if candidates[-1].jobs_ended >= jobs_ended:
+                while candidates[0].jobs_ended < jobs_ended:
+                    candidates.popleft()
+            elif not self._changes:
+                return None
+        step = candidates.popleft()
+        self._changes.pop(step.number, None)
+        return step
+
+    def finish(self) -> None:
+        """Drop the remaining reads, which are stale once the program has done something new."""
+        self._steps.clear()
+
+    def has_change_at(self, position: int) -> bool:
+        """Return True if a change with this position has yet to be repeated."""
+        return any(step.request.position == position for step in self._changes.values())
+
+    def describe_difference(self, request: Request) -> str:
+        """Compare a request that matches no step with the most similar remaining step."""
+
+        def distance(step: Step) -> tuple[bool, bool, int]:
+            recorded = step.request
+            return (
+                recorded.position != request.position,
+                recorded.action != request.action,
+                step.number,
+            )
+
+        remaining = (step for steps in self._steps.values() for step in steps)
+        recorded = min(remaining, key=distance).request
+        if recorded.action != request.action:
+            return f"It now tries to {request.action}, but it used to {recorded.action}."
+        before = dict(recorded.parts)
+        now = dict(request.parts)
+        lines = [
+            f"  {name}\n    before: {before.get(name, 'not set')}\n"
+            f"    now:    {now.get(name, 'not set')}"
+            for name in before | now
+            if before.get(name) != now.get(name)
+        ]
+        if not lines:
+            return f"It tries to {request.action} at a different point, or in a different thread."
+        return "\n".join([f"It tries to {request.action} with these differences:", *lines])

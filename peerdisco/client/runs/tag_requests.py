@@ -1,0 +1,81 @@
+"""Turns the REST requests about tags into steps of a run's journal."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeVar
+from urllib.parse import unquote
+
+import msgspec
+
+from peerdisco.client.runs.current import Attempt, Parts, Steps
+from peerdisco.spec.masking import Mask
+from peerdisco.spec.run_logs import RUN_HEADER
+from peerdisco_common.rest.messages import OPERATION_HEADER, Append, TokenValue
+from peerdisco_common.urls import BLOB, INPUT_TAG, RUN_TAG
+
+T = TypeVar("T")
+
+SHOWN_CHARACTERS_MAX = 120
+_TAG_PATH = re.compile(r"/api/v1/tags(?:/(?P<tag>[^/?]+))?(?P<detail>.*)", re.DOTALL)
+_VERBS = {"GET": "read", "POST": "append to", "PUT": "replace", "DELETE": "delete"}
+
+
+def send_for_run(
+    attempt: Attempt,
+    method: str,
+    path: str,
+    value: object,
+    send: Callable[[object, Mapping[str, str]], T],
+) -> T:
+    """Send a request of a run. `send` receives the JSON body and additional headers."""
+    fence = {RUN_HEADER: f"{attempt.cluster}/{attempt.number}/{attempt.run}"}
+    match = _TAG_PATH.fullmatch(path)
+    if match is None:
+        return send(value, fence)
+    tag = unquote(match["tag"] or "")
+    detail = unquote(match["detail"])
+    reveals_token = method == "GET" and detail.startswith("/tokens/")
+    if tag.startswith((INPUT_TAG, RUN_TAG)) or reveals_token:
+        return send(value, fence)
+    if isinstance(value, Append):
+        value = msgspec.structs.replace(value, session="", sequence=0)  # The header has the ID.
+
+    def describe() -> Parts:
+        return {"request": f"{method} {tag}{detail}", **_describe_body(value)}
+
+    def change(operation: str) -> T:
+        return send(value, {**fence, OPERATION_HEADER: operation} if operation else fence)
+
+    if method == "GET":
+        action = f"read the tag {tag}" if tag else "list tags"
+        return Steps.current.read(action, describe, lambda: send(value, fence))
+    verb = "change" if detail.startswith("/") else _VERBS[method]
+    return Steps.current.change_tag(f"{verb} the tag {tag}", tag, describe, change)
+
+
+def _describe_body(value: Any) -> Parts:
+    if value is None or isinstance(value, TokenValue):
+        return {}
+    fields = msgspec.structs.asdict(value)
+    if "urls" in fields:
+        fields["urls"] = list(map(identify_entry, fields["urls"]))
+    return {name: summarize(repr(field)) for name, field in fields.items()}
+
+
+def identify_entry(urls: Sequence[str]) -> str:
+    """Identify a blob by its content alone, because its other URLs contain the time of upload."""
+    return urls[0] if urls and urls[0].startswith(BLOB) else " ".join(urls)
+
+
+def summarize(text: str, digest: bytes = b"") -> str:
+    """Return a short text without secrets, which differs whenever `text` or `digest` differs."""
+    data = text.encode(errors="backslashreplace")
+    shown = Mask.current.apply(data[: 2 * SHOWN_CHARACTERS_MAX].decode(errors="replace"))
+    if len(shown) > SHOWN_CHARACTERS_MAX:
+        shown = shown[:SHOWN_CHARACTERS_MAX] + "..."
+    if shown == text and not digest:
+        return shown
+    return f"{shown} (hash {hashlib.sha256(data + digest).hexdigest()[:20]})"

@@ -1,0 +1,64 @@
+"""The format of a run's two append-only logs: its journal and its output. Pure.
+
+Each log is a tag. An entry is either a record, which is stored inline or as a blob, or a marker
+that nodes can read without decoding any record.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections.abc import Iterable
+
+from peerdisco_common.codec import Message
+from peerdisco_common.urls import BLOB, RUN_TAG
+
+ATTEMPT = "run-attempt:"
+"""Precedes the number of the attempt that writes all following entries."""
+JOB = "run-job:"
+"""Precedes the name of a job that the program is about to submit."""
+EXIT = "run-exit:"
+"""Precedes the program's exit status."""
+CLOSED = "run-closed:true"
+"""The run has ended, so no attempt may add an entry."""
+INLINE = "run-data:"
+
+RUN_HEADER = "X-Peerdisco-Run"
+"""The HTTP header in which a run's requests state `CLUSTER/ATTEMPT/RUN`."""
+
+
+class OutputChunk(Message, frozen=True, array_like=True):
+    """Bytes that a program has printed. A record of the output log is a list of chunks."""
+
+    is_stderr: bool
+    data: bytes
+
+
+def journal_tag(run: str) -> str:
+    """Return the name of the tag that holds a run's journal."""
+    return f"{RUN_TAG}journal:{run}"
+
+
+def output_tag(run: str) -> str:
+    """Return the name of the tag that holds a run's output."""
+    return f"{RUN_TAG}output:{run}"
+
+
+def find_markers(entries: Iterable[str], prefix: str) -> list[str]:
+    """Return the distinct values of the markers with this prefix, in order."""
+    values = (entry.removeprefix(prefix) for entry in entries if entry.startswith(prefix))
+    return list(dict.fromkeys(values))
+
+
+def is_record(entry: str) -> bool:
+    """Return True unless the entry is a marker."""
+    return entry.startswith((INLINE, BLOB))
+
+
+def encode_inline(record: bytes) -> str:
+    """Return an entry that contains a small record."""
+    return INLINE + b64encode(record).decode()
+
+
+def decode_inline(entry: str) -> bytes:
+    """Return the record in an entry that `encode_inline` created."""
+    return b64decode(entry.removeprefix(INLINE))

@@ -1,0 +1,45 @@
+"""Loads the output and the jobs that the page of a run shows."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import NamedTuple
+
+from peerdisco_common.background import each
+from peerdisco_common.rest.errors import ApiError
+from peerdisco_common.rest.jobs import JobView
+from peerdisco_common.rest.runs import RunView
+from peerdisco_webui.ports import Views
+
+JOBS_SHOWN_MAX = 50
+OUTPUT_LINES_MAX = 40
+OUTPUT_BYTES_MAX = 16 << 10
+TIMEOUT_S = 3.0
+
+
+class RunReport(NamedTuple):
+    """A run's details, the end of its output, and the status of its newest jobs if it is known."""
+
+    details: RunView
+    output: str
+    jobs: dict[str, JobView | None]
+
+
+async def load_run(views: Views, name: str) -> RunReport | None:
+    """Return as much of a run's report as can be read in time."""
+    report = None
+    jobs: dict[str, JobView | None] = {}
+
+    async def load_job(job: str) -> None:
+        with suppress(ApiError, OSError):
+            jobs[job] = await views.jobs.status(job)
+
+    with suppress(ApiError, OSError):
+        async with asyncio.timeout(TIMEOUT_S):
+            details = await views.runs.details(name)
+            lines = (await views.runs.output_tail(name, OUTPUT_BYTES_MAX)).splitlines()
+            jobs.update(dict.fromkeys(reversed(details.jobs[-JOBS_SHOWN_MAX:])))
+            report = RunReport(details, "\n".join(lines[-OUTPUT_LINES_MAX:]), jobs)
+            await each(list(jobs), load_job)
+    return report
