@@ -50,7 +50,7 @@ class Resources(Message, frozen=True, array_like=True):
         memory_bytes: Memory reserved for the task.
         gpus: In thousandths of a device: a share of one, or a multiple of `GPU` for whole ones.
         labels: `name` or `name=value`; its node must have all of them.
-        is_run: Whether the task is the program of a run.
+        is_run: Whether the task is the program of a run, which takes no slot.
     """
 
     cpus: int = 0
@@ -61,7 +61,7 @@ class Resources(Message, frozen=True, array_like=True):
 
     @property
     def slots(self) -> int:
-        return max(1, self.cpus)
+        return 0 if self.is_run else max(1, self.cpus)
 
 
 class Capacity(Message, frozen=True, array_like=True):

@@ -35,7 +35,12 @@ from peerdisco.coordination.leader_client import LeaderClient, Route
 from peerdisco.coordination.output_folders import OutputFolders
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.scheduling.config import CoordinationConfig
-from peerdisco.coordination.scheduling.placement import needs_of, refusal
+from peerdisco.coordination.scheduling.placement import (
+    needs_of,
+    refusal,
+    refusal_beside_run,
+    sole_nodes,
+)
 from peerdisco.coordination.state.giving_up import abandoned
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import (
@@ -132,7 +137,8 @@ class Jobs:
         try:
             async with asyncio.timeout(self._config.submit_timeout_s), self._submissions:
                 # A repeated submission is the same job, whatever has become of its nodes.
-                if (lack := self._lack(spec)) and not await self._job_records.read(spec.name):
+                lack = await self._lack(spec)
+                if lack and not await self._job_records.read(spec.name):
                     raise NoNodeFits(lack)
                 # The group is formed even after a cancellation: a record without one is never
                 # removed.
@@ -156,14 +162,32 @@ class Jobs:
             raise JobUnreachable(f"job {spec.name!r} may not have been accepted: {why}") from None
         return JobHandle(spec.name, route.leader, route.voters)
 
-    def _lack(self, spec: JobSpec) -> str:
+    async def _lack(self, spec: JobSpec) -> str:
         """Why no node, even a down or paused one, can run some stage; empty if all can run."""
         if not needs_of(spec):
             return ""
         members = self._ports.members
         wires = members.wires()
         nodes = [one for one in members.known() if one not in wires or wires[one][1] >= spec.wire]
-        return refusal(spec, nodes, members.capacities(), members.name_of)
+        lack = refusal(spec, nodes, members.capacities(), members.name_of)
+        return lack or await self._lack_beside_run(spec, nodes)
+
+    async def _lack_beside_run(self, spec: JobSpec, nodes: Sequence[str]) -> str:
+        """Explain why a job could not start until its own run has ended, or return ""."""
+        members = self._ports.members
+        capacities = members.capacities()
+        if not spec.parent_run or not (stages := sole_nodes(spec, nodes, capacities)):
+            return ""
+        try:
+            run = await self.status(spec.parent_run)
+        except NoSuchJob:
+            return ""
+        for stage, node in stages.items():
+            if run.run_need and any(attempt.node == node for attempt in run.running):
+                name = members.name_of(node)
+                if lack := refusal_beside_run(spec, stage, run.run_need, name, capacities[node]):
+                    return lack
+        return ""
 
     async def _with_pack(self, spec: JobSpec, pack: bytes, *, may_log: bool) -> Start:
         """Build the `Start` request: a small pack is included, a large one stored as a blob."""

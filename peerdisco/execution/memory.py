@@ -96,7 +96,8 @@ class MemoryWatch:
         is_crowded = any(self._beside_evicted.get(one) == one.tasks for one in pool.busy)
         wanted = 2 * self._evicted_bytes if is_crowded else 0
         short = [one for one in levels if one.free_bytes < max(wanted, self._short_bytes(one))]
-        self._set_intake(short, is_busy=pool.has_tasks.is_set())
+        # Waiting for a run to end is useless, because the run may be waiting for its own jobs.
+        self._set_intake(short, is_busy=pool.has_tasks_besides_runs)
         spent = [one for one in levels if self._left_bytes(one) < 0]
         if spent:
             return LOOK_S_MIN if pool.is_freeing or self._relieve(pool, spent) else SPENT_LOOK_S
@@ -160,7 +161,8 @@ class MemoryWatch:
     def _evict(
         self, pool: WorkerPool, worker: PooledWorker, peak_bytes: int, level: MemoryLevel
     ) -> None:
-        self._beside_evicted = {one: one.tasks for one in pool.busy if one is not worker}
+        tasks = (one for one in pool.busy if not one.hold.resources.is_run)
+        self._beside_evicted = {one: one.tasks for one in tasks if one is not worker}
         self._evicted_bytes, hold = peak_bytes, worker.hold
         logger.warning(
             "event=task_ended_for_memory job=%s stage=%d peak_mib=%d total_mib=%d",

@@ -162,12 +162,9 @@ class WorkerPool:
 
         Raises WorkerLost, NoSlot, and OSError when no process could be started.
         """
-        try:
-            async with asyncio.timeout(self._config.slot_wait_s):
-                await self._slots.acquire()
-        except TimeoutError:
-            raise NoSlot(f"no slot became free within {self._config.slot_wait_s:.0f} s") from None
-        has_slot = True
+        has_slot = not request.assignment.resources.is_run
+        if has_slot:
+            await self._take_slot()
 
         async def respond_and_lend(response: InterimResponse) -> bytes | None:
             nonlocal has_slot
@@ -194,6 +191,13 @@ class WorkerPool:
             if has_slot:
                 self._slots.release()
 
+    async def _take_slot(self) -> None:
+        try:
+            async with asyncio.timeout(self._config.slot_wait_s):
+                await self._slots.acquire()
+        except TimeoutError:
+            raise NoSlot(f"no slot became free within {self._config.slot_wait_s:.0f} s") from None
+
     def allow(self, slots: int) -> None:
         """Raise the number of slots to at least this; the caller may use fewer."""
         while self._slots_max < slots:
@@ -207,6 +211,10 @@ class WorkerPool:
     @property
     def busy(self) -> Sequence[PooledWorker]:
         return self._busy
+
+    @property
+    def has_tasks_besides_runs(self) -> bool:
+        return any(not hold.resources.is_run for hold in self._holds)
 
     @property
     def is_freeing(self) -> bool:

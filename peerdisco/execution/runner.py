@@ -336,7 +336,7 @@ class Runner:
         return self._busy_slots(one) * (asyncio.get_running_loop().time() - since)
 
     def _busy_slots(self, one: Running) -> int:
-        return 0 if one.is_waiting else reserved(one.assignment.resources, self.capacity).slots
+        return reserved(one.assignment.resources, self.capacity).slots if one.uses_slots else 0
 
     def printed(self, job: str) -> dict[int, tuple[str, ...]]:
         """Lines that running attempts of a job have printed since the last call, by number."""

@@ -128,6 +128,11 @@ class Running:
     timing: Timing | None = None
     variables: ProcessVariables = NO_VARIABLES
 
+    @property
+    def uses_slots(self) -> bool:
+        """Whether the attempt keeps any of the node's slots busy."""
+        return not (self.is_waiting or self.assignment.resources.is_run)
+
     def report(self, progress: Progress) -> None:
         self.records_in = progress.records_in
         self.records_out = progress.records_out

@@ -9,6 +9,8 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from peerdisco.messages import GPU, Capacity, JobSpec, Resources, StageSpec
 from peerdisco.spec.wire_versions import Feature
 
@@ -51,6 +53,8 @@ def reserved(need: Resources, capacity: Capacity) -> Resources:
     """What a node sets aside for a task: everything, if it asks for more memory than there is."""
     if need.memory_bytes <= capacity.memory_bytes:
         return need
+    if need.is_run:
+        return replace(need, memory_bytes=capacity.memory_bytes)
     slots = max(need.slots, capacity.slots) if capacity.memory_bytes else need.slots
     return Resources(slots, capacity.memory_bytes, need.gpus, need.labels)
 
@@ -60,7 +64,7 @@ def tasks_at_once(need: Resources, capacity: Capacity) -> int:
     if missing_labels(need.labels, capacity.labels):
         return 0
     need = reserved(need, capacity)
-    counts = [capacity.slots // need.slots]
+    counts = [1 if need.is_run else capacity.slots // need.slots]
     if need.memory_bytes:
         counts.append(capacity.memory_bytes // need.memory_bytes)
     if need.gpus:

@@ -174,8 +174,10 @@ class Agent:
         self._leader_client = LeaderClient(ports, config)
         self._session = _session(ports.rng)
         self._number = 0
-        self._slot_queue = SlotQueue(ports.execution.capacity, config.policy)
-        self._shares = Shares(ports.execution.capacity, config.policy, self._slot_queue.loans)
+        self._slot_queue = SlotQueue(ports.execution.capacity, config.policy, config.runs_max)
+        self._shares = Shares(
+            ports.execution.capacity, config.policy, self._slot_queue.loans, config.runs_max
+        )
         self._jobs: dict[str, _Job] = {}
         self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
         ports.on_forgetting(self._over.clear)
@@ -462,6 +464,8 @@ class Agent:
         busy = busy or (job.state is ReadyState.PREPARING and not job.has_ended)
         # Resources must not stay held for a task that another node has taken meanwhile.
         busy = busy or any(map(self._shares.is_holding, job.claims.values()))
+        # A waiting run reports what it waits for.
+        busy = busy or any(claim.need.is_run and claim.has_work for claim in job.claims.values())
         return self._config.keepalive_s if busy else self._config.idle_check_s
 
     def _collect_printed(self, job: _Job) -> bool:
@@ -533,7 +537,7 @@ class Agent:
         live, others = [], 0
         for one in self._ports.execution.running():
             if one.assignment.job != job.name:
-                others += not one.is_waiting
+                others += one.uses_slots
             elif one.counters or one.timing:
                 number = one.assignment.attempt
                 live.append(LiveAttempt(number, one.counters, one.timing, one.records_in))
@@ -542,7 +546,10 @@ class Agent:
     def _holders(self, job: _Job, slots: int) -> str:
         """Say what keeps a job off this node. A job with several needs may ask in vain."""
         has_room = job.running or (slots and len(job.claims) == 1)
-        return "" if has_room else self._slot_queue.loans.holders(job.name)
+        if has_room:
+            return ""
+        waits_for_runs = any(map(self._slot_queue.waits_for_runs, job.claims))
+        return self._slot_queue.loans.holders(job.name, only_runs=waits_for_runs)
 
     def _process_response(
         self, job: _Job, slots: int, sent: dict[int, _Ended], response: HeartbeatResponse

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from peerdisco.messages import GPU, Capacity, Resources
 
 Devices = tuple[int, ...]
@@ -20,22 +22,24 @@ class Headroom:
 
     Attributes:
         gpus: The free thousandths of each device.
+        runs: How many more runs may start. A run takes one of these places instead of a slot.
     """
 
     slots: int
     memory_bytes: int
     gpus: list[int]
+    runs: int = 0
 
     @classmethod
-    def of(cls, capacity: Capacity) -> Headroom:
-        return cls(capacity.slots, capacity.memory_bytes, [GPU] * capacity.gpus)
+    def of(cls, capacity: Capacity, runs: int = 0) -> Headroom:
+        return cls(capacity.slots, capacity.memory_bytes, [GPU] * capacity.gpus, runs)
 
     def copy(self) -> Headroom:
-        return Headroom(self.slots, self.memory_bytes, [*self.gpus])
+        return Headroom(self.slots, self.memory_bytes, [*self.gpus], self.runs)
 
     def count(self, need: Resources) -> int:
         """Return how many tasks with this need fit."""
-        count = self.slots // need.slots
+        count = self.runs if need.is_run else self.slots // need.slots
         if need.memory_bytes:
             count = min(count, self.memory_bytes // need.memory_bytes)
         if need.gpus:
@@ -45,8 +49,14 @@ class Headroom:
     def take(self, need: Resources, recent: Devices = ()) -> Devices:
         """Reserve resources for a task that fits, and return its GPUs (`recent` ones first)."""
         self.slots -= need.slots
+        self.runs -= need.is_run
         self.memory_bytes -= need.memory_bytes
         return self.take_gpus(need.gpus, self.pick(need.gpus, recent)) if need.gpus else ()
+
+    def take_exactly(self, need: Resources, devices: Devices) -> None:
+        """Reserve resources for a task whose GPUs have already been chosen."""
+        self.take(replace(need, gpus=0))
+        self.take_gpus(need.gpus, devices)
 
     def pick(self, gpus: int, recent: Devices = ()) -> Devices:
         """Choose the fullest GPUs that suffice for a task, so that other GPUs stay wholly free.
@@ -67,6 +77,7 @@ class Headroom:
     def release(self, need: Resources, devices: Devices) -> None:
         """Undo `take`."""
         self.slots += need.slots
+        self.runs += need.is_run
         self.memory_bytes += need.memory_bytes
         for number in devices:
             self.gpus[number] += min(need.gpus, GPU)
@@ -75,8 +86,7 @@ class Headroom:
         """Set aside what a task that does not fit yet is waiting for, so later ones cannot take it.
 
         GPUs are set aside first, then memory, then slots. So while the task waits for a GPU or
-        memory,
-        tasks that need neither get the slots.
+        memory, tasks that need neither get the slots.
         """
         if need.gpus and not self._count_on_gpus(need.gpus):
             self.gpus = [0] * len(self.gpus)
@@ -84,7 +94,7 @@ class Headroom:
             self.memory_bytes = 0
             if need.gpus:
                 self.take_gpus(need.gpus, self.pick(need.gpus))
-        else:
+        elif not need.is_run:
             self.slots = 0
 
     def _count_on_gpus(self, gpus: int) -> int:

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from peerdisco.coordination.agent.headroom import Devices
-from peerdisco.messages import GPU, Resources
+from peerdisco.coordination.agent.headroom import Devices, Headroom
+from peerdisco.messages import GPU, Capacity, Resources
 from peerdisco_common.plural import plural
 
 HOLDERS_SHOWN_MAX = 3
@@ -85,11 +85,21 @@ class Loans:
         self.borrowed -= staying
         return staying
 
-    def holders(self, job: str) -> str:
+    def left_by_runs(self, capacity: Capacity, runs_max: int) -> Headroom:
+        """Return the resources that will be free when all tasks except runs have ended."""
+        free = Headroom.of(capacity, runs_max)
+        for seat in self._seats:
+            if seat.need.is_run:
+                free.take_exactly(seat.need, seat.devices)
+        return free
+
+    def holders(self, job: str, *, only_runs: bool = False) -> str:
         """Name the jobs that hold the most slots, for the user of a job that gets none."""
         by_job: dict[str, list[Seat]] = {}
         for seat in self._seats:
-            by_job.setdefault(seat.job, []).append(seat)
+            holds_resources = seat.need.slots or seat.need.memory_bytes or seat.need.gpus
+            if seat.need.is_run if only_runs else holds_resources:
+                by_job.setdefault(seat.job, []).append(seat)
         ranked = sorted(by_job.values(), key=lambda seats: -sum(one.need.slots for one in seats))
         texts = [self._held_by(seats, job) for seats in ranked[:HOLDERS_SHOWN_MAX]]
         more = len(ranked) - len(texts)
@@ -97,7 +107,7 @@ class Loans:
 
     def _held_by(self, seats: list[Seat], job: str) -> str:
         needs = [seat.need for seat in seats]
-        facts = [plural(sum(need.slots for need in needs), "slot")]
+        facts = ["a run" if needs[0].is_run else plural(sum(need.slots for need in needs), "slot")]
         if memory_bytes := sum(need.memory_bytes for need in needs):
             facts.append(f"memory={memory_bytes >> 20}M")
         if gpus := sum(need.gpus for need in needs):

@@ -7,6 +7,9 @@ all that it needs at once, so tasks cannot block each other with parts. While a 
 other jobs hold nothing: they may be waiting for the end of the task that submitted it. A job also
 gets the slots of the tasks that wait for it, out of turn (`loans.py`).
 
+A run takes no slot, but reserves its memory and GPUs. A task that cannot fit until a run ends holds
+nothing, because the run may be waiting for a job that needs the same resources.
+
 Hundreds of jobs may want slots of one node, and something changes with every task that ends. So the
 free slots and the order of the jobs are updated job by job, and no change walks through all jobs:
 those that need the same wait in one line, and only the first of each line is looked at.
@@ -28,7 +31,7 @@ from operator import itemgetter
 
 from peerdisco.coordination.agent.headroom import Devices, Headroom
 from peerdisco.coordination.agent.loans import Loans, Seat
-from peerdisco.coordination.scheduling.config import Policy
+from peerdisco.coordination.scheduling.config import RUNS_MAX, Policy
 from peerdisco.coordination.scheduling.placement import ONE_SLOT, suffices
 from peerdisco.messages import GPU, Capacity, Resources
 from peerdisco.spec.resources import reserved
@@ -143,7 +146,16 @@ class _Line:
 class Shares:
     """Divides a node among the jobs that want some of it. Call `update` when a claim changes."""
 
-    def __init__(self, capacity: Capacity, policy: Policy, loans: Loans | None = None) -> None:
+    def __init__(
+        self,
+        capacity: Capacity,
+        policy: Policy,
+        loans: Loans | None = None,
+        runs_max: int = RUNS_MAX,
+    ) -> None:
+        self._runs_max = runs_max
+        self._runs_taken = 0
+        self._runs_waiting = 0
         self._capacity = capacity
         self._policy = policy
         self._loans = loans or Loans()
@@ -169,7 +181,7 @@ class Shares:
     def resize(self, capacity: Capacity, claims: Iterable[SlotClaim]) -> None:
         """Change the number of slots; `claims` must be all claims on this node."""
         self._capacity = capacity
-        self._slots_taken = self._memory_taken = self._crowding = 0
+        self._slots_taken = self._memory_taken = self._runs_taken = self._crowding = 0
         self._on_gpus.clear()
         for claim in claims:
             claim.counted = claim.seated = 0
@@ -178,8 +190,8 @@ class Shares:
     def free_for(self, claim: SlotClaim) -> int:
         """Return how many more tasks a claim may run now, leaving other claims their share."""
         self.update(claim)
-        has_all = claim.counted * claim.need.slots >= self._capacity.slots
-        if self._free_slots <= 0 or has_all or not self._may_have(claim):
+        lacks_slots = self._free_slots <= 0 and not claim.need.is_run
+        if lacks_slots or self._has_all(claim) or not self._may_have(claim):
             return 0
         was_waiting = claim.rank is not None
         self._place(claim, is_waiting=True)  # a claim may ask for slots without knowing of any work
@@ -189,7 +201,14 @@ class Shares:
         self._place(claim, was_waiting)
         if rank[0] < mine[0]:
             return 0
-        return -(-free // waiting) if first is claim else free // waiting
+        share = -(-free // waiting) if first is claim else free // waiting
+        return min(share, 1) if claim.need.is_run else share
+
+    def _has_all(self, claim: SlotClaim) -> bool:
+        """Whether a claim has as many tasks as it could run if it had the node to itself."""
+        if claim.need.is_run:
+            return claim.counted > 0
+        return claim.counted * claim.need.slots >= self._capacity.slots
 
     def has_others(self, job: str) -> bool:
         return any(len(line.claims) > (job in line.claims) for line in self._lines.values())
@@ -215,7 +234,7 @@ class Shares:
     def _divide(self) -> dict[_Line, int]:
         """Divide the free slots, and return how many more tasks each line of claims may run."""
         self._holding = []
-        if self._free_slots <= 0 or not self._lines:
+        if not self._lines or (self._free_slots <= 0 and not self._runs_waiting):
             return {}
         if len(self._lines) == 1 and ONE_SLOT in self._lines:
             return {self._lines[ONE_SLOT]: self._free_slots}
@@ -223,18 +242,24 @@ class Shares:
         lines = sorted(self._lines.values(), key=_Line.turn)
         needs = [reserved(line.first()[1].need, self._capacity) for line in lines]
         for number, (line, need) in enumerate(zip(lines, needs, strict=True)):
-            if free.slots <= 0:
-                break
+            if free.slots <= 0 and not need.is_run:
+                continue
             (place, *_), first = line.first()
             if not (fitting := free.count(need)):
-                if first.is_nested or not self._nested:
+                left = self._loans.left_by_runs(self._capacity, self._runs_max)
+                if left.count(need) and (first.is_nested or not self._nested):
                     free.hold(need)
                     self._holding.append(first)
                 continue
-            rivals = zip(lines[number:], needs[number:], strict=True)
-            waiting = sum(one.equals[place] for one, its in rivals if free.count(its))
-            slots = -(-free.slots * line.equals[place] // waiting)
-            shares[line] = min(fitting, max(1, slots // need.slots))
+            if need.is_run:
+                shares[line] = min(fitting, line.equals[place])
+            else:
+                rivals = zip(lines[number:], needs[number:], strict=True)
+                waiting = sum(
+                    one.equals[place] for one, its in rivals if its.slots and free.count(its)
+                )
+                slots = -(-free.slots * line.equals[place] // waiting)
+                shares[line] = min(fitting, max(1, slots // need.slots))
             for _ in range(shares[line]):
                 free.take(need, first.recent)
         return shares
@@ -247,7 +272,8 @@ class Shares:
     def _headroom(self) -> Headroom:
         """Return the resources left once all queued and requested attempts have begun."""
         memory_bytes = self._capacity.memory_bytes - self._memory_taken
-        free = Headroom(self._free_slots, memory_bytes, [GPU] * self._capacity.gpus)
+        runs = self._runs_max - self._runs_taken
+        free = Headroom(self._free_slots, memory_bytes, [GPU] * self._capacity.gpus, runs)
         coming: list[SlotClaim] = []
         for claim in self._on_gpus:
             begun = [devices for devices in claim.running.values() if devices]
@@ -260,16 +286,19 @@ class Shares:
 
     def _may_have(self, claim: SlotClaim) -> bool:
         """Whether a claim may ask and fits; its coordinator may not know that the node shrank."""
+        if claim.need.is_run and self._has_all(claim):
+            return False
         return claim.may_ask and (claim.need is ONE_SLOT or suffices(self._capacity, claim.need))
 
     def _count(self, claim: SlotClaim, tasks: int) -> None:
         if tasks == claim.counted == claim.seated:
             return
         need, slots = reserved(claim.need, self._capacity), self._capacity.slots
-        seated = min(tasks, max(1, slots // need.slots, claim.begun))
+        seated = tasks if need.is_run else min(tasks, max(1, slots // need.slots, claim.begun))
         more = seated - claim.seated
         self._crowding += (tasks > seated) - (claim.counted > claim.seated)
         self._slots_taken += more * need.slots
+        self._runs_taken += more * need.is_run
         self._memory_taken += more * need.memory_bytes
         claim.counted, claim.seated = tasks, seated
         if need.gpus and tasks:
@@ -283,6 +312,8 @@ class Shares:
             return
         if claim.is_nested:
             self._nested += (rank is not None) - (claim.rank is not None)
+        if claim.need.is_run:
+            self._runs_waiting += (rank is not None) - (claim.rank is not None)
         if claim.rank is None:
             claim.ticket = self._tickets = self._tickets + 1
         line = self._lines.get(claim.need) or self._lines.setdefault(claim.need, _Line())
@@ -303,9 +334,10 @@ _Key = tuple[float, SlotClaim]
 class SlotQueue:
     """Lets attempts wait for a node's resources, by job: equal jobs get theirs in turn."""
 
-    def __init__(self, capacity: Capacity, policy: Policy) -> None:
+    def __init__(self, capacity: Capacity, policy: Policy, runs_max: int = RUNS_MAX) -> None:
         self._capacity = capacity
-        self._free = Headroom.of(capacity)
+        self._runs_max = runs_max
+        self._free = Headroom.of(capacity, runs_max)
         self.loans = Loans()
         self._policy = policy
         self._waiting: dict[_Key, deque[asyncio.Future[Seat | None]]] = {}
@@ -313,6 +345,11 @@ class SlotQueue:
     @property
     def is_empty(self) -> bool:
         return not self._waiting
+
+    def waits_for_runs(self, need: Resources) -> bool:
+        """Whether a task with this need cannot start on this node until a run has ended."""
+        left = self.loans.left_by_runs(self._capacity, self._runs_max)
+        return suffices(self._capacity, need) and not left.count(reserved(need, self._capacity))
 
     def resize(self, capacity: Capacity) -> None:
         """Change the number of slots. Attempts keep theirs, so the free count may be negative."""
@@ -328,7 +365,7 @@ class SlotQueue:
     def on_loan(self, claim: SlotClaim) -> int:
         """How many further attempts of a claim could begin now, each with a borrowed slot."""
         lent = self.loans.offered(claim.name)
-        if not lent or not suffices(self._capacity, claim.need):
+        if not lent or claim.need.is_run or not suffices(self._capacity, claim.need):
             return 0
         free, need = self._free.copy(), reserved(claim.need, self._capacity)
         free.slots = max(0, free.slots) + lent
@@ -415,7 +452,7 @@ class SlotQueue:
 
     def _next(self) -> _Key | None:
         """The first job whose attempt fits beside what is held for those before it."""
-        if self._free.slots <= 0:
+        if self._free.slots <= 0 and not any(claim.need.is_run for _, claim in self._waiting):
             return None
         free = self._free.copy()
         for key in sorted(self._waiting, key=itemgetter(0)):  # among equals, longest wait first
@@ -423,7 +460,8 @@ class SlotQueue:
             if need is ONE_SLOT or suffices(self._capacity, need):
                 if free.count(need):
                     return key
-                free.hold(need)
+                if not self.waits_for_runs(need):
+                    free.hold(need)
         return None
 
 

@@ -44,6 +44,8 @@ class Watch:
         stage = next((n for n, one in enumerate(state.stages) if not one.is_done), None)
         if not self._others or stage is None or state.spec is None or state.ended:
             return
+        if state.spec.run is not None:  # A run needs no slot.
+            return
         running, waiting = len(state.attempts), len(state.idle[stage].untried)
         if state.items is not None:  # batches are cut only for free slots
             begun = sum(state.item_range(one.task)[1] for one in state.attempts.values())

@@ -603,6 +603,7 @@ class Coordinator:
             capacities=members.capacities,
             name_of=members.name_of,
             readiness=core.readiness,
+            without_ephemeral=members.without_ephemeral,
         )
 
     async def _wait(self, until: float | None) -> None:

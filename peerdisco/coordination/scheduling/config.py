@@ -13,6 +13,8 @@ from peerdisco.coordination.state.giving_up import RETRIES
 from peerdisco.messages import WIRE, RunOptions
 from peerdisco_common.backoff import Backoff
 
+RUNS_MAX = 8
+
 
 class Policy(enum.StrEnum):
     """Which job gets a free slot."""
@@ -64,6 +66,8 @@ class CoordinationConfig:
     Attributes:
         scheduler: Settings of each job's scheduler.
         policy: Which job gets a free slot of this node.
+        runs_max: How many runs, which are whole programs, this node executes at a time. Runs take
+            no task slot. Further runs start on other nodes, or wait.
         job: Defaults for jobs that this node accepts.
         sizes: From which sizes on a job is warned.
         voters: The number of nodes in a job's Raft group. With 0, jobs tolerate as many node
@@ -143,6 +147,7 @@ class CoordinationConfig:
 
     scheduler: SchedulerConfig = field(default_factory=SchedulerConfig)
     policy: Policy = Policy.PRIORITY
+    runs_max: int = RUNS_MAX
     job: JobDefaults = field(default_factory=JobDefaults)
     sizes: SizeConfig = field(default_factory=SizeConfig)
     voters: int = 0

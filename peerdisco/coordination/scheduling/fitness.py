@@ -57,6 +57,7 @@ def judge_fitness(
     capacities: Callable[[], Capacities],
     name_of: Callable[[str], str],
     readiness: NodeReadiness,
+    without_ephemeral: Callable[[Collection[str]], Sequence[str]],
 ) -> Fitness:
     """The fitness of the nodes for a job, as a coordinator of the version `own_wire` judges it."""
     same = nodes_of_release(alive, wires, job_wire)
@@ -75,6 +76,10 @@ def judge_fitness(
         has = capacities()
         candidates = tuple(_with_resources(candidates[0], need, has) for need in needs)
         stages = fit_stages(spec, able, has, name_of)
+        if spec.run is not None:  # A run would restart whenever its ephemeral node disappears.
+            stages = tuple(
+                replace(fit, nodes=without_ephemeral(fit.nodes) or fit.nodes) for fit in stages
+            )
         able = [node for fit in stages for node in fit.nodes]
         same = [node for need in needs for node in suitable(need, same, has)]
         absent = [node for need in needs for node in suitable(need, absent, has)]

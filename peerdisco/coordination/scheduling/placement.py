@@ -6,11 +6,13 @@ one need at a time, and the response says which needs the job's next tasks for i
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Mapping, Sequence, Sized
 from dataclasses import dataclass
 
 from peerdisco.messages import GPU, Capacity, JobSpec, Resources
-from peerdisco.spec.resources import missing_labels, resources_of
+from peerdisco.spec.resources import missing_labels, reserved, resources_of
+from peerdisco_common.units import format_size
 
 ONE_SLOT = Resources()
 """The need of a task that asks for no resources."""
@@ -72,7 +74,7 @@ def needs_of(spec: JobSpec) -> list[Resources]:
 
 def suffices(capacity: Capacity, need: Resources) -> bool:
     """Whether a node could run such a task. Too little memory only makes it run alone."""
-    is_enough = need.slots <= capacity.slots and need.gpus <= capacity.gpus * GPU
+    is_enough = max(1, need.slots) <= capacity.slots and need.gpus <= capacity.gpus * GPU
     return is_enough and not missing_labels(need.labels, capacity.labels)
 
 
@@ -114,6 +116,37 @@ def refusal(
     return ""
 
 
+def sole_nodes(spec: JobSpec, nodes: Collection[str], capacities: Capacities) -> dict[int, str]:
+    """Return the node of each stage that reserves memory or GPUs, and that fits only one node."""
+    found = {}
+    for stage, need in enumerate(needs_of(spec)):
+        fitting = _with_memory(need, suitable(need, nodes, capacities), capacities)
+        if (need.memory_bytes or need.gpus) and len(fitting) == 1 and fitting[0] in capacities:
+            found[stage] = fitting[0]
+    return found
+
+
+def refusal_beside_run(spec: JobSpec, stage: int, run: Resources, node: str, has: Capacity) -> str:
+    """Explain why a stage cannot share its only node with the job's run, or return ""."""
+    need = resources_of(spec, stage)
+    run = reserved(run, has)
+    shares_device = need.gpus + run.gpus <= GPU
+    devices = math.ceil(need.gpus / GPU) + math.ceil(run.gpus / GPU)
+    if devices > has.gpus and not shares_device:
+        wanted = f"gpus={need.gpus / GPU:g}"
+        taken = f"{run.gpus / GPU:g} of its {_counted(has.gpus, 'GPU')}"
+    elif reserved(need, has).memory_bytes + run.memory_bytes > has.memory_bytes:
+        wanted = f"{format_size(need.memory_bytes)} of memory"
+        taken = f"{format_size(run.memory_bytes)} of its {format_size(has.memory_bytes)}"
+    else:
+        return ""
+    return (
+        f"each task of stage {spec.stages[stage].name!r} needs {wanted}. Only {node} could run it, "
+        f"but the run {spec.parent_run} reserves {taken} until the program ends. Ask for less for "
+        "the run or for the job, or first start another node"
+    )
+
+
 def _with_memory(need: Resources, nodes: Sequence[str], capacities: Capacities) -> Sequence[str]:
     """The nodes that have the memory, or else the largest; also those whose memory is unknown."""
     sizes = {node: capacities[node].memory_bytes for node in nodes if node in capacities}
@@ -129,7 +162,7 @@ def _is_choosy(need: Resources) -> bool:
 
 def _needs(stage: str, need: Resources) -> str:
     options = {
-        "cpus": need.cpus if need.cpus > 1 else 0,
+        "cpus": need.cpus if need.slots > 1 else 0,
         "gpus": need.gpus and f"{need.gpus / GPU:g}",
         "labels": ",".join(need.labels),
     }
@@ -146,7 +179,7 @@ def _best(
         has = capacities[node]
         gpus = max(0.0, 1 - has.gpus * GPU / need.gpus) if need.gpus else 0.0
         labels = len(missing_labels(need.labels, has.labels))
-        return max(0.0, 1 - has.slots / need.slots) + gpus + labels
+        return max(0.0, 1 - has.slots / max(1, need.slots)) + gpus + labels
 
     best = min((node for node in nodes if node in capacities), key=shortfall, default=None)
     if best is None:

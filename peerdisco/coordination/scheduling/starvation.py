@@ -13,6 +13,8 @@ from peerdisco.messages import NO_SLOT
 from peerdisco.spec.wire_versions import Feature, supports
 
 STARVED_S = 60.0
+RUN_STARVED_S = 3.0
+"""A run normally starts at once, so its wait is explained sooner."""
 NODES_SHOWN_MAX = 3
 
 
@@ -33,11 +35,12 @@ class Starvation:
     def warnings(self, able: Collection[str], now: float) -> tuple[str, ...]:
         """Return the warning while it is due. Call this in every turn."""
         draft = self._draft
+        starved_s = RUN_STARVED_S if draft.spec and draft.spec.run else STARVED_S
         if draft.attempts or not any(len(idle) > len(idle.pausing) for idle in draft.idle):
             self._since, self._warnings = None, ()
         elif self._since is None:
             self._since = now
-        elif now >= self._since + STARVED_S and supports(draft.wire, Feature.HOLDERS):
+        elif now >= self._since + starved_s and supports(draft.wire, Feature.HOLDERS):
             self._warnings = self._warnings or self._describe(able)
         return self._warnings
 
@@ -48,8 +51,21 @@ class Starvation:
         parts = [f"on {self._name_of(node)} by {text}" for node, text in full[:NODES_SHOWN_MAX]]
         if len(full) > len(parts):
             parts.append(f"and on {len(full) - len(parts)} more")
+        spec = self._draft.spec
+        assert spec is not None
+        if spec.run is not None:
+            warning = (
+                "the run waits, because each node has reached `coordination.runs_max` or lacks "
+                f"free memory or GPUs. These are held {'; '.join(parts)}"
+            )
+            return (warning,)
         advice = "Wait for these jobs, kill one, or add a node"
-        if self._draft.spec is not None and self._draft.spec.options.is_nested:
+        if spec.parent_run:
+            advice += (
+                ". Runs keep their memory and GPUs while they wait for their jobs, so several "
+                "runs that reserve too much can block each other"
+            )
+        if spec.options.is_nested:
             advice = (
                 "A task that waits for it lends it only its own slots, and keeps its GPUs. If this "
                 "job needs more than is left, the wait cannot end: give the outer job as many "

@@ -184,6 +184,7 @@ class JobStatus(Message, frozen=True, array_like=True):
         commands_failed: Items that are shell commands, and have exited with a code other than 0.
         findings: Those of the first stage's first round, if it was repeated.
         calls: The limits and the numbers of each function whose calls have limits.
+        run_need: The resources that the program reserves, if the job is a run.
     """
 
     name: str
@@ -222,6 +223,7 @@ class JobStatus(Message, frozen=True, array_like=True):
     calls: tuple[tuple[CallLimits, CallCounts], ...] = ()
     run: RunInfo | None = None
     parent_run: str = ""
+    run_need: Resources | None = None
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):

@@ -77,6 +77,7 @@ def job_status(
         subject=state.spec.stages[0].subject if state.spec and state.spec.stages else "",
         run=state.spec.run if state.spec else None,
         parent_run=state.spec.parent_run if state.spec else "",
+        run_need=state.need(0) if state.spec and state.spec.run else None,
         calls=tuple(
             (limits, state.calls.get(step) or CallCounts(step, spent=limits.spent))
             for step, limits in (state.spec.calls.items() if state.spec else ())

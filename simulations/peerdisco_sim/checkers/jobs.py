@@ -295,8 +295,9 @@ class JobChecker:
     def _runs(self, node: Node, assignment: Assignment) -> taps.Observer:
         me, job, attempt = node.identity.node_id, assignment.job, assignment.attempt
         key = (assignment.stage, assignment.task)
-        working = sum(not one.is_waiting for one in node.runner._running.values())
-        busy, slots = working + 1, node.runner.slots
+        working = sum(one.uses_slots for one in node.runner._running.values())
+        busy = 0 if assignment.resources.is_run else working + 1
+        slots = node.runner.slots
         self.rules.runs(job, attempt, key, me, self._arena.world.now, busy=busy, slots=slots)
         self.rules.runs_on(job, attempt, node._wire)
         self.marks["job.ran_ahead"] += attempt in self.rules.job(job).ahead

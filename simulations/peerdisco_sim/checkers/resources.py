@@ -59,11 +59,12 @@ def _task_of(process: SimProcess) -> RunTask | None:
 def _excesses(tasks: Sequence[RunTask], place: Place, slots: int) -> Iterator[str]:
     """Describe each way in which the tasks together exceed the machine's resources."""
     needs = [task.assignment.resources for task in tasks]
-    if (cpus := sum(need.cpus or 1 for need in needs)) > slots:
+    if (cpus := sum(need.cpus or 1 for need in needs if not need.is_run)) > slots:
         yield f"{cpus} of {slots} slots"
     memory_bytes = sum(need.memory_bytes for need in needs)
     # A task that is too large may run alone.
-    if 0 < place.memory_bytes < memory_bytes and len(tasks) > 1:
+    sharing = sum(bool(need.memory_bytes) or not need.is_run for need in needs)
+    if 0 < place.memory_bytes < memory_bytes and sharing > 1:
         yield f"{memory_bytes} of {place.memory_bytes} bytes"
     load: Counter[str] = Counter()
     for task, need in zip(tasks, needs, strict=True):
