@@ -168,9 +168,8 @@ class WorkerPool:
 
         async def respond_and_lend(response: InterimResponse) -> bytes | None:
             nonlocal has_slot
-            is_draining = isinstance(response, CallRequest) and response.is_draining
-            if has_slot and (is_draining or isinstance(response, Waiting)):
-                # From now on the caller alone counts it.
+            if has_slot and isinstance(response, CallRequest | Waiting):
+                # The task may lend its slot, so from now on only the caller counts the slot.
                 has_slot = False
                 self._slots.release()
             return await respond(response)

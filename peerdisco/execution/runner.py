@@ -608,9 +608,20 @@ class Runner:
             staging.notes.side_results.note(response.key, version)
         return encode(found)
 
-    def _lend(self, running: Running, jobs: tuple[str, ...]) -> None:
+    def set_throttled(self, assignment: Assignment, *, is_throttled: bool) -> None:
+        """Record whether an attempt has given up its slots while it waits for its call limits."""
+        for running in self._running.values():
+            task = running.assignment
+            if (task.job, task.attempt) == (assignment.job, assignment.attempt):
+                self._count_busy_time(running)
+                running.is_throttled = is_throttled
+
+    def _count_busy_time(self, running: Running) -> None:
         self._busy_s += self._slot_seconds(running)
         running.counted_at = asyncio.get_running_loop().time()
+
+    def _lend(self, running: Running, jobs: tuple[str, ...]) -> None:
+        self._count_busy_time(running)
         running.is_waiting = bool(jobs)
         self._services.lend(running.assignment, jobs)
 

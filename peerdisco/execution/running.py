@@ -103,6 +103,7 @@ class Running:
         devices: The numbers of the attempt's GPUs.
         check: A check that the worker does in place of the task.
         is_waiting: Whether the attempt waits for a job, so that its slots are not busy.
+        is_throttled: Whether the attempt waits for its call limits, so that its slots are not busy.
         counted_at: Until when the node's busy time includes the attempt.
         stopwatch: The node's own phases. All the time in a worker counts as loading here.
         counters, timing: As of the worker's last message; `timing` includes the node's phases.
@@ -123,6 +124,7 @@ class Running:
     devices: tuple[int, ...] = ()
     check: Check | None = None
     is_waiting: bool = False
+    is_throttled: bool = False
     counted_at: float = 0.0
     counters: Counters = ()
     timing: Timing | None = None
@@ -131,7 +133,7 @@ class Running:
     @property
     def uses_slots(self) -> bool:
         """Whether the attempt keeps any of the node's slots busy."""
-        return not (self.is_waiting or self.assignment.resources.is_run)
+        return not (self.is_waiting or self.is_throttled or self.assignment.resources.is_run)
 
     def report(self, progress: Progress) -> None:
         self.records_in = progress.records_in

@@ -18,7 +18,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -26,6 +27,8 @@ from peerdisco.coordination import calls
 from peerdisco.coordination.agent.leftovers import Leftovers
 from peerdisco.coordination.agent.preparation import Preparation
 from peerdisco.coordination.agent.slots import Shares, SlotClaim, SlotQueue
+from peerdisco.coordination.agent.throttled import ThrottledTasks, is_held_back
+from peerdisco.coordination.agent.turns import Turns
 from peerdisco.coordination.details.messages import Stack, StackRequest
 from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.leader_client import LeaderClient, Route
@@ -58,7 +61,7 @@ from peerdisco.messages import (
     Resources,
     TaskError,
 )
-from peerdisco.spec.call_limits import CallRequest, CallResponse
+from peerdisco.spec.call_limits import CallGrant, CallRequest, CallResponse
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.background import Spawn, background
@@ -113,6 +116,7 @@ class _Job:
         call: The heartbeat in transit.
         heartbeats: The asyncio task that sends the heartbeats.
         preparation: None unless the job requires libraries or an environment.
+        kept_until: Until when a slot is kept for the job's next stage, or None without such a slot.
     """
 
     name: str
@@ -138,6 +142,7 @@ class _Job:
     heartbeats: asyncio.Future[None] | None = None
     preparation: Preparation | None = None
     preparing: asyncio.Future[None] | None = None
+    kept_until: float | None = None
 
     @property
     def state(self) -> ReadyState:
@@ -178,7 +183,11 @@ class Agent:
         self._shares = Shares(
             ports.execution.capacity, config.policy, self._slot_queue.loans, config.runs_max
         )
+        self._turns = Turns(config)
+        self._throttled = ThrottledTasks()
         self._jobs: dict[str, _Job] = {}
+        self._slow_jobs: dict[str, _Job] = {}
+        """The jobs whose latest attempt on this node took longer than `stage_gap_s`."""
         self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
         ports.on_forgetting(self._over.clear)
         self._leftovers = Leftovers(ports, config, self._jobs.__contains__)
@@ -244,13 +253,43 @@ class Agent:
         timeout_s = self._config.commit_timeout_s
         if (job := self._jobs.get(assignment.job)) is not None:
             with suppress(JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
-                return await self._leader_client.call(
+                response = await self._leader_client.call(
                     calls.CALLS, asked, job.route, timeout_s=timeout_s, call_timeout_s=timeout_s
                 )
+                if response.grant is not None and assignment.batch is None:
+                    self._follow_limits(job, assignment, request, response.grant)
+                return response
         return CallResponse()
+
+    def _follow_limits(
+        self, job: _Job, task: Assignment, request: CallRequest, grant: CallGrant
+    ) -> None:
+        """Let other jobs use an attempt's slots while it only waits for its call limits."""
+        now = asyncio.get_running_loop().time()
+        is_lending = self._slot_queue.loans.is_lending(task.job, task.attempt)
+        if is_held_back(request, grant) and not is_lending:
+            if self._throttled.add(task, self._ports.execution.capacity.slots, now):
+                self._count_throttled(job, task, 1)
+        elif request.is_last or self._throttled.has_recovered(task, now):
+            self._end_throttling(job, task)
+
+    def _end_throttling(self, job: _Job, task: Assignment) -> None:
+        if self._throttled.remove(task):
+            self._count_throttled(job, task, -1)
+
+    def _count_throttled(self, job: _Job, task: Assignment, change: int) -> None:
+        for claim in job.claims.values():
+            if task.attempt in claim.running:
+                claim.throttled += change
+        self._ports.execution.set_throttled(task, is_throttled=change > 0)
+        self._shares.throttled_slots = self._throttled.slots
+        self._slot_queue.add_slots(change * task.resources.slots)
+        self._wake_next(job)
 
     def lend(self, assignment: Assignment, awaited: tuple[str, ...]) -> None:
         """Offer an attempt's slots to the jobs that it now waits for (`loans.py`)."""
+        if (job := self._jobs.get(assignment.job)) is not None:
+            self._end_throttling(job, assignment)
         self._slot_queue.lend(assignment.job, assignment.attempt, awaited)
         self._wake_borrowers()
 
@@ -276,6 +315,7 @@ class Agent:
             task.cancel()
         for claim in job.claims.values():
             self._shares.remove(claim)
+        self._slow_jobs.pop(job.name, None)
 
     async def _serve_stack(self, _node: str, request: StackRequest) -> Stack:
         return Stack(await self._ports.execution.stack(request.job, request.attempt))
@@ -301,6 +341,7 @@ class Agent:
                 submitted=offer.submitted,
                 priority=offer.priority,
                 is_nested=offer.is_nested,
+                turn=self._turns.join(),
             )
             job = self._jobs[offer.job] = _Job(
                 name=offer.job, route=route, heard_at=now, claims={ONE_SLOT: claim}, claim=claim
@@ -364,6 +405,7 @@ class Agent:
             )
             for claim in job.claims.values():
                 claim.may_ask = may_ask
+                claim.keeps_slot = may_ask and claim is job.claim and job.kept_until is not None
                 self._shares.update(claim)
 
     def _lacks_memory(self, job: _Job) -> bool:
@@ -391,6 +433,21 @@ class Agent:
 
     def _share(self, job: _Job) -> int:
         """Return how many attempts a job may ask for now, and set `job.claim` to their claim."""
+        kept_until = job.kept_until
+        if kept_until is None:
+            return self._free_share(job)
+        # The job competes for its kept slot as usual, so a higher priority still goes first.
+        job.kept_until = None
+        self._update(job)
+        share = self._free_share(job)
+        if share and not job.has_ended and asyncio.get_running_loop().time() < kept_until:
+            job.kept_until = kept_until
+            self._update(job)
+        else:
+            self._wake_next(job)
+        return share
+
+    def _free_share(self, job: _Job) -> int:
         if self._ports.pauses.own:
             return 0
         for claim in [one for one in job.claims.values() if one.has_work] or [job.claim]:
@@ -448,6 +505,8 @@ class Agent:
             due = job.heard_at + interval
             if supports(job.wire, Feature.LIVE_EVENTS) and (job.running or job.printed):
                 due = min(due, job.listened_at + self._config.listen_s)
+            if job.kept_until is not None:
+                due = min(due, job.kept_until)
             try:
                 async with asyncio.timeout_at(due):
                     await job.wake.wait()
@@ -591,6 +650,7 @@ class Agent:
             if assignment.stage > job.stage:  # the new stage's tasks may be long
                 job.stage, claim.width = assignment.stage, 1
             if assignment.attempt not in job.running:
+                job.kept_until = None
                 claim.running[assignment.attempt] = ()
                 job.running[assignment.attempt] = self._spawn(self._run(job, claim, assignment))
         self._wake_next(job)
@@ -612,7 +672,8 @@ class Agent:
                     claim.running[number] = devices
                     if self._slot_queue.loans.borrowed:  # a slot that was set aside may be free
                         self._wake_next(job)
-                    outcome = await self._outputs.run(assignment, devices)
+                    with self._using_slot(job, assignment):
+                        outcome = await self._outputs.run(assignment, devices)
                 self._set_width(claim, assignment, outcome, loop.time() - began)
             is_fault = isinstance(outcome, Failed) and outcome.error.kind is not ErrorKind.USER
             if is_fault and self._ports.is_ephemeral:
@@ -627,8 +688,35 @@ class Agent:
             if outcome is not None:
                 job.reports[number] = _Ended(outcome, began, loop.time())
                 self._back_off(job, outcome)
+            if isinstance(outcome, Finished) and self._should_keep_slot(job, assignment):
+                job.kept_until = loop.time() + self._config.stage_gap_s
             job.wake.set()
             self._wake_next(job)
+
+    @contextmanager
+    def _using_slot(self, job: _Job, task: Assignment) -> Iterator[None]:
+        """Count the time within the block towards the job's turn."""
+        if task.resources.is_run:
+            yield
+            return
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        self._turns.note_start(job.claim.turn, task.attempt, began)
+        try:
+            yield
+        finally:
+            now = loop.time()
+            self._turns.note_end(job.claim.turn, task.attempt, task.resources, now - began, now)
+            self._end_throttling(job, task)
+            self._slow_jobs.pop(job.name, None)
+            if now - began > self._config.stage_gap_s and self._jobs.get(job.name) is job:
+                self._slow_jobs[job.name] = job
+
+    def _should_keep_slot(self, job: _Job, finished: Assignment) -> bool:
+        """Whether the job's next stage would otherwise wait for a long task of another job."""
+        if job.running or job.claim.turn.is_over or finished.batch is not None:
+            return False
+        return any(other.has_work for other in self._slow_jobs.values() if other is not job)
 
     def _wait_s(self, claim: SlotClaim, assignment: Assignment) -> float:
         """How long an attempt may wait for a slot. After a restore, durations are unknown."""

@@ -53,6 +53,9 @@ class Loans:
                 if awaited:
                     self._awaited[seat] = awaited
 
+    def is_lending(self, job: str, attempt: int) -> bool:
+        return any((seat.job, seat.attempt) == (job, attempt) for seat in self._awaited)
+
     def awaited(self) -> list[str]:
         """The jobs for which attempts wait."""
         return [job for jobs in self._awaited.values() for job in jobs]

@@ -31,13 +31,14 @@ from operator import itemgetter
 
 from peerdisco.coordination.agent.headroom import Devices, Headroom
 from peerdisco.coordination.agent.loans import Loans, Seat
+from peerdisco.coordination.agent.turns import JobTurn
 from peerdisco.coordination.scheduling.config import RUNS_MAX, Policy
 from peerdisco.coordination.scheduling.placement import ONE_SLOT, suffices
 from peerdisco.messages import GPU, Capacity, Resources
 from peerdisco.spec.resources import reserved
 
-Rank = tuple[float, int, float, str]
-"""The job's order by the policy, the slots of its attempts, its submission time and its name."""
+Rank = tuple[float, int, int, float, str]
+"""The job's `Policy.place`, its slots, its position in `Turns`, its submission time and name."""
 STALE_RANKS_MAX = 64
 """How many outdated ranks the queue may hold, beyond one for each waiting job."""
 
@@ -50,6 +51,9 @@ class SlotClaim:
         submitted: The wall time of the job's submission.
         need: What each of these tasks asks for.
         is_nested: Whether a task has submitted the job, and may wait for it.
+        turn: The job's turn, which all its claims share.
+        keeps_slot: Whether one task's resources stay reserved for the job's next stage.
+        throttled: How many of the claim's attempts have given up their slots (`throttled.py`).
         running: The claim's attempts on this node, with the GPUs of those that have begun.
         begun: How many of the attempts in `running` have begun.
         recent: The GPUs that the claim's attempts have used, the most recently released first.
@@ -69,6 +73,9 @@ class SlotClaim:
     priority: int = 0
     need: Resources = ONE_SLOT
     is_nested: bool = False
+    turn: JobTurn = field(default_factory=JobTurn)
+    keeps_slot: bool = False
+    throttled: int = 0
     running: dict[int, Devices] = field(default_factory=dict)
     begun: int = 0
     recent: Devices = ()
@@ -95,6 +102,7 @@ class SlotClaim:
             priority=self.priority,
             need=need,
             is_nested=self.is_nested,
+            turn=self.turn,
         )
 
 
@@ -137,10 +145,10 @@ class _Line:
                 return rank, claim
             heappop(self._queue)
 
-    def turn(self) -> tuple[float, int, int]:
+    def turn(self) -> tuple[float, int, int, float, int]:
         """The line's sort key. Equal lines take turns, so no size of task starves."""
         rank, claim = self.first()
-        return rank[0], rank[1], claim.ticket
+        return *rank[:-1], claim.ticket
 
 
 class Shares:
@@ -156,6 +164,8 @@ class Shares:
         self._runs_max = runs_max
         self._runs_taken = 0
         self._runs_waiting = 0
+        self.throttled_slots = 0
+        """The slots that throttled attempts have given up to other jobs."""
         self._capacity = capacity
         self._policy = policy
         self._loans = loans or Loans()
@@ -171,7 +181,7 @@ class Shares:
 
     def update(self, claim: SlotClaim) -> None:
         """Account for a new or changed claim."""
-        self._count(claim, claim.tasks)
+        self._count(claim, max(claim.tasks, int(claim.keeps_slot)))
         self._place(claim, claim.has_work and not claim.asking and self._may_have(claim))
 
     def remove(self, claim: SlotClaim) -> None:
@@ -202,13 +212,15 @@ class Shares:
         if rank[0] < mine[0]:
             return 0
         share = -(-free // waiting) if first is claim else free // waiting
+        if self.throttled_slots and claim.need.slots:  # No job gets more slots than the node has.
+            share = min(share, self._capacity.slots // claim.need.slots - claim.counted)
         return min(share, 1) if claim.need.is_run else share
 
     def _has_all(self, claim: SlotClaim) -> bool:
         """Whether a claim has as many tasks as it could run if it had the node to itself."""
         if claim.need.is_run:
             return claim.counted > 0
-        return claim.counted * claim.need.slots >= self._capacity.slots
+        return (claim.counted + 1) * claim.need.slots > self._capacity.slots
 
     def has_others(self, job: str) -> bool:
         return any(len(line.claims) > (job in line.claims) for line in self._lines.values())
@@ -266,7 +278,7 @@ class Shares:
 
     @property
     def _free_slots(self) -> int:
-        taken = self._slots_taken - self._loans.borrowed
+        taken = self._slots_taken - self._loans.borrowed - self.throttled_slots
         return self._capacity.slots * (2 if self._crowding else 1) - taken
 
     def _headroom(self) -> Headroom:
@@ -286,7 +298,7 @@ class Shares:
 
     def _may_have(self, claim: SlotClaim) -> bool:
         """Whether a claim may ask and fits; its coordinator may not know that the node shrank."""
-        if claim.need.is_run and self._has_all(claim):
+        if (claim.need.is_run or claim.throttled) and self._has_all(claim):
             return False
         return claim.may_ask and (claim.need is ONE_SLOT or suffices(self._capacity, claim.need))
 
@@ -324,7 +336,8 @@ class Shares:
     def _rank(self, claim: SlotClaim) -> Rank:
         """Jobs in the order of the policy: the smallest is next."""
         place = self._policy.place(claim.priority, claim.submitted)
-        return (place, len(claim.running) * claim.need.slots, claim.submitted, claim.name)
+        slots = len(claim.running) * claim.need.slots
+        return (place, slots, claim.turn.position, claim.submitted, claim.name)
 
 
 _Key = tuple[float, SlotClaim]
@@ -355,6 +368,11 @@ class SlotQueue:
         """Change the number of slots. Attempts keep theirs, so the free count may be negative."""
         self._free.slots += capacity.slots - self._capacity.slots
         self._capacity = capacity
+        self._admit()
+
+    def add_slots(self, slots: int) -> None:
+        """Add the slots that a throttled attempt gives up. A negative number takes them back."""
+        self._free.slots += slots
         self._admit()
 
     def lend(self, job: str, attempt: int, awaited: tuple[str, ...]) -> None:

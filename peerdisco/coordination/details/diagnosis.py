@@ -89,8 +89,8 @@ def _slots(survey: JobSurvey, took_s: float) -> Iterator[Finding]:
     lost_s = min(survey.held_s, took_s)
     text = (
         f"Other jobs held the slots, which cost about {duration(lost_s)} of this job's "
-        f"{duration(took_s)}: add nodes, limit the others with `max_cores`, or raise its "
-        "`priority`."
+        f"{duration(took_s)}: add nodes, limit the others with `max_cores`, or give them shorter "
+        "tasks, since even a higher `priority` waits for running tasks to end."
     )
     yield Finding(Cause.NO_SLOTS, lost_s, text)
 

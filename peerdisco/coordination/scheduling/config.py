@@ -68,6 +68,12 @@ class CoordinationConfig:
         policy: Which job gets a free slot of this node.
         runs_max: How many runs, which are whole programs, this node executes at a time. Runs take
             no task slot. Further runs start on other nodes, or wait.
+        job_turn_s: How long a job goes first among jobs that have the same priority and the same
+            number of slots on this node. Running tasks are not interrupted when a turn ends.
+        job_turn_max_s: The maximum length to which a turn is extended for a job that uses GPUs or
+            reserves memory, so that loading its model pays off.
+        stage_gap_s: How long this node keeps a slot free for a job's next stage during the job's
+            turn. A slot is kept only if another job with longer tasks than this would take it.
         job: Defaults for jobs that this node accepts.
         sizes: From which sizes on a job is warned.
         voters: The number of nodes in a job's Raft group. With 0, jobs tolerate as many node
@@ -148,6 +154,9 @@ class CoordinationConfig:
     scheduler: SchedulerConfig = field(default_factory=SchedulerConfig)
     policy: Policy = Policy.PRIORITY
     runs_max: int = RUNS_MAX
+    job_turn_s: float = 10.0
+    job_turn_max_s: float = 600.0
+    stage_gap_s: float = 1.0
     job: JobDefaults = field(default_factory=JobDefaults)
     sizes: SizeConfig = field(default_factory=SizeConfig)
     voters: int = 0

@@ -53,7 +53,9 @@ def _task_of(process: SimProcess) -> RunTask | None:
     if not process.request or process.is_draining:
         return None
     is_done = process.response and isinstance(decode_response(process.response), Completed)
-    return None if is_done else decode_request(process.request)
+    task = decode_request(process.request)
+    is_throttled = process.was_held_back and task.assignment.batch is None
+    return None if is_done or is_throttled else task
 
 
 def _excesses(tasks: Sequence[RunTask], place: Place, slots: int) -> Iterator[str]:

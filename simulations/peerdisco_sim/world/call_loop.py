@@ -33,6 +33,7 @@ class CallLoop(NodeLoop):
     Attributes:
         task: The task that has last begun to make calls.
         is_draining: Whether that task has offered its slot.
+        was_held_back: Whether that task has had to wait for the limits of its job.
         on_grant: Called when that task gets a grant, with the request and the time of its making.
         on_stop: Called when the process stops.
     """
@@ -48,6 +49,7 @@ class CallLoop(NodeLoop):
         super().__init__(node)
         self._ask, self._wait = ask, wait
         self.is_draining = False
+        self.was_held_back = False
         self.on_grant: Callable[[CallRequest, float], None] | None = None
         self.on_stop: Callable[[], None] | None = None
 
@@ -55,6 +57,7 @@ class CallLoop(NodeLoop):
         assert RUNNING.facts is not None
         self.task, self.on_grant, self.on_stop = RUNNING.facts, None, None
         self.is_draining = False
+        self.was_held_back = False
         self.create_task(work, context=contextvars.Context())
 
     def soon(self, callback: Callable[[], None]) -> None:
@@ -70,6 +73,8 @@ class CallLoop(NodeLoop):
         asked_at = self.world.now
         self.is_draining |= request.is_draining
         grant = decode(await self._ask(encode(request)), CallResponse).grant
+        if grant is not None and request.waiting:
+            self.was_held_back |= grant.is_paused or grant.interval_s > 0 or not grant.share
         if grant is not None and not grant.is_lost and self.on_grant is not None:
             self.on_grant(request, asked_at)
         return grant

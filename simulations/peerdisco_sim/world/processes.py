@@ -373,6 +373,11 @@ class SimProcess:
         """Whether its task only waits for calls in flight, and has said so."""
         return self._call_loop is not None and self._call_loop.is_draining
 
+    @property
+    def was_held_back(self) -> bool:
+        """Whether its task has had to wait for the call limits of its job."""
+        return self._call_loop is not None and self._call_loop.was_held_back
+
     def _call_host(self) -> CallLoop:
         self._call_loop = self._call_loop or CallLoop(self._processes.node, self._ask, self._idle)
         return self._call_loop

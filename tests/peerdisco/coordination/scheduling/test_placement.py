@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import msgspec
 import pytest
@@ -207,6 +207,7 @@ async def test_a_job_of_an_earlier_release_with_a_memory_limit_runs_as_before(si
 )
 @pytest.mark.parametrize("order", [1, -1])
 async def test_wide_and_narrow_tasks_take_turns(site, narrow, wide, order):
+    site.world.config = replace(site.world.config, job_turn_s=1.0)
     await site.start("n0", 4, memory_bytes=4 * GB, gpus=1)
     site.seconds["narrow"] = lambda task: 0.3 + task.task % 7 / 20
     for name, options in [("narrow", narrow), ("wide", wide)][::order]:

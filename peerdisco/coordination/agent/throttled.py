@@ -1,0 +1,56 @@
+"""`ThrottledTasks`: finds the tasks that only wait for their job's call limits. It performs no I/O.
+
+A dataset's task may wait for hours under a rate limit, and cannot return its rows to the job as a
+map's task can. While it waits, other jobs may use its slots. It keeps its memory and GPUs.
+"""
+
+from __future__ import annotations
+
+from peerdisco.messages import Assignment
+from peerdisco.spec.call_limits import CallGrant, CallRequest
+
+THROTTLED_PER_SLOT = 3
+"""How many throttled tasks may give up each slot. This bounds the number of processes."""
+THROTTLED_S = 2.0
+"""How long a task counts as throttled after the limits have last held it back."""
+
+
+def is_held_back(request: CallRequest, grant: CallGrant) -> bool:
+    """Return True if a task would start more calls, but the job's limits do not allow them."""
+    if not request.waiting or request.in_flight >= max(1, grant.share):
+        return False
+    return grant.is_paused or grant.interval_s > 0 or not grant.share
+
+
+class ThrottledTasks:
+    """The throttled attempts of one node.
+
+    Attributes:
+        slots: The total number of slots that these attempts have given up.
+    """
+
+    def __init__(self) -> None:
+        self.slots = 0
+        self._held_back_at: dict[tuple[str, int], float] = {}
+
+    def add(self, task: Assignment, node_slots: int, now: float) -> bool:
+        """Record that an attempt is held back, and return True if it now gives up its slots."""
+        key = task.job, task.attempt
+        is_new = key not in self._held_back_at
+        if is_new:
+            if self.slots + task.resources.slots > THROTTLED_PER_SLOT * node_slots:
+                return False
+            self.slots += task.resources.slots
+        self._held_back_at[key] = now
+        return is_new
+
+    def has_recovered(self, task: Assignment, now: float) -> bool:
+        """Return True if a throttled attempt has not been held back recently."""
+        return now - self._held_back_at.get((task.job, task.attempt), now) > THROTTLED_S
+
+    def remove(self, task: Assignment) -> bool:
+        """Let an attempt use its slots again, and return True if it was throttled."""
+        if self._held_back_at.pop((task.job, task.attempt), None) is None:
+            return False
+        self.slots -= task.resources.slots
+        return True
