@@ -450,6 +450,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         function: The name of a map's function, or of that of an open job's first call, for display.
         run: Set if the job is a run.
         parent_run: The name of the run whose program has submitted the job, if any.
+        rerun_of, rerun_by: The job of which this job is a copy, and the user who asked for that.
     Input, which is either `inputs` (see `listed_inputs`) or `blocks`:
         inputs: For each input, the URLs of its replicas; `tag://` stands for all blobs of a tag.
         origins, labels, input_names: The `origin`, `label` and `name` of each Input; may be empty.
@@ -518,6 +519,8 @@ class JobSpec(Message, frozen=True, array_like=True):
     output_change: TableChange | None = None
     run: RunInfo | None = None
     parent_run: str = ""
+    rerun_of: str = ""
+    rerun_by: str = ""
 
     @property
     def calls(self) -> dict[int, CallLimits]:

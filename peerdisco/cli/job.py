@@ -22,7 +22,8 @@ from peerdisco.cli.job_insight import (
     timeline_of,
 )
 from peerdisco.cli.job_lists import list_jobs, owner_option, state_option
-from peerdisco.cli.job_purge import JobFilter, is_pattern, purge_selected, retention
+from peerdisco.cli.job_purge import JobFilter, is_pattern, purge_selected, report_purge, retention
+from peerdisco.cli.job_questions import confirm_other_owner, confirm_rerun, yes_option
 from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command, warnings_printed
 from peerdisco.cli.stream import stream
@@ -48,7 +49,7 @@ def job() -> None:
 
     Instead of a job name, you can pass @ for the newest job, or @?TEXT for the newest job whose
     name contains TEXT. Read-only commands also accept the part of a name before the @, if only one
-    job matches.
+    job matches. On a terminal, `kill` and `purge` ask first if @ selects another user's job.
     """
 
 
@@ -349,10 +350,17 @@ def bad_records(name: str, cluster: Cluster, output: Printer) -> None:
 
 @job.command()
 @click.argument("name")
+@yes_option
 @client_command
-def rerun(name: str, cluster: Cluster, output: Printer) -> None:
-    """Submit a copy of a job with the same inputs."""
-    new = cluster.rerun(resolve_job(cluster, name, only_reads=False))
+def rerun(name: str, yes: bool, cluster: Cluster, output: Printer) -> None:
+    """Submit a copy of a job with the same inputs.
+
+    On a terminal, the command asks before it repeats an append or a run.
+    """
+    found = resolve_job(cluster, name, only_reads=False)
+    if not yes:
+        confirm_rerun(cluster, found)
+    new = cluster.rerun(found)
     output.value({"name": new}, new)
 
 
@@ -505,12 +513,15 @@ def jobdict(name: str, cluster: Cluster, output: Printer) -> None:
 
 @job.command()
 @click.argument("names", nargs=-1, required=True)
+@yes_option
 @client_command
-def kill(names: tuple[str, ...], cluster: Cluster, output: Printer) -> None:
+def kill(names: tuple[str, ...], yes: bool, cluster: Cluster, output: Printer) -> None:
     """Stop jobs. Their finished tasks stay on the disks for --resume; `purge` deletes them."""
     _check_named(*names)
     for name in names:
         found = resolve_job(cluster, name, only_reads=False)
+        if found != name and not yes:
+            confirm_other_owner(cluster, found, "Kill")
         cluster.kill(found)
         output.value({"killed": found}, f"killed {found}")
 
@@ -525,7 +536,7 @@ def kill(names: tuple[str, ...], cluster: Cluster, output: Printer) -> None:
 @state_option
 @owner_option
 @click.option("--dry-run", is_flag=True, help="Only list what would be purged.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation on a terminal.")
+@yes_option
 @client_command
 def purge(
     names: tuple[str, ...],
@@ -559,12 +570,15 @@ def purge(
         return
     if not names:
         raise click.UsageError("specify names, a pattern, --older-than, --state or --owner")
-    for found in map(existing, names):
+    for name in names:
+        found = existing(name)
         if dry_run:
             output.value({"would_purge": found}, f"would purge {found}")
         else:
+            if found != name and not yes:
+                confirm_other_owner(cluster, found, "Purge")
             cluster.purge(found)
-            output.value({"purged": found}, f"purged {found}")
+            report_purge(found, cluster, output)
 
 
 def _print_urls(urls: list[list[str]], output: Printer) -> None:

@@ -6,6 +6,7 @@ import re
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING
@@ -86,7 +87,19 @@ def _purge(names: Sequence[str], cluster: Cluster, output: Printer) -> None:
             cluster.purge_all(some := names[done : done + PURGES_MAX])
             show("")
             for name in some:
-                output.value({"purged": name}, f"purged {name}")
+                report_purge(name, cluster, output)
+
+
+def report_purge(name: str, cluster: Cluster, output: Printer) -> None:
+    """Print that a job was purged. On a terminal, say so if the purge waits for the job's run."""
+    from peerdisco.client.errors import NotFound, Unavailable
+
+    text = f"purged {name}"
+    if sys.stdout.isatty():
+        with suppress(NotFound, Unavailable):
+            if run := cluster.job(name).parent_run:
+                text = escape_line(f"{name} will be purged when its run {run} ends")
+    output.value({"purged": name}, text)
 
 
 def _selected(selection: JobFilter, cluster: Cluster, *, with_sizes: bool) -> list[JobSummary]:

@@ -8,6 +8,7 @@ import secrets
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from importlib import import_module
 from numbers import Integral
 from types import NoneType
 from urllib.parse import quote
@@ -16,6 +17,7 @@ from peerdisco.client.earlier_nodes import filtered, newer_release, newer_route
 from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.names import owner, unique_job_name
 from peerdisco.client.runs.current import Steps
+from peerdisco.client.schedules import Schedules
 from peerdisco.client.secrets import Secrets
 from peerdisco.client.storage.chunks import size_for
 from peerdisco.client.tagging.tagnames import default_token
@@ -171,6 +173,16 @@ class Cluster:
     def secrets(self) -> Secrets:
         """An object that sets, lists and removes the secrets that jobs request with `secrets=`."""
         return Secrets(self.session)
+
+    @property
+    def schedules(self) -> Schedules:
+        """An object that runs programs at fixed times, or after a tag has changed."""
+
+        def upload_program(*arguments: object) -> None:
+            # Packing a program needs the whole client, which is built on this class.
+            import_module("peerdisco.client.scheduled_programs").upload_program(self, *arguments)
+
+        return Schedules(self.session, upload_program)
 
     def join_command(self) -> str:
         """Return a shell command that joins another machine to the cluster."""
@@ -444,6 +456,7 @@ class Cluster:
         If the job reads protected tags, pass their `token`. The default is `DDFS_READ_TOKEN`.
         """
         headers = _token_header(default_token(write=False) if token is None else token)
+        headers |= _user_header()
         prefix = name.partition("@")[0].replace(":", "-")[:100]
         # A restarted run receives the same name, so it does not create a second copy.
         query = {"name": Steps.current.read(f"rerun {name}", dict, lambda: unique_job_name(prefix))}
@@ -454,11 +467,11 @@ class Cluster:
 
     def kill(self, name: str) -> None:
         """Stop a job."""
-        self.session.command("POST", f"{_job_path(name)}/kill")
+        self.session.command("POST", f"{_job_path(name)}/kill", headers=_user_header())
 
     def purge(self, name: str) -> None:
         """Stop a job, and delete it and its results."""
-        self.session.command("DELETE", _job_path(name))
+        self.session.command("DELETE", _job_path(name), headers=_user_header())
 
     def purge_all(self, names: Sequence[str]) -> None:
         """Delete several jobs and their results, much faster than calling `purge` for each job.
@@ -471,7 +484,14 @@ class Cluster:
             some = JobNames(jobs=tuple(names[start : start + PURGES_MAX]))
             try:
                 path = "/api/v1/purges"
-                self.session.call("POST", path, NoneType, value=some, timeout_s=COUNT_TIMEOUT_S)
+                self.session.call(
+                    "POST",
+                    path,
+                    NoneType,
+                    value=some,
+                    headers=_user_header(),
+                    timeout_s=COUNT_TIMEOUT_S,
+                )
             except NotFound:  # a node of an earlier release
                 for name in some.jobs:
                     self.purge(name)

@@ -35,6 +35,7 @@ from peerdisco.coordination.state.messages import (
     JobRequest,
     JobStatus,
     JobSummaries,
+    Kill,
     Offer,
     Over,
     Response,
@@ -71,7 +72,7 @@ FAULT = Method(FAULT_METHOD, Fault, Nothing)
 # Methods of a job's coordinator.
 START = Method("job/start", Start, Nothing)
 PACK = Method("job/pack", JobRequest, bytes)
-KILL = Method("job/kill", JobRequest, Nothing)
+KILL = Method("job/kill", Kill, Nothing)
 KEPT = Method("job/kept", JobRequest, Nothing)
 """Responds once the finished tasks of a job that can be resumed are written."""
 STATUS = Method("job/status", StatusRequest, JobStatus)

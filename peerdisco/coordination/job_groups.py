@@ -409,7 +409,7 @@ class JobGroups:
         calls.serve(rpc, calls.AWAIT_LIST, self._serve_await_list)
         serve(calls.START, lambda leader, _, request: leader.start(request))
         serve(calls.PACK, lambda leader, *_: leader.logged_pack())
-        serve(calls.KILL, lambda leader, *_: leader.kill())
+        serve(calls.KILL, lambda leader, _, request: leader.kill(request.cause))
         serve(calls.KEPT, lambda leader, *_: leader.kept())
         serve(calls.STATUS, lambda leader, _, request: leader.status(request))
         serve(calls.OUTPUTS, lambda leader, _, request: leader.outputs(request))

@@ -50,6 +50,7 @@ from peerdisco.coordination.state.messages import (
     JobRecord,
     JobRequest,
     JobStatus,
+    Kill,
     Over,
     RecordState,
     ResponseCode,
@@ -407,9 +408,17 @@ class Jobs:
 
     # Ending.
 
-    async def kill(self, name: str) -> None:
-        """Stop a job; one that has ended stays as it is."""
-        request = JobRequest(name)
+    async def kill(self, name: str, *, by: str = "", cause: str = "") -> None:
+        """Stop a job; one that has ended stays as it is.
+
+        Args:
+            name: The job's name.
+            by: The user who asks for this, for the job's events and this node's log.
+            cause: Without a user, a clause for the job's events that starts with "because".
+        """
+        if by:
+            logger.info("event=job_kill_requested job=%r by=%r", name, by)
+        request = Kill(name, f"by {by}" if by else cause)
         with contextlib.suppress(JobOver):
             try:
                 await self._leader_client.call(calls.KILL, request, self.route(name))
@@ -436,17 +445,20 @@ class Jobs:
                 f"job {name!r} is lost, and cannot be ended yet: {error}; see `peerdisco status`"
             ) from None
 
-    async def purge(self, name: str) -> None:
+    async def purge(self, name: str, *, by: str = "") -> None:
         """Kill a job and delete it, with all that only it holds; its results tag stays.
 
         Purging an unknown job succeeds, so that a purge can be repeated.
         """
-        await self.purge_all([name])
+        await self.purge_all([name], by=by)
 
-    async def purge_all(self, names: Sequence[str], *, has_run_ended: bool = False) -> None:
+    async def purge_all(
+        self, names: Sequence[str], *, by: str = "", has_run_ended: bool = False
+    ) -> None:
         """Purge jobs together, so that they share calls and syncs; up to PURGES_MAX of them.
 
         One that fails keeps no other from being purged; the first failure is raised at the end.
+        If `by` names a user, each purge is logged with that name.
         """
         deleted: dict[str, tuple[tuple[int, JobRecord] | None, Sequence[str]]] = {}
         failures: list[JobUnreachable] = []
@@ -464,14 +476,16 @@ class Jobs:
         async def delete(name: str) -> None:
             with noting_failure(name), contextlib.suppress(NoSuchJob):
                 read = await self._job_records.versioned(name)
-                if read and not has_run_ended and await self._defer_purge(name, read[1]):
+                if read and not has_run_ended and await self._defer_purge(name, read[1], by):
                     return
-                read = await self._end_for_purge(name, read)
+                read = await self._end_for_purge(name, read, by)
                 deleted[name] = read, await self._delete(name, is_alone=is_alone and bool(read))
 
         async def finish(name: str) -> None:
             with noting_failure(name):
                 await self._job_records.finish_purge(name, deleted[name][0])
+                if by:
+                    logger.info("event=job_purged job=%s by=%r", name, by)
                 self.listing.forget(name)
                 self._groups.changes.add(name, asyncio.get_running_loop().time(), is_purged=True)
 
@@ -483,7 +497,7 @@ class Jobs:
         if failures:
             raise failures[0]
 
-    async def _defer_purge(self, name: str, record: JobRecord) -> bool:
+    async def _defer_purge(self, name: str, record: JobRecord, by: str) -> bool:
         """Stop a job that an active run still needs, and leave its deletion to `end_run`."""
         if not record.needed_by_run or record.state is RecordState.PURGED:
             return False
@@ -492,7 +506,8 @@ class Jobs:
         if not await self._is_running(record.needed_by_run):
             return False
         if await self._is_running(name):
-            await self.kill(name)
+            await self.kill(name, by=by)
+        logger.info("event=job_purge_deferred job=%s run=%s by=%r", name, record.needed_by_run, by)
         return True
 
     async def _is_running(self, name: str) -> bool:
@@ -502,12 +517,12 @@ class Jobs:
             return False
 
     async def _end_for_purge(
-        self, name: str, read: tuple[int, JobRecord] | None
+        self, name: str, read: tuple[int, JobRecord] | None, by: str
     ) -> tuple[int, JobRecord] | None:
         """Wait until a job is archived; return its record and version if it was already."""
         if self._groups.route(name) is None and read and read[1].state is RecordState.DONE:
             return read
-        await self.kill(name)
+        await self.kill(name, by=by)
         await self._until_over(name)
         return None
 

@@ -35,7 +35,7 @@ async def end_run(ports: Ports, jobs: Jobs, run: str, phase: JobPhase) -> None:
             purges.append(job)
         elif record.state is RecordState.ACTIVE and phase is not JobPhase.READY:
             with suppress(NoSuchJob):
-                await jobs.kill(job)
+                await jobs.kill(job, cause=f"because its run {run} has ended")
 
     try:
         await each(run_logs.find_markers(entries, run_logs.JOB), end_job)

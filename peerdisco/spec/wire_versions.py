@@ -74,6 +74,7 @@ class Feature(enum.Enum):
     CALL_BATCHES = 6, "Calls with limits may have a `batch_size` and `max_failures`."
     SHOWN_RESULTS = 6, "Nodes can read remembered objects of any type into a table."
     RUNS = 6, "Whole programs run as jobs, which hold no slot and may be scheduled."
+    AUTHORS = 6, "A job's events say who has killed it, or who has submitted it as a rerun."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

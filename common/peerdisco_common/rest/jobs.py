@@ -261,6 +261,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         program: The command line of a run. It is empty for any other job.
         schedule: The schedule that has started this run, if any.
         parent_run: The run whose program has submitted this job, if any.
+        appends: Whether the job appends rows to a table, so that a rerun would add them again.
     """
 
     version: int = 0
@@ -288,6 +289,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     program: str = ""
     schedule: str = ""
     parent_run: str = ""
+    appends: bool = False
 
 
 class ResumableStages(View, frozen=True, kw_only=True):

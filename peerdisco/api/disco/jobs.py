@@ -43,7 +43,7 @@ from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access, may_write
-from peerdisco_webui.http.wire import json_response, offload, query_int, read_body
+from peerdisco_webui.http.wire import caller_of, json_response, offload, query_int, read_body
 
 NEVER = 1 << 53
 """A version that no job reaches: waiting for it waits for the job's end."""
@@ -258,7 +258,7 @@ class DiscoJobs:
 
     async def kill(self, request: web.Request) -> web.StreamResponse:
         with suppress(NoSuchJob):
-            await self._jobs.kill(await read_value(request, str))
+            await self._jobs.kill(await read_value(request, str), by=caller_of(request).name)
         return json_response("")
 
     async def clean(self, request: web.Request) -> web.StreamResponse:
@@ -266,14 +266,14 @@ class DiscoJobs:
         if (status := await self._outputs.find(await read_value(request, str))) is not None:
             with suppress(NoSuchJob):
                 if _is_active(status):  # a finished job would lose its temporary results
-                    await self._jobs.kill(status.name)
+                    await self._jobs.kill(status.name, by=caller_of(request).name)
                 await _mark_cleaned(self._storage, status.name)
         return json_response("")
 
     async def purge(self, request: web.Request) -> web.StreamResponse:
         """Stop a job and delete its results, if there is one of that name."""
         with suppress(NoSuchJob):
-            await self._jobs.purge(await read_value(request, str))
+            await self._jobs.purge(await read_value(request, str), by=caller_of(request).name)
         return json_response("")
 
     async def _find(self, name: str) -> JobStatus | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 import msgspec
 from aiohttp import web
@@ -52,11 +53,14 @@ class RerunApi:
         new = request.query.get("name", "")
         if new and jobpack.NAME.fullmatch(new) is None:
             raise errors.BadRequest(f"invalid job name {new[:40]!r}")
-        token = caller_of(request).token
-        return json_response(await self.rerun(request.match_info["name"], new, token), status=201)
+        caller = caller_of(request)
+        submitted = await self.rerun(request.match_info["name"], new, caller.token, caller.name)
+        return json_response(submitted, status=201)
 
-    async def rerun(self, name: str, new: str = "", token: str | None = None) -> Submitted:
-        """Submit a job again.
+    async def rerun(
+        self, name: str, new: str = "", token: str | None = None, by: str = ""
+    ) -> Submitted:
+        """Submit a job again for the user `by`. The new job has the same owner.
 
         Raises NotFound when its functions or inputs are gone, and TagTokenNeeded unless `token`
         opens the protected tags that it has read.
@@ -75,7 +79,13 @@ class RerunApi:
         tag = INPUT_TAG + new if kept else ""
         # A retry must make the same pack, so the pack has no time of submission.
         spec = msgspec.structs.replace(
-            pack.spec, name=new, submitted_at=0.0, temporary_tag=tag, parent_run=""
+            pack.spec,
+            name=new,
+            submitted_at=0.0,
+            temporary_tag=tag,
+            parent_run="",
+            rerun_of=name,
+            rerun_by=by,
         )
         if spec.reuse is not None and spec.blocks is None:  # the resumed job may be gone
             afresh = msgspec.structs.replace(spec.reuse, resumes="", resumed_stages=0, ranges=None)
@@ -83,7 +93,9 @@ class RerunApi:
         if spec.output_change is not None:  # it is another write
             change = msgspec.structs.replace(spec.output_change, earlier=())
             spec = msgspec.structs.replace(spec, output_change=change)
-        if not await self._exists(new):
+        if await self._exists(new):  # A retry may come from another address.
+            spec = msgspec.structs.replace(spec, rerun_by=await self._find_author(new) or by)
+        else:
             await self._check_name(new)
             await self._check_token(name, spec, token)
             await self._check_inputs(name, spec)
@@ -98,6 +110,12 @@ class RerunApi:
                     await self._files.tags.delete(tag, now=True)
             raise
         return Submitted(name=new)
+
+    async def _find_author(self, name: str) -> str:
+        """Return who has submitted a rerun, or an empty string if its pack is not stored yet."""
+        with suppress(errors.NotFound), translated_jobs():
+            return jobpack.parse(await self._pack_of(name), python=None).spec.rerun_by
+        return ""
 
     async def _exists(self, name: str) -> bool:
         try:

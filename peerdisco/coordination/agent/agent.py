@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -117,6 +117,7 @@ class _Job:
         heartbeats: The asyncio task that sends the heartbeats.
         preparation: None unless the job requires libraries or an environment.
         kept_until: Until when a slot is kept for the job's next stage, or None without such a slot.
+        needs, blocked_run: As in the latest `HeartbeatResponse`.
     """
 
     name: str
@@ -143,6 +144,8 @@ class _Job:
     preparation: Preparation | None = None
     preparing: asyncio.Future[None] | None = None
     kept_until: float | None = None
+    needs: tuple[Resources, ...] = ()
+    blocked_run: str = ""
 
     @property
     def state(self) -> ReadyState:
@@ -162,6 +165,7 @@ class _Job:
 
     def expect(self, needs: tuple[Resources, ...]) -> None:
         """Note that the coordinator has tasks with exactly these needs for this node."""
+        self.needs = needs
         for need in needs:
             if need not in self.claims:
                 self.claims[need] = self.claim.for_need(need)
@@ -575,6 +579,8 @@ class Agent:
                 job.preparation.readiness if job.preparation else None,
                 self._holders(job, slots),
                 *self._live(job),
+                waits_for_runs=self._waits_for_runs(job),
+                is_deadlocked=self._is_deadlocked(job),
             )
 
         try:
@@ -607,8 +613,22 @@ class Agent:
         has_room = job.running or (slots and len(job.claims) == 1)
         if has_room:
             return ""
-        waits_for_runs = any(map(self._slot_queue.waits_for_runs, job.claims))
-        return self._slot_queue.loans.holders(job.name, only_runs=waits_for_runs)
+        return self._slot_queue.loans.holders(job.name, only_runs=self._waits_for_runs(job))
+
+    def _waits_for_runs(self, job: _Job, only: Container[str] | None = None) -> bool:
+        """Whether none of the job's next tasks fits beside the runs, or `only` the named runs."""
+        return bool(job.needs) and all(
+            self._slot_queue.waits_for_runs(need, only) for need in job.needs
+        )
+
+    def _is_deadlocked(self, job: _Job) -> bool:
+        """Whether the job waits for runs that are blocked themselves (`starvation.py`)."""
+        if not job.blocked_run:
+            return False
+        # Ignoring newer jobs makes only the newest job of a deadlock fail, which frees the others.
+        submitted = job.claim.submitted
+        older = (one for one in self._jobs.values() if one.claim.submitted <= submitted)
+        return self._waits_for_runs(job, {one.blocked_run for one in older})
 
     def _process_response(
         self, job: _Job, slots: int, sent: dict[int, _Ended], response: HeartbeatResponse
@@ -628,6 +648,7 @@ class Agent:
             self.over(job.name)
             return
         job.has_ended = response.has_ended
+        job.blocked_run = response.blocked_run
         if job.has_ended and job.preparing is not None:
             job.preparing.cancel()
         elif job.preparation is None:

@@ -8,6 +8,7 @@ and GPUs are not lent, since the waiting process still has them. Part of `slots.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from dataclasses import dataclass, field
 
 from peerdisco.coordination.agent.headroom import Devices, Headroom
@@ -88,11 +89,13 @@ class Loans:
         self.borrowed -= staying
         return staying
 
-    def left_by_runs(self, capacity: Capacity, runs_max: int) -> Headroom:
-        """Return the resources that will be free when all tasks except runs have ended."""
+    def left_by_runs(
+        self, capacity: Capacity, runs_max: int, only: Container[str] | None = None
+    ) -> Headroom:
+        """Return the resources that are not reserved by runs, or by `only` the named runs."""
         free = Headroom.of(capacity, runs_max)
         for seat in self._seats:
-            if seat.need.is_run:
+            if seat.need.is_run and (only is None or seat.job in only):
                 free.take_exactly(seat.need, seat.devices)
         return free
 

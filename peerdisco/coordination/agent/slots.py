@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Container, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
@@ -359,9 +359,9 @@ class SlotQueue:
     def is_empty(self) -> bool:
         return not self._waiting
 
-    def waits_for_runs(self, need: Resources) -> bool:
-        """Whether a task with this need cannot start on this node until a run has ended."""
-        left = self.loans.left_by_runs(self._capacity, self._runs_max)
+    def waits_for_runs(self, need: Resources, only: Container[str] | None = None) -> bool:
+        """Whether such a task cannot fit beside this node's runs, or beside `only` these runs."""
+        left = self.loans.left_by_runs(self._capacity, self._runs_max, only)
         return suffices(self._capacity, need) and not left.count(reserved(need, self._capacity))
 
     def resize(self, capacity: Capacity) -> None:

@@ -186,7 +186,7 @@ class Coordinator:
         """The job pack; empty unless it is in the log. Raises Deposed."""
         return (await self._ready()).logged_pack
 
-    async def kill(self) -> Nothing:
+    async def kill(self, cause: str = "") -> Nothing:
         """End the job as killed; returns when it is no longer active. Raises Deposed.
 
         A job that has ended stays as it is, but its kept outputs are released.
@@ -199,10 +199,10 @@ class Coordinator:
             await self._ready()  # raises if this node was deposed meanwhile
             if not core.ended:
                 raise Deposed("it is committing its output")
-        core.end(JobPhase.KILLED, None, self._ports.wall_time())
+        core.end(JobPhase.KILLED, None, self._ports.wall_time(), cause)
         await self._committed()
         try:
-            await self._finalizer.kill()
+            await self._finalizer.kill(cause)
         except RAFT_ERRORS:
             raise Deposed from None
         deadline = asyncio.get_running_loop().time() + self._config.settle_s

@@ -132,10 +132,10 @@ class Finalizer:
             await asyncio.wait(self._begun.values(), timeout=self._config.settle_s)
         return self._has_stored()
 
-    async def kill(self) -> None:
+    async def kill(self, cause: str) -> None:
         """End the job as killed if its results are withheld. Raises the failures of its group."""
         if self._replica.state.is_withheld:
-            await self._commit(JobEnded(JobPhase.KILLED, (), None, self._ports.wall_time()))
+            await self._commit(JobEnded(JobPhase.KILLED, (), None, self._ports.wall_time(), cause))
 
     async def close(
         self, status: Callable[[], JobStatus], pins: InputPins, watch: Watch, *, is_new: bool

@@ -104,7 +104,7 @@ async def _replace(
         entries,
         if_version=version,
         op_id=(session, 1),
-        caller=Caller(name=spec.owner),
+        caller=Caller(name=spec.rerun_by or spec.owner),
         source=spec.name,
         as_append=spec.output_change is not None and spec.output_change.mode != REPLACE,
     )

@@ -132,7 +132,7 @@ class CoordinatorCore:
         self._peers: dict[str, Peer] = {}
         self._placement = Placement()
         self.readiness = NodeReadiness(draft, self._peers, config, name_of)
-        self._starvation = Starvation(draft, name_of)
+        self._starvation = Starvation(draft, name_of, self._placement)
         self.reusable = Reusable(draft, locate)
         self._begin_to_schedule()
         self._heartbeats: dict[str, Heartbeat] = {}
@@ -282,10 +282,10 @@ class CoordinatorCore:
         if not self._draft.ended:
             self._record(CallsCounted(counts, wall, warning))
 
-    def end(self, phase: JobPhase, error: TaskError | None, wall: float) -> None:
+    def end(self, phase: JobPhase, error: TaskError | None, wall: float, cause: str = "") -> None:
         """End the job without results, unless it has ended already."""
         if not self._draft.ended:
-            self._record(JobEnded(phase, (), error, wall))
+            self._record(JobEnded(phase, (), error, wall, cause))
 
     def delays_kill(self, wall: float) -> bool:
         """Whether the job commits its output, which must not be stopped halfway."""
@@ -383,6 +383,7 @@ class CoordinatorCore:
         self._assign([pull for pull in pulls if pull.node not in fitness.unfit], able, now)
         if not self._draft.ended:
             self._report_needs(pulls if fitness.stages else (), waits, now)
+            self._check_deadlock(fitness)
         offers, again_at = self._offers.choose(alive, able, now)
         offers += tuple(node for node in to_delete if node not in offers)
         offers += self.readiness.to_ask(fitness.candidates, now)
@@ -422,6 +423,12 @@ class CoordinatorCore:
             lacks = (self.reusable.queue_reason,)
         if lacks != self._draft.lacks:
             self._record(NodesLacking(lacks, self._wall))
+
+    def _check_deadlock(self, fitness: Fitness) -> None:
+        """End a job that waits for runs which cannot end, unless another node may return."""
+        may_gain_node = fitness.has_paused or fitness.has_absent
+        if not may_gain_node and (deadlock := self._starvation.find_deadlock()):
+            self.end(JobPhase.DEAD, TaskError(ErrorKind.USER, deadlock), self._wall)
 
     def _check_faults(self, able: Collection[str], fitness: Fitness, now: float) -> None:
         """End a job that all nodes keep failing, unless another node or an attempt may succeed."""
@@ -804,5 +811,6 @@ class CoordinatorCore:
             pull.needs,
             self.readiness.requirements_for(pull.node),
             draft.ended and not is_over,
+            self._starvation.blocked_run,
         )
         return DueResponse(pull.node, pull.request.session, pull.request.number, response)

@@ -283,12 +283,13 @@ class ResultsWithheld(Message, frozen=True, array_like=True, tag="withheld"):
 
 
 class JobEnded(Message, frozen=True, array_like=True, tag="job_ended"):
-    """The job's last event, unless `ResultsWithheld` follows."""
+    """The job's last event, unless `ResultsWithheld` follows. `cause` is as in `Kill`."""
 
     phase: JobPhase
     results: tuple[tuple[str, ...], ...]
     error: TaskError | None
     at: float
+    cause: str = ""
 
 
 LogEvent = (

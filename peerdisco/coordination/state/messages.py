@@ -185,6 +185,7 @@ class JobStatus(Message, frozen=True, array_like=True):
         findings: Those of the first stage's first round, if it was repeated.
         calls: The limits and the numbers of each function whose calls have limits.
         run_need: The resources that the program reserves, if the job is a run.
+        appends: Whether the job appends rows to a table.
     """
 
     name: str
@@ -224,6 +225,7 @@ class JobStatus(Message, frozen=True, array_like=True):
     run: RunInfo | None = None
     parent_run: str = ""
     run_need: Resources | None = None
+    appends: bool = False
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):
@@ -394,6 +396,12 @@ class JobRequest(Message, frozen=True, array_like=True):
     """A request about a job, and the base of all requests to its coordinator."""
 
     job: str
+
+
+class Kill(JobRequest, frozen=True, array_like=True):
+    """Stops a job. `cause` completes the word "Killed", as in "by ann@laptop", and may be empty."""
+
+    cause: str = ""
 
 
 class Over(JobRequest, frozen=True, array_like=True):
@@ -584,6 +592,8 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
         holders: A text for users on what holds the node's slots, if the job may find no room.
         live: The running attempts whose workers have reported their progress.
         others: How many attempts of other jobs run on the node.
+        waits_for_runs: Whether the job's tasks cannot fit on the node until a run ends.
+        is_deadlocked: Whether the job's tasks cannot fit beside runs whose own jobs cannot start.
     """
 
     session: str
@@ -600,6 +610,8 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
     holders: str = ""
     live: tuple[LiveAttempt, ...] = ()
     others: int = 0
+    waits_for_runs: bool = False
+    is_deadlocked: bool = False
 
 
 class HeartbeatResponse(Message, frozen=True, array_like=True):
@@ -615,6 +627,7 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
         needs: What the node's next tasks could need; None if the job asks for no resources.
         requirements: What the job requires, until the node has said how it meets that.
         has_ended: No further task will run, but the job is not over, since it keeps outputs.
+        blocked_run: The job's run, if runs have kept the job off all nodes for a minute.
     """
 
     assignments: tuple[Assignment, ...] = ()
@@ -626,6 +639,7 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
     needs: tuple[Resources, ...] | None = None
     requirements: Requirements | None = None
     has_ended: bool = False
+    blocked_run: str = ""
 
 
 class ListedJob(Message, frozen=True, array_like=True, gc=False):

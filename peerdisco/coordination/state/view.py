@@ -28,6 +28,7 @@ from peerdisco.spec.call_limits import CallCounts
 from peerdisco.spec.counters import INTERNAL, named
 from peerdisco.spec.error_groups import commands_failed
 from peerdisco.spec.sampling import STAGE_NAMES
+from peerdisco.spec.table_changes import APPEND
 
 RUNNING_SHOWN_MAX = 100
 BATCHES_SHOWN_MAX = 1000
@@ -78,6 +79,7 @@ def job_status(
         run=state.spec.run if state.spec else None,
         parent_run=state.spec.parent_run if state.spec else "",
         run_need=state.need(0) if state.spec and state.spec.run else None,
+        appends=_appends(state),
         calls=tuple(
             (limits, state.calls.get(step) or CallCounts(step, spent=limits.spent))
             for step, limits in (state.spec.calls.items() if state.spec else ())
@@ -226,3 +228,8 @@ def _running(state: JobState) -> tuple[RunningAttempt, ...]:
         )
         for number, attempt in islice(state.attempts.items(), RUNNING_SHOWN_MAX)
     )
+
+
+def _appends(state: JobState) -> bool:
+    change = state.spec.output_change if state.spec else None
+    return change is not None and change.mode == APPEND

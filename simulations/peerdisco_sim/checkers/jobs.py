@@ -182,7 +182,9 @@ class JobChecker:
 
     def _observe_ends(self, _: str, node: Node) -> None:
         me, directory = node.identity.node_id, node.coordination.jobs
-        taps.around_async(directory, "kill", lambda job: lambda _: self.rules.killed(job, me))
+        taps.around_async(
+            directory, "kill", lambda job, **_options: lambda _: self.rules.killed(job, me)
+        )
         taps.before(directory, "purge", self.rules.purged)
         taps.around_async(directory, "purge", lambda job: lambda _: self._kept.purged(job))
 

@@ -37,7 +37,7 @@ class PurgeChecker:
     def _observe(self, name: str, node: Node) -> None:
         self._freed[name] = {}
 
-        def purge(jobs: Sequence[str]) -> taps.Observer:
+        def purge(jobs: Sequence[str], **_options: object) -> taps.Observer:
             began = self._arena.world.now
 
             def purged(_: object) -> None:

@@ -128,9 +128,9 @@ def ready_before_stored() -> None:
 def early_kill() -> None:
     """A kill is acknowledged before it is committed."""
 
-    async def kill(self: Coordinator) -> Nothing:
+    async def kill(self: Coordinator, cause: str = "") -> Nothing:
         self._finalizer.released.set()
-        (await self._ready()).end(JobPhase.KILLED, None, self._ports.wall_time())
+        (await self._ready()).end(JobPhase.KILLED, None, self._ports.wall_time(), cause)
         self._work.set()
         return NOTHING
 

@@ -44,6 +44,9 @@ def on_submitted(state: JobState, event: JobSubmitted) -> None:
     state.pack, state.logged_pack, state.submitted_at = event.pack, event.logged_pack, event.at
     state.begin(event.spec, event.wire)
     state.history.add_event(event.at, "", "New job initialized!")
+    if event.spec.rerun_by and supports(state.wire, Feature.AUTHORS):
+        spec = event.spec
+        state.history.add_event(event.at, "", "Rerun of %s by %s", spec.rerun_of, spec.rerun_by)
     if state.items is not None and (resumed := state.items.about_taken()):
         state.history.add_event(event.at, "", resumed)
 
@@ -129,6 +132,8 @@ def on_ended(state: JobState, event: JobEnded) -> None:
     state.lost_attempts.clear()
     if was_ready or state.phase is JobPhase.READY:
         close_reopened(state)
+    if event.cause and supports(state.wire, Feature.AUTHORS):
+        state.history.add_event(event.at, "", "Killed %s", event.cause)
     if was_ready:  # clients have seen the job ready, so it stays ready
         state.phase, state.ended_at = JobPhase.READY, state.temporary.ready_at
         why = f": {event.error.message}" if event.error else ""

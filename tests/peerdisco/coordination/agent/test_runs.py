@@ -18,8 +18,8 @@ class RunSite(Site):
         await self.submit_run(name, **options)
         await self.world.until(lambda: self.of(name))
 
-    async def submit_child(self, name, **options):
-        await self._submit(name, options, parent_run="run")
+    async def submit_child(self, name, run="run", **options):
+        await self._submit(name, options, parent_run=run)
 
     async def _submit(self, name, options, **fields):
         stages = [StageSpec("map", Grouping.SPLIT)]
@@ -100,3 +100,16 @@ async def test_a_run_uses_an_ephemeral_node_only_if_no_other_node_fits(site):
     await site.start_run("gpu", gpus=GPU)
     await asyncio.sleep(3)
     assert [one.task.job for one in site.runs if one.node == "spot"] == ["gpu"]
+
+
+async def test_if_runs_block_each_others_jobs_then_the_newest_job_fails(site):
+    await site.start("n0", memory_bytes=5 * GB)
+    await site.start_run("run", memory_bytes=2 * GB)
+    await site.start_run("second", memory_bytes=2 * GB)
+    await site.submit_child("older", memory_bytes=2 * GB)
+    await asyncio.sleep(100)  # The second run may still end, so this is no deadlock yet.
+    await site.submit_child("newer", "second", memory_bytes=2 * GB)
+    await asyncio.sleep(100)
+    assert "can never start" in (await site.status("newer")).error.message
+    await site.kill("second")
+    await site.ready("older")

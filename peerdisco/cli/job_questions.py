@@ -1,0 +1,47 @@
+"""The questions that job commands ask on a terminal before they do something hard to undo."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import click
+
+from peerdisco_common.terminal import escape_line
+
+if TYPE_CHECKING:
+    from peerdisco.client.cluster import Cluster
+
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation on a terminal.")
+
+
+def confirm_other_owner(cluster: Cluster, name: str, action: str) -> None:
+    """Ask before an action on another user's job. Raises click.Abort if the user declines."""
+    from peerdisco.client.names import default_owner
+
+    if not _is_interactive():
+        return
+    # Unlike the job's status, the listing is available even if the job has lost its coordinator.
+    for job in cluster.all_jobs(name):
+        if job.name == name and job.owner != default_owner():
+            _ask(f"{name} belongs to {job.owner or 'an unknown user'}. {action} it?")
+
+
+def confirm_rerun(cluster: Cluster, name: str) -> None:
+    """Ask before a rerun that may append rows twice. Raises click.Abort if the user declines."""
+    if not _is_interactive():
+        return
+    job = cluster.job(name)
+    if job.program:
+        _ask(f"{name} is a run, and would repeat all its writes, including appends. Run it again?")
+    elif job.appends:
+        _ask(f"{name} appends to a table, so its rows could be there twice. Run it again?")
+
+
+def _is_interactive() -> bool:
+    """Return False if any stream is redirected, as in a script's `new=$(peerdisco job rerun @)`."""
+    return all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr))
+
+
+def _ask(question: str) -> None:
+    click.confirm(escape_line(question), abort=True, err=True)

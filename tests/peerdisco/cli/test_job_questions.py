@@ -1,0 +1,70 @@
+"""Who has killed, purged or rerun a job, and what these commands ask on a terminal."""
+
+import logging
+import time
+
+import pytest
+from click.testing import CliRunner
+
+from peerdisco import Job, connect, from_items
+from peerdisco.cli.job import job as commands
+from peerdisco.client.names import owner
+from tests.whole_node import two_nodes
+
+
+@pytest.fixture(scope="module")
+def address():
+    with two_nodes() as nodes:
+        yield nodes[0].address
+
+
+@pytest.fixture
+def run(address, monkeypatch):
+    """Runs a job command: on a terminal if there is an answer, and otherwise as in a script."""
+    monkeypatch.setenv("PEERDISCO", address)
+
+    def run(*words, answer=None):
+        monkeypatch.setattr("peerdisco.cli.job_questions._is_interactive", lambda: bool(answer))
+        return CliRunner().invoke(commands, words, input=answer, catch_exceptions=False)
+
+    return run
+
+
+def start(**options):
+    return Job("long").run(input=["raw://a"], map=lambda *_: time.sleep(600), **options)
+
+
+def events(name):
+    return [event.text for event in connect().events(name)]
+
+
+@pytest.mark.parametrize("command", ["kill", "purge"])
+def test_only_a_terminal_asks_and_only_if_at_selects_the_job_of_another_owner(run, command):
+    job = start(owner="ann@laptop")
+    assert "belongs to ann@laptop" in run(command, "@", answer="n").output
+    assert not job.status().state.is_final
+    assert run(command, job.name, answer="n").exit_code == 0
+    for flags, answer in ([], None), ([], "y"), (["--yes"], "n"):
+        start(owner="ann@laptop")
+        assert run(command, "@", *flags, answer=answer).exit_code == 0
+    start()
+    assert run(command, "@", answer="n").exit_code == 0
+
+
+def test_kills_and_purges_name_their_user(run, caplog):
+    caplog.set_level(logging.INFO, "peerdisco")
+    job = start(owner="ann@laptop")
+    run("kill", job.name)
+    assert events(job.name)[-2:] == [f"Killed by {owner()}", "WARN: Job killed"]
+    run("purge", job.name)
+    assert f"event=job_purged job={job.name} by={owner()!r}" in caplog.messages
+
+
+def test_the_rerun_of_an_append_asks_first_and_names_its_user(run):
+    from_items([{"n": 1}]).write("tag://rows", mode="append", owner="ann@laptop")
+    assert "could be there twice" in run("rerun", "@", answer="n").output
+    first = next(iter(connect().all_jobs())).name
+    second = run("rerun", "@").output.strip()
+    Job(second).wait(show=False)
+    assert f"Rerun of {first} by {owner()}" in events(second)
+    assert {change.by for change in connect().tag_history("rows")} == {"ann@laptop", owner()}
