@@ -258,7 +258,7 @@ class DiscoJobs:
 
     async def kill(self, request: web.Request) -> web.StreamResponse:
         with suppress(NoSuchJob):
-            await self._jobs.kill(await read_value(request, str), by=caller_of(request).name)
+            await self._jobs.kill(await read_value(request, str), by=caller_of(request).user)
         return json_response("")
 
     async def clean(self, request: web.Request) -> web.StreamResponse:
@@ -266,14 +266,14 @@ class DiscoJobs:
         if (status := await self._outputs.find(await read_value(request, str))) is not None:
             with suppress(NoSuchJob):
                 if _is_active(status):  # a finished job would lose its temporary results
-                    await self._jobs.kill(status.name, by=caller_of(request).name)
+                    await self._jobs.kill(status.name, by=caller_of(request).user)
                 await _mark_cleaned(self._storage, status.name)
         return json_response("")
 
     async def purge(self, request: web.Request) -> web.StreamResponse:
         """Stop a job and delete its results, if there is one of that name."""
         with suppress(NoSuchJob):
-            await self._jobs.purge(await read_value(request, str), by=caller_of(request).name)
+            await self._jobs.purge(await read_value(request, str), by=caller_of(request).user)
         return json_response("")
 
     async def _find(self, name: str) -> JobStatus | None:

@@ -202,13 +202,13 @@ class JobsApi:
     async def _kill(self, request: web.Request) -> web.Response:
         """Stop the job; it becomes dead. An ended job stays as it is."""
         with translated_jobs():
-            await self._directory.kill(request.match_info["name"], by=caller_of(request).name)
+            await self._directory.kill(request.match_info["name"], by=caller_of(request).user)
         return web.Response(status=204)
 
     async def _purge(self, request: web.Request) -> web.Response:
         """Stop and forget the job, and delete its results and its temporary inputs."""
         with translated_jobs():
-            await self._directory.purge(request.match_info["name"], by=caller_of(request).name)
+            await self._directory.purge(request.match_info["name"], by=caller_of(request).user)
         return web.Response(status=204)
 
     async def _purge_all(self, request: web.Request) -> web.Response:
@@ -217,7 +217,7 @@ class JobsApi:
         if len(names) > PURGES_MAX:
             raise errors.BadRequest(f"too many jobs: a request purges at most {PURGES_MAX}")
         with translated_jobs():
-            await self._directory.purge_all(names, by=caller_of(request).name)
+            await self._directory.purge_all(names, by=caller_of(request).user)
         return web.Response(status=204)
 
     async def list(

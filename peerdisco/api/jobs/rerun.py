@@ -54,7 +54,7 @@ class RerunApi:
         if new and jobpack.NAME.fullmatch(new) is None:
             raise errors.BadRequest(f"invalid job name {new[:40]!r}")
         caller = caller_of(request)
-        submitted = await self.rerun(request.match_info["name"], new, caller.token, caller.name)
+        submitted = await self.rerun(request.match_info["name"], new, caller.token, caller.user)
         return json_response(submitted, status=201)
 
     async def rerun(

@@ -67,4 +67,5 @@ def test_the_rerun_of_an_append_asks_first_and_names_its_user(run):
     second = run("rerun", "@").output.strip()
     Job(second).wait(show=False)
     assert f"Rerun of {first} by {owner()}" in events(second)
-    assert {change.by for change in connect().tag_history("rows")} == {"ann@laptop", owner()}
+    changes = connect().tag_history("rows").changes
+    assert {change.by for change in changes} == {"ann@laptop", owner()}
