@@ -43,7 +43,9 @@ from peerdisco.machine import C, Machine, MetadataStore, with_overrides
 from peerdisco.peers import Peers
 from peerdisco.reuse.entries import EntryTags
 from peerdisco.reuse.sweeper import ReuseConfig, Sweeper
+from peerdisco.schedules.scheduler import Scheduler
 from peerdisco.spec.moves import MoversConfig
+from peerdisco.status import schedule_alerts
 from peerdisco.status.exempt_tags import announce_exempt_tags
 from peerdisco.status.facts import (
     BUILD_KEY,
@@ -215,6 +217,7 @@ class Node:
         ports = self._coordination_ports()
         self.coordination = Coordination(ports, coordination)
         self.retention = self._make_retention(ports)
+        self.scheduler = self._make_scheduler(ports)
         rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
         alive, damaged = self.membership.alive, partial(is_damaged, log)
         self._raft = Inspector(self.groups, self.peers, alive, damaged, rebuilders)
@@ -373,6 +376,16 @@ class Node:
         is_first, hoard = self.storage.collector.is_first, Hoard(self.storage, self.membership)
         return Retention(ports, self.coordination.jobs, is_first, wrong_clocks, config, hoard.watch)
 
+    def _make_scheduler(self, ports: Ports) -> Scheduler:
+        return Scheduler(
+            ports,
+            self.coordination.jobs,
+            self.access.tokens,
+            lambda: self.storage.layout,
+            self._machine.entropy,
+            partial(self.membership.set_metadata, schedule_alerts.KEY),
+        )
+
     def _coordination_ports(self) -> Ports:
         return Ports(
             me=self.identity.node_id,
@@ -440,6 +453,7 @@ class Node:
             name_of=self._name_of,
             access=self.access,
             secrets=self._secrets,
+            scheduler=self.scheduler,
         )
 
     async def run(self, on_ready: Callable[[Node], None]) -> None:
@@ -520,6 +534,7 @@ class Node:
                 self.coordination.run(),
                 self._make_sweeper().run(),
                 self.retention.run(),
+                self.scheduler.run(),
                 self.storage.forgetter.run(self.layout_group.change, self.layout_group.can_forget),
             )
         ]

@@ -58,6 +58,8 @@ between `INPUT_TAG` and `JOB_TAG`, the range that pages skip.
 """
 RUN_TAG = "disco:job-run:"
 """The prefix of the tags with the journals and the output of runs. It sorts like `REUSE_TAG`."""
+SCHEDULE_TAG = "disco:job-schedule:"
+"""The prefix of the tags with the programs of schedules. It sorts like `REUSE_TAG`."""
 
 _SCHEME = re.compile(r"[a-z][a-z0-9+.\-]*://")
 _URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")
@@ -66,13 +68,14 @@ _URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")
 def is_internal_tag(tag: str) -> bool:
     """Whether jobs manage a tag by themselves."""
     prefixes = (JOB_TAG, RESULTS_TAG, INPUT_TAG, PINNED_INPUTS_TAG, CLEANED_TAG, REUSE_TAG, RUN_TAG)
-    return tag.startswith(prefixes)
+    return tag.startswith((*prefixes, SCHEDULE_TAG))
 
 
 def lists_code(tag: str) -> bool:
     """Whether a tag may list a job's pack, its items or its wheels."""
     is_beside = tag.startswith((OOB_TAG, DISCO_RESULTS_TAG))
-    return tag.startswith((JOB_TAG, INPUT_TAG, PINNED_INPUTS_TAG, RUN_TAG)) and not is_beside
+    prefixes = (JOB_TAG, INPUT_TAG, PINNED_INPUTS_TAG, RUN_TAG, SCHEDULE_TAG)
+    return tag.startswith(prefixes) and not is_beside
 
 
 def has_scheme(text: str) -> bool:

@@ -174,3 +174,38 @@ tests:
       - eval_time: 21m
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="PeerdiscoEventLoopSlow"}', value: 1}]
+
+  - name: a failed schedule, and then an overdue one
+    interval: 1m
+    input_series:
+      - series: 'peerdisco_schedules_failed{job="peerdisco", instance="a"}'
+        values: 1x4 0x10
+      - series: 'peerdisco_schedules_overdue{job="peerdisco", instance="a"}'
+        values: 1x15
+    promql_expr_test:
+      - eval_time: 2m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{labels: '{alertname="PeerdiscoScheduleFailed"}', value: 1}]
+      - eval_time: 10m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{labels: '{alertname="PeerdiscoScheduleOverdue"}', value: 1}]
+
+  - name: a zone that is cut off
+    interval: 1m
+    input_series:
+      - series: 'peerdisco_zone_lost{job="peerdisco", instance="a", zone="west"}'
+        values: 1x5
+      - series: 'peerdisco_zone_lost{job="peerdisco", instance="b", zone="west"}'
+        values: 1x5
+      - series: 'peerdisco_zone_lost{job="peerdisco", instance="c", zone="west"}'
+        values: 0x5
+      - series: 'peerdisco_zone_lost{job="peerdisco", instance="a", zone="east"}'
+        values: 0x5
+      - series: 'peerdisco_zone_lost{job="peerdisco", instance="b", zone="east"}'
+        values: 0x5
+      - series: 'peerdisco_zone_lost{job="peerdisco", instance="c", zone="east"}'
+        values: 1x5
+    promql_expr_test:
+      - eval_time: 4m
+        expr: count by (alertname, zone) (ALERTS{alertstate="firing"})
+        exp_samples: [{labels: '{alertname="PeerdiscoZoneLost", zone="west"}', value: 1}]

@@ -25,6 +25,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped: restart the node, or remove it."
 
+      # By most nodes, since a zone that is cut off reports the other zones as lost.
+      - alert: PeerdiscoZoneLost
+        expr: avg by (job, zone) (peerdisco_zone_lost) >= 0.5
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Zone {{ $labels.zone }} of {{ $labels.job }} is down: check its power and network."
+
       # Nodes before 0.4.0 only count all members.
       - alert: PeerdiscoCannotLoseNode
         expr: |
@@ -73,6 +81,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Most jobs of {{ $labels.job }} fail: run `peerdisco job list`."
+
+      - alert: PeerdiscoScheduleFailed
+        expr: max by (job) (peerdisco_schedules_failed) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A scheduled run of {{ $labels.job }} has failed: run `peerdisco schedule list`."
+
+      - alert: PeerdiscoScheduleOverdue
+        expr: max by (job) (peerdisco_schedules_overdue) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A schedule of {{ $labels.job }} cannot start its run: run `peerdisco schedule list`."
 
       # One lost node causes an election for each of its jobs, but only once.
       - alert: PeerdiscoLeadersUnstable

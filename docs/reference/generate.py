@@ -22,13 +22,14 @@ import peerdisco
 from peerdisco import functions, util
 from peerdisco.cli.start import peerdisco as root_command
 from peerdisco.client.jobs.records import Records
+from peerdisco.client.schedules import Schedules
 from peerdisco.daemon.settings import describe_settings
 from peerdisco.spec.job_options import OPTIONS, Option, Source
 from peerdisco.spec.running_task import TaskFacts
 
 FOLDER = Path(__file__).parent
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
-RETURNED = (Records, peerdisco.Cluster)
+RETURNED = (Records, peerdisco.Cluster, Schedules)
 """Classes whose objects a program gets, but does not construct."""
 DATASETS = "dataset-methods.md"
 COMMON_MIN = 15

@@ -20,6 +20,7 @@ from peerdisco.api.cluster.installer import InstallerApi
 from peerdisco.api.cluster.metrics import MetricsApi
 from peerdisco.api.cluster.nodes import NodesApi
 from peerdisco.api.cluster.raft import RaftApi
+from peerdisco.api.cluster.schedules import SchedulesApi
 from peerdisco.api.cluster.secrets import SecretsApi
 from peerdisco.api.cluster.settings import SettingsApi
 from peerdisco.api.cluster.tokens import Issuer, TokensApi
@@ -55,6 +56,7 @@ from peerdisco.joining.layout_group import LayoutGroup
 from peerdisco.machine import Machine, with_overrides
 from peerdisco.peers import Peers
 from peerdisco.reuse.entries import EntryTags
+from peerdisco.schedules.scheduler import Scheduler
 from peerdisco.status.feed import Feed
 from peerdisco.status.load import Loads
 from peerdisco.status.lookout import Lookout
@@ -111,6 +113,7 @@ class Api:
         name_of: Callable[[str], str],
         access: ClientAccess,
         secrets: SecretStore,
+        scheduler: Scheduler,
     ) -> None:
         self._routes: list[Route] = []
         add, jobs, outputs = self._add, coordination.jobs, coordination.outputs
@@ -133,7 +136,9 @@ class Api:
         self.settings = add(settings)
         self.nodes = add(NodesApi(cluster, pauses, slots))
         self.activity = add(ActivityApi(cluster, self.nodes, lookout, feed))
-        self.tokens = add(TokensApi(machine, access, invitations, membership.members))
+        on_revoked = scheduler.pause_for_token
+        self.tokens = add(TokensApi(machine, access, invitations, membership.members, on_revoked))
+        self.schedules = add(SchedulesApi(scheduler, access, machine.entropy))
         add(SecretsApi(secrets))
         self.deployments = add(DeploymentsApi(machine, config, access, invitations))
         add(InstallerApi(machine, config, identity, access, invitations, self.tokens))
@@ -142,13 +147,9 @@ class Api:
         self.jobs = add(JobsApi(jobs, name_of, submissions.pack, coordination.items))
         self.runs = add(RunsApi(self.jobs, storage, identity.secret.cluster_id))
         self.space = add(SpaceApi(storage.tree, retention, self.tags))
-        self.tasks = add(TasksApi(coordination.details, name_of))
-        self.job_details = add(JobDetailsApi(self.jobs, coordination.details, name_of))
-        self.bad_records = add(BadRecordsApi(jobs, storage.blobs))
-        self.items = add(ItemsApi(coordination.items))
+        self._add_job_details(coordination, storage, name_of)
         self.outputs = add(OutputsApi(outputs, runner.read_segment, runner.check_segment, peers))
-        exporting = self._exporting(machine, runner)
-        self.exports = add(ExportsApi(exporting, self.jobs, coordination, self.tags, self.blobs))
+        self.exports = add(self._make_exports(machine, runner, coordination))
         self.rerun = add(RerunApi(storage, coordination, submissions.unique_name))
         self.cache = add(CacheApi(entries, coordination.details))
         self.raft = add(RaftApi(raft, name_of))
@@ -167,11 +168,20 @@ class Api:
         self.tags: TagsApi = self._add(TagsApi(storage, self.blobs))
         self.files = self._add(FilesApi(storage, self.tags, self.blobs, machine.wall_time))
 
-    def _exporting(self, machine: Machine, runner: Runner) -> Exporting:
+    def _add_job_details(
+        self, coordination: Coordination, storage: Storage, name_of: Callable[[str], str]
+    ) -> None:
+        self.tasks = self._add(TasksApi(coordination.details, name_of))
+        self.job_details = self._add(JobDetailsApi(self.jobs, coordination.details, name_of))
+        self.bad_records = self._add(BadRecordsApi(coordination.jobs, storage.blobs))
+        self.items = self._add(ItemsApi(coordination.items))
+
+    def _make_exports(self, machine: Machine, runner: Runner, jobs: Coordination) -> ExportsApi:
         limits = with_overrides(machine.setting, "exports", ExportConfig())
-        return Exporting(
+        exporting = Exporting(
             machine.start_exporter, limits, self.blobs, self.outputs, runner.read_segment
         )
+        return ExportsApi(exporting, self.jobs, jobs, self.tags, self.blobs)
 
     def _add_disco(
         self, jobs: DiscoJobs, machine: Machine, storage: Storage, access: ClientAccess

@@ -34,6 +34,7 @@ from peerdisco_common.urls import (
     PINNED_INPUTS_TAG,
     REUSE_TAG,
     RUN_TAG,
+    SCHEDULE_TAG,
     blob_id,
 )
 
@@ -42,7 +43,7 @@ if TYPE_CHECKING:
     from peerdisco.client.ddfs import DDFS
     from peerdisco_common.rest.messages import TagEvent, TagView
 
-JOBS_TAGS = (INPUT_TAG, PINNED_INPUTS_TAG, JOB_TAG, REUSE_TAG, RUN_TAG)
+JOBS_TAGS = (INPUT_TAG, PINNED_INPUTS_TAG, JOB_TAG, REUSE_TAG, RUN_TAG, SCHEDULE_TAG)
 """Prefixes of the tags in which jobs keep their inputs and results."""
 
 

@@ -31,6 +31,10 @@ COMMANDS = {
     "layout": ("peerdisco.cli.layout:layout", "Show and change which nodes store data."),
     "dht": ("peerdisco.cli.layout:dht", "Look up keys in the distributed hash table."),
     "raft": ("peerdisco.cli.raft:raft", "Inspect Raft groups, and recover one."),
+    "schedule": (
+        "peerdisco.cli.schedule:schedule",
+        "Run programs at fixed times, or when a tag changes.",
+    ),
     "secret": ("peerdisco.cli.secret:secret", "Store API keys and passwords for jobs."),
     "token": ("peerdisco.cli.token:token", "Give machines and programs access, and revoke it."),
     "certificate": (

@@ -10,6 +10,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterable
 
 from peerdisco_common.codec import Message
+from peerdisco_common.rest.messages import RUN_HEADER as RUN_HEADER
 from peerdisco_common.urls import BLOB, RUN_TAG
 
 ATTEMPT = "run-attempt:"
@@ -21,9 +22,6 @@ EXIT = "run-exit:"
 CLOSED = "run-closed:true"
 """The run has ended, so no attempt may add an entry."""
 INLINE = "run-data:"
-
-RUN_HEADER = "X-Peerdisco-Run"
-"""The HTTP header in which a run's requests state `CLUSTER/ATTEMPT/RUN`."""
 
 
 class OutputChunk(Message, frozen=True, array_like=True):

@@ -7,7 +7,7 @@ version cannot report, is not guaranteed.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -17,6 +17,7 @@ from peerdisco.status.facts import (
     LOAD_KEY,
     NodeLoad,
     facts_of,
+    has_left,
     is_drained,
     lacks_forgetting,
     lacks_register_sets,
@@ -30,6 +31,8 @@ from peerdisco_gossip import Member, MemberState
 
 SETTLE_S = 4.0
 """For this time after a node joined or left, some nodes may not have reported the effects."""
+REUNION_S = 15.0
+"""For this time after the last dead node has returned, reports of lost majorities are outdated."""
 ZONES_MIN = 3
 AFTER_REPLACEMENT = "more follow when silent nodes return or are replaced (`layout.dead_after_s`)"
 UNREPORTED = -1
@@ -73,7 +76,42 @@ def zone_facts(layout: Layout, living: Sequence[Member]) -> ZoneFacts | None:
     elif names := [name for name, load in _loads(living).items() if load.needs_zone]:
         obstacle = f"some files or Raft groups may depend on one zone, as reported by {few(names)}"
     survives = all(one.survives(down) for one in (placement, *layout.previous))
-    return ZoneFacts(count=count, obstacle=obstacle, survives_outage=survives)
+    dead = set(down) - {member.id for member in living}
+    return ZoneFacts(
+        count=count,
+        obstacle=obstacle,
+        survives_outage=survives,
+        survives_deaths=all(one.survives(dead) for one in (placement, *layout.previous)),
+    )
+
+
+def find_lost_zones(
+    layout: Layout, members: Sequence[Member], name_by_id: Callable[[str], str]
+) -> dict[str, tuple[str, ...]]:
+    """Return the zones whose storage nodes are all down, with the names of those nodes.
+
+    A node that the layout has dropped for its silence counts for as long as gossip remembers it.
+    """
+    zones = {node.id: node.zone for node in layout.placement.candidates()}
+    for member in members:
+        facts = facts_of(member.metadata.get(FACTS_KEY))
+        is_given_up = member.id in layout.lost
+        if facts.zone and facts.stores and not is_given_up and not has_left(member, layout):
+            zones.setdefault(member.id, facts.zone)
+    living_zones = {zones.get(member.id) for member in members if member.state < MemberState.DEAD}
+    lost: dict[str, list[str]] = {}
+    for node, zone in zones.items():
+        if zone and zone not in living_zones:
+            lost.setdefault(zone, []).append(name_by_id(node))
+    return {zone: tuple(sorted(names)) for zone, names in sorted(lost.items())}
+
+
+def are_all_living(layout: Layout, members: Sequence[Member]) -> bool:
+    """Return True if no node is down that the cluster expects back."""
+    living = {member.id for member in members if member.state < MemberState.DEAD}
+    expected = [member.id for member in members if not has_left(member, layout)]
+    storing = [node.id for node in layout.placement.candidates()]
+    return living.issuperset((*expected, *storing, *layout.voters))
 
 
 def held_back(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:

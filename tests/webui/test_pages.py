@@ -154,7 +154,7 @@ def busy(members, jobs, monkeypatch):
 
 
 PAGES = ["/", "/jobs", "/jobs/bad", "/data", "/data/t", "/no/such/page", "/jobs?prefix=%3Cb%3E"]
-PAGES += ["/settings", "/settings?q=%3Cimg+src%3Dx", "/nodes/add"]
+PAGES += ["/settings", "/settings?q=%3Cimg+src%3Dx", "/nodes/add", "/schedules"]
 PAGES += ["/?nodes=tiles", "/nodes/node-a", "/nodes/node-b", "/nodes/node-c", "/events"]
 
 

@@ -27,6 +27,8 @@ def members(alive, dead=0, suspect=0):
         (9, 0, 0, Level.GOOD, 1, "9 nodes alive; can lose 1"),
         (2, 1, 0, Level.WARNING, 0, "no other node may fail"),
         (4, 0, 1, Level.WARNING, 0, "1 not responding (n4)"),
+        (1, 1, 1, Level.WARNING, 0, "may wait"),
+        (1, 2, 1, Level.DANGER, 0, "are unavailable"),
         (1, 2, 0, Level.DANGER, 0, "are unavailable"),
     ],
 )
@@ -130,3 +132,9 @@ def test_a_node_without_a_majority_doubts_its_own_view(alive, dead, suspect, wor
     passing = MemberView(id="e", name="e", address="a:1", state=MemberState.ALIVE, ephemeral=True)
     caution = judge(FACTS, [*members(alive, dead, suspect), passing]).caution
     assert f"a sees no majority: only {words} nodes" in caution if words else not caution
+
+
+def test_a_lost_zone_is_a_warning_even_after_the_layout_has_dropped_it():
+    verdict = judge(msgspec.structs.replace(FACTS, lost_zones={"west": ("x", "y")}), members(4))
+    assert verdict.level is Level.WARNING
+    assert verdict.headline.endswith("zone west (x, y) is down")

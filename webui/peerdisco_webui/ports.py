@@ -24,6 +24,7 @@ from peerdisco_common.rest.messages import (
     TagView,
 )
 from peerdisco_common.rest.runs import RunView
+from peerdisco_common.rest.schedules import SchedulePage
 from peerdisco_common.rest.settings import SettingList
 from peerdisco_common.rest.space import RetentionView, TreeOrder, TreePage
 from peerdisco_common.rest.tasks import JobTimeline, StackList, TaskList
@@ -224,6 +225,13 @@ class Tokens(Protocol):
         """The valid tokens, without their secrets."""
 
 
+class Schedules(Protocol):
+    """Programs that the cluster starts by itself."""
+
+    async def list(self) -> SchedulePage:
+        """Return all schedules."""
+
+
 class Runs(Protocol):
     """Whole programs that run as jobs."""
 
@@ -248,6 +256,10 @@ class Views(Protocol):
     @property
     def jobs(self) -> Jobs:
         """Running and finished jobs."""
+
+    @property
+    def schedules(self) -> Schedules:
+        """The schedules and their recent runs."""
 
     @property
     def runs(self) -> Runs:

@@ -8,7 +8,7 @@ has enough for that. The number is lower while data still has to be copied.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -71,6 +71,8 @@ def _of_permanent(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict
         verdict = _with_double_copies(verdict, facts)
     if facts.zones is not None and verdict.level is not Level.DANGER:
         verdict = _with_zones(verdict, facts.zones, silent)
+    if facts.lost_zones:
+        verdict = _with_lost_zones(verdict, facts.lost_zones)
     verdict = _with_blobs(verdict, facts, silent)
     full = [member.name or member.id[:8] for member in alive if member.space == READ_ONLY]
     return _with_full_disks(verdict, full) if full else verdict
@@ -92,6 +94,10 @@ def _base_verdict(
     if silent:
         if facts.zones is not None and facts.zones.survives_outage:
             margin = max(margin, 0)
+        suspects = [member for member in silent if member.state is MemberState.SUSPECT]
+        survives_deaths = facts.zones is not None and facts.zones.survives_deaths
+        if margin < 0 and suspects and (survives_deaths or usual + len(suspects) >= 0):
+            return _in_doubt(count, silent, suspects)
         return _degraded(count, silent, margin, facts.lacking)
     if len(stores) + len(facts.joining) < NODES_FOR_SAFETY:
         return _small(count, stores, facts)
@@ -146,6 +152,17 @@ def _with_zones(verdict: Verdict, zones: ZoneFacts, silent: Sequence[MemberView]
         return _adding(verdict, f"It cannot lose a whole zone: {zones.obstacle}.")
     verdict = _adding(verdict, f"It can lose any one of its {zones.count} zones instead.")
     return replace(verdict, can_lose_zone=True)
+
+
+def _with_lost_zones(verdict: Verdict, zones: Mapping[str, Sequence[str]]) -> Verdict:
+    """Name the zones that are down, even after the other zones have taken over their data."""
+    named = few([f"{zone} ({few(nodes)})" for zone, nodes in zones.items()])
+    lost = f"zone {named} is down" if len(zones) == 1 else f"zones {named} are down"
+    return replace(
+        verdict,
+        level=Level.WARNING if verdict.level is Level.GOOD else verdict.level,
+        headline=f"{verdict.headline}; {lost}",
+    )
 
 
 def _with_blobs(verdict: Verdict, facts: ClusterFacts, silent: Sequence[MemberView]) -> Verdict:
@@ -221,6 +238,17 @@ def _describe(lacks: Sequence[Lack]) -> str:
     """The pending work, with its remaining time where that is known."""
     return "; ".join(
         lack.what + (f" (about {span(lack.seconds)})" if lack.seconds > 0 else "") for lack in lacks
+    )
+
+
+def _in_doubt(count: str, silent: Sequence[MemberView], suspects: Sequence[MemberView]) -> Verdict:
+    """The verdict while availability depends on nodes that may only be slow."""
+    names = few([member.name or member.id[:8] for member in silent])
+    slow = few([member.name or member.id[:8] for member in suspects])
+    return Verdict(
+        level=Level.WARNING,
+        headline=f"{count}, {len(silent)} not responding ({names}); some jobs and tags may wait",
+        detail=f"Check again in a few seconds, because {slow} may only be slow.",
     )
 
 

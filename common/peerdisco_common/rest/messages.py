@@ -15,6 +15,8 @@ from peerdisco_common.urls import blob_url
 
 PROOF_HEADER = "X-Peerdisco-Tag-Token"
 """A token of the tag that a request is about, percent-encoded; it may be empty."""
+RUN_HEADER = "X-Peerdisco-Run"
+"""The header in which the requests of a run state `CLUSTER/ATTEMPT/RUN`."""
 USER_HEADER = "X-Peerdisco-User"
 """The caller as `user@host`, percent-encoded: the owner of a new tag, and the author of changes."""
 OPERATION_HEADER = "X-Peerdisco-Operation"
@@ -142,11 +144,13 @@ class ZoneFacts(View, frozen=True, kw_only=True):
         obstacle: Why the loss of some zone would make something unavailable; empty if nothing but
             other pending work and absent nodes stand in the way.
         survives_outage: Whether all tags have a majority without the nodes that are down now.
+        survives_deaths: The same, if the nodes that are only suspect turn out to be alive.
     """
 
     count: int
     obstacle: str = ""
     survives_outage: bool = False
+    survives_deaths: bool = False
 
 
 class ClusterFacts(View, frozen=True, kw_only=True):
@@ -177,6 +181,9 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         scarce_blobs: A few of the blobs that have too few copies at the moment.
         lost_blobs: A few blobs that no responding node has, each as `BLOB in TAG`.
         zones: None unless the nodes that store data name several zones.
+        failed_schedules: The number of active schedules whose latest finished run has failed.
+        overdue_schedules: The number of active schedules that are late or blocked.
+        lost_zones: The zones in which all storage nodes are down, with the names of those nodes.
     """
 
     cluster: str
@@ -204,6 +211,9 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     scarce_blobs: tuple[str, ...] = ()
     lost_blobs: tuple[str, ...] = ()
     zones: ZoneFacts | None = None
+    failed_schedules: int = 0
+    overdue_schedules: int = 0
+    lost_zones: dict[str, tuple[str, ...]] = {}
 
 
 class Level(enum.StrEnum):

@@ -239,6 +239,7 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
         replicas: Requested minimum number of copies of what the tag names; USUAL for none.
         usual: The layout's number of copies, which a tag has without a request.
         is_internal: Whether the system makes the change for itself, and keeps no versions.
+        source: What has made the entries, for the history.
     """
 
     items: tuple[Item, ...]
@@ -249,6 +250,7 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
     replicas: int = USUAL
     usual: int = USUAL
     is_internal: bool = False
+    source: str = ""
 
 
 class Replace(Message, frozen=True, array_like=True, tag="replace"):
@@ -457,7 +459,14 @@ def _append(head: TagHead | None, version: int, request: Append) -> Decision:
     items = (*request.items, *head.items)
     if len(items) > ITEMS_MAX:
         return Refuse(f"{LIMIT}: too many appends in a short time; retry in a moment")
-    event = _event(version, request, "append", entries=count(request.items), creates=creates)
+    event = _event(
+        version,
+        request,
+        "append",
+        entries=count(request.items),
+        detail=request.source,
+        creates=creates,
+    )
     return _changed(head, event, items=items, attributes=attributes)
 
 

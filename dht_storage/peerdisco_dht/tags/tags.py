@@ -221,6 +221,7 @@ class Tags:
         missing_ok: bool = False,
         caller: Caller = ANONYMOUS,
         is_internal: bool = False,
+        source: str = "",
     ) -> TagInfo:
         """Prepend entries, in the given order; creates the tag.
 
@@ -234,7 +235,7 @@ class Tags:
         not exist). Giving the same `op_id` again never appends twice.
 
         With `replicas` the tag has at least that number of copies from now on. With `is_internal`
-        it keeps no earlier versions.
+        it keeps no earlier versions. Its history notes the `source` of the entries.
         """
         check_name(name)
         if replicas != USUAL:
@@ -244,7 +245,7 @@ class Tags:
         await self._pinner.pin_urls(entries, owner, missing_ok=missing_ok)
         usual = self._site.layouts.layout.replicas
         base = Append((), self._site.wall_time(), if_version, claim, replicas=replicas, usual=usual)
-        base = msgspec.structs.replace(base, is_internal=is_internal)
+        base = msgspec.structs.replace(base, is_internal=is_internal, source=source)
         if unique:
             return await self._append_unique(name, entries, base, op_id)
         action = msgspec.structs.replace(base, items=await self._items(entries))

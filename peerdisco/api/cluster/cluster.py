@@ -33,8 +33,11 @@ from peerdisco.status.hoard import hoarding
 from peerdisco.status.load import Loads
 from peerdisco.status.pauses import pause_of, paused
 from peerdisco.status.safety import (
+    REUNION_S,
+    are_all_living,
     drained,
     fewest_copies,
+    find_lost_zones,
     held_back,
     joining,
     kept_out,
@@ -42,11 +45,14 @@ from peerdisco.status.safety import (
     unavailable_groups,
     zone_facts,
 )
+from peerdisco.status.schedule_alerts import find_alerts
 from peerdisco_common.addresses import format_address, is_loopback
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.display import few
 from peerdisco_common.rest.errors import NotFound, Unavailable
 from peerdisco_common.rest.messages import (
     ClusterFacts,
+    Lack,
     MemberList,
     MemberState,
     MemberView,
@@ -99,6 +105,8 @@ class ClusterApi:
         self._build = build
         self._moved_at = -math.inf
         """When a permanent member last joined or left."""
+        self._returned_at = -math.inf
+        """When a permanent member that was down last came back."""
         self._states: BoundedDict[str, int] = BoundedDict(STATES_MAX)
         self._name_of = name_of
         self._join_after_s = join_after_s
@@ -160,6 +168,14 @@ class ClusterApi:
         waiting = joining(layout, permanent)
         quiet_s = self._now() - self._moved_at
         workers = facts_of_workers(living)
+        schedules = find_alerts(permanent)
+        stuck, lacks = unavailable_groups(layout, living), lacking(layout, permanent, quiet_s)
+        has_just_returned = self._now() - self._returned_at < REUNION_S
+        if stuck and has_just_returned and are_all_living(layout, self._members()):
+            recovery = Lack(
+                what=f"all nodes are back, and Raft groups are recovering: {few(stuck)}"
+            )
+            stuck, lacks = (), (recovery, *lacks)
         return ClusterFacts(
             cluster=self._identity.secret.cluster_id,
             node=self._identity.node_id,
@@ -171,12 +187,12 @@ class ClusterApi:
             reason=""
             if ready
             else "this node has not received the storage layout yet; retry in a moment",
-            stuck=unavailable_groups(layout, living),
+            stuck=stuck,
             awaited=self._awaited(),
             python=PYTHON,
             pythons=tuple(sorted({one.python for one in workers} - {""})),
             platforms=tuple(sorted({one.platform for one in workers} - {""})),
-            lacking=lacking(layout, permanent, quiet_s),
+            lacking=lacks,
             copies=fewest_copies(permanent),
             single_copies=exempt_tags(permanent, SINGLE),
             double_copies=exempt_tags(permanent, DOUBLE),
@@ -184,6 +200,7 @@ class ClusterApi:
             scarce_blobs=self._scarce_blobs(permanent),
             register_replicas=layout.placement.register_set_size,
             zones=zone_facts(layout, permanent),
+            lost_zones=find_lost_zones(layout, self._members(), self._name_of),
             notices=(
                 *left_open(living),
                 *open_to_network(living),
@@ -193,7 +210,10 @@ class ClusterApi:
                 *kept_out(layout, living),
                 *drained(layout, permanent),
                 *hoarding(permanent),
+                *schedules.notices(),
             ),
+            failed_schedules=schedules.failed,
+            overdue_schedules=schedules.overdue,
             joining=waiting,
             joining_s=math.ceil(max(1.0, self._join_after_s - quiet_s)) if waiting else 0,
             build=self._build,
@@ -209,6 +229,8 @@ class ClusterApi:
         if member.id == self._identity.node_id or self._states.get(member.id) == member.state:
             return
         if is_permanent(member, self._layout()):
+            if member.state in LIVING and change.previous not in (None, *LIVING):
+                self._returned_at = self._now()
             self._states[member.id], self._moved_at = member.state, self._now()
 
     def members(self) -> Sequence[MemberView]:

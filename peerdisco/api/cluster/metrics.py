@@ -1,7 +1,7 @@
 """REST for monitoring: `/metrics` for Prometheus, and the verdict as a status code.
 
 Both use only what this node knows already, so they work during an outage and send no message. Each
-label has a fixed set of values. `docs/reference/metrics.md` lists the metrics.
+label except `zone` has a fixed set of values. `docs/reference/metrics.md` lists the metrics.
 """
 
 from __future__ import annotations
@@ -105,6 +105,15 @@ def _cluster(facts: ClusterFacts, members: Sequence[MemberView]) -> Iterator[Met
     yield _one("can_lose_nodes", "Nodes that may fail without a loss.", verdict.can_lose)
     yield _one("fewest_copies", "Copies of the rarest file on responding nodes.", verdict.copies)
     yield _one("raft_groups_unavailable", "Groups known to lack a majority.", len(facts.stuck))
+    zones = sorted({*(member.zone for member in members), *facts.lost_zones} - {""})
+    yield _by(
+        "zone",
+        "zone_lost",
+        "1 if all storage nodes of the zone are down, else 0.",
+        {zone: zone in facts.lost_zones for zone in zones},
+    )
+    yield _one("schedules_failed", "Schedules whose latest run failed.", facts.failed_schedules)
+    yield _one("schedules_overdue", "Schedules that are late or blocked.", facts.overdue_schedules)
 
 
 def _work(usage: Usage) -> Iterator[Metric]:

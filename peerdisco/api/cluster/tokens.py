@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import logging
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
 import msgspec
@@ -14,6 +14,7 @@ from aiohttp import web
 
 from peerdisco.access.client_access import CLIENT_GRANT_LIFE_S, ClientAccess
 from peerdisco.access.token_list import ListFull, TokenEntry, Unconfirmed
+from peerdisco.api.failures import translated
 from peerdisco.joining.joining import GRANT_LIFE_S
 from peerdisco.joining.layout_group import LIVING
 from peerdisco.machine import Machine
@@ -68,7 +69,9 @@ class TokensApi:
         access: ClientAccess,
         issuer: Issuer,
         members: Callable[[], Sequence[Member]],
+        pause_schedules: Callable[[str], Awaitable[Sequence[str]]],
     ) -> None:
+        self._pause_schedules = pause_schedules
         self._wall_time = machine.wall_time
         self._access = access
         self._list = access.tokens
@@ -146,6 +149,9 @@ class TokensApi:
             raise Conflict(str(error)) from None
         logger.info("token_revoked id=%s kind=%s name=%r", entry.id, entry.kind, entry.name)
         notices = () if entry.read_only else (*_remains(entry, entries), *self._older())
+        with translated("the schedules of the revoked token"):
+            if paused := await self._pause_schedules(entry.id):
+                notices = (*notices, f"The schedules that it added are now paused: {few(paused)}.")
         return Revoked(token=_view(entry), notices=notices)
 
     async def create(

@@ -364,6 +364,7 @@ class TagsApi:
                 op_id=op_id,
                 replicas=change.replicas,
                 owner=change.owner or TAG_OWNER,
+                source=caller.run,
                 caller=who,
             )
             return await self._written(info, who, brief=change.brief)
@@ -380,6 +381,7 @@ class TagsApi:
                 op_id=caller.operation,
                 caller=who,
                 as_append=change.as_append,
+                source=caller.run,
             )
             return await self._written(info, who)
 

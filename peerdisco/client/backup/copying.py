@@ -19,6 +19,7 @@ from peerdisco.client.backup.folders import BackupTarget
 from peerdisco.client.backup.history import BackupHistory, contents, dwarfs
 from peerdisco.client.backup.manifests import Backup, ManifestWriter, SavedTag
 from peerdisco.client.backup.reports import Tally
+from peerdisco.client.backup.schedules import attach_settings, list_by_tag
 from peerdisco.client.backup.selection import TagSelection, inner_tags, is_asked_for, token_of
 from peerdisco.client.ddfs import DDFS
 from peerdisco.client.errors import (
@@ -35,7 +36,8 @@ from peerdisco.client.tagging.tagnames import TagRef
 from peerdisco.client.warnings import warn
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.messages import TagView
-from peerdisco_common.urls import BLOB, DIR, DISCO, JOB, RAW, SEGMENT, TAG, TEXT
+from peerdisco_common.rest.schedules import ScheduleView
+from peerdisco_common.urls import BLOB, DIR, DISCO, JOB, RAW, SCHEDULE_TAG, SEGMENT, TAG, TEXT
 
 VERSIONS_MAX = 4
 """How often a tag is read, if its blobs keep vanishing."""
@@ -58,6 +60,7 @@ class Copier:
     _present: dict[str, int] = field(default_factory=dict)
     _needed: dict[str, int] = field(default_factory=dict)
     _outside: list[str] = field(default_factory=list)
+    _schedules: dict[str, ScheduleView] = field(default_factory=dict)
     _blob_pool: Pool = field(default_factory=Pool)
     _locks: BlobLocks = field(default_factory=BlobLocks)
 
@@ -109,6 +112,9 @@ class Copier:
     def _saved(self, names: list[str], pool: Pool) -> Iterator[SavedTag]:
         """Save and yield the named tags, and the tags that they refer to."""
         seen = set(names)
+        if any(name.startswith(SCHEDULE_TAG) for name in names):
+            # Read before the data, so that a restored schedule never skips an interval.
+            self._schedules = list_by_tag(self.files.cluster)
         while names:
             self.tally.report.tags_total += len(names)
             inner = []
@@ -125,6 +131,8 @@ class Copier:
     def _save(self, name: str) -> SavedTag | None:
         """Copy a tag's blobs and return that version of it; None if it is gone or has a problem."""
         try:
+            if name.startswith(SCHEDULE_TAG):
+                return self._save_schedule(name)
             return self._save_version(name)
         except TokenNeeded:
             problem = "it is protected: give its token, or exclude it"
@@ -134,6 +142,14 @@ class Copier:
             problem = "it holds a job's code, which a read-only token cannot read: exclude it"
         self.tally.report.problems[name] = problem
         return None
+
+    def _save_schedule(self, name: str) -> SavedTag | None:
+        if name not in self._schedules:  # This program has been replaced.
+            return None
+        if (tag := self._save_version(name)) is None:
+            self.tally.report.problems.setdefault(name, "the schedule changed during the backup")
+            return None
+        return attach_settings(tag, self._schedules[name])
 
     def _save_version(self, name: str) -> SavedTag | None:
         failed, problem = None, ""

@@ -20,6 +20,7 @@ from peerdisco.client.backup.blob_files import BlobLocks, WrongContent, blob_pat
 from peerdisco.client.backup.folders import BackupTarget, Missing
 from peerdisco.client.backup.manifests import Manifest, SavedTag
 from peerdisco.client.backup.reports import Tally
+from peerdisco.client.backup.schedules import is_schedule, restore_schedule
 from peerdisco.client.backup.selection import TagSelection, inner_tag, inner_tags, token_of
 from peerdisco.client.ddfs import DDFS, entry_batches
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
@@ -28,7 +29,7 @@ from peerdisco.client.tagging.tagnames import TagRef
 from peerdisco.client.warnings import warn
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.messages import TagTokenKind, TagView
-from peerdisco_common.urls import tag_url
+from peerdisco_common.urls import SCHEDULE_TAG, tag_url
 
 UPLOAD_ROUNDS_MAX = 3
 ASK_FIRST_BYTES_MIN = 1 << 20
@@ -70,7 +71,11 @@ class TagRestorer:
         self.tally.report.tags_total = len(names)
         opened: list[str] = []
         with Pool() as tag_pool, self._blob_pool:
-            for tag, is_changed in tag_pool.map(self._attempt, self._tags(names)):
+            # Schedules come last, so that restoring a watched tag does not count as a change.
+            schedules = {name for name in names if name.startswith(SCHEDULE_TAG)}
+            groups = filter(None, (names - schedules, schedules))
+            results = (tag_pool.map(self._attempt, self._tags(group)) for group in groups)
+            for tag, is_changed in chain.from_iterable(results):
                 if tag is not None:
                     self.tally.report.unchanged += not is_changed
                     self.tally.add(tags=1)
@@ -93,6 +98,9 @@ class TagRestorer:
                 "see `peerdisco backup list`"
             )
         names = set(waiting)
+        if self.prefix and (schedules := {name for name in names if name.startswith(SCHEDULE_TAG)}):
+            warn("schedules are not restored with a prefix: their programs use the original tags")
+            names -= schedules
         while waiting:
             for name in inner.get(waiting.pop(), ()):
                 if name not in names and not self.selection.excludes(name):
@@ -145,7 +153,16 @@ class TagRestorer:
             return self.files.read_token(ref, given)
         return self.files.write_token(ref, given)
 
+    def _restore_schedule(self, tag: SavedTag) -> bool:
+        self._upload(tag, ask=True)
+        try:
+            return restore_schedule(self.files.cluster, tag, overwrite=self.overwrite)
+        except (ValueError, BadInput) as error:
+            raise _Problem(str(error)) from None
+
     def _restore(self, tag: SavedTag) -> bool:
+        if is_schedule(tag):
+            return self._restore_schedule(tag)
         token = self._token(tag)
         if _is_protected(tag) and token is None:
             if not self.unprotected:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import time
 import weakref
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from http import HTTPStatus
 from pathlib import Path
@@ -132,19 +132,20 @@ class Packages:
         elif self._resolution is not None and libraries:
             self._check_complete(libraries)
 
-    def submit(self, pack: bytes) -> None:
-        """Submit a job pack. A retry never creates a second job."""
+    def submit(self, pack: bytes, send: Callable[[bytes], object] | None = None) -> None:
+        """Submit a job pack, or pass it to `send`. A retry never creates a second job."""
+        send = send or self._cluster.submit
         if self._wanted is None and not self._lacks_python(asks=False):
             try:
-                self._cluster.submit(pack)
+                send(pack)
             except Refused as error:
                 if error.status != HTTPStatus.BAD_REQUEST or not self._lacks_python(asks=True):
                     raise
             else:
                 return
-        self._submit_with_environment(pack)
+        self._submit_with_environment(pack, send)
 
-    def _submit_with_environment(self, data: bytes) -> None:
+    def _submit_with_environment(self, data: bytes, send: Callable[[bytes], object]) -> None:
         from peerdisco import jobpack
 
         pack = jobpack.parse(data, python=None)
@@ -160,7 +161,7 @@ class Packages:
         if environment.wheels:
             self._store(name, self._resolution)
         try:
-            self._cluster.submit(jobpack.repacked(data, pack, spec))
+            send(jobpack.repacked(data, pack, spec))
         except (Refused, BadJob) as error:
             is_refused = getattr(error, "status", 0) < HTTPStatus.INTERNAL_SERVER_ERROR
             if environment.wheels and is_refused:  # no purge would delete the tag

@@ -41,6 +41,7 @@ READABLE = re.compile(
     | /api/v1/jobs/\{name\}/(errors|bad-records|description) | /(job|config)\.html
     | /jobs/\{name\}/(results|errors|events|inputs)
     | /storage | /data/\{name\}/history | /api/v1/tags/\{name\}/versions/\{version\}
+    | (/api/v1)?/schedules(/\{name\})? | /api/v1/jobs/\{name\}/(run|output)
     | /events | /nodes/\{name\} | /api/v1/nodes/\{name\}(/history)?
     | /api/v1/cluster/(history|events|agreement)
     | /api/v1/raft(/\{name\})? | /api/v1/blobs/\{id\}

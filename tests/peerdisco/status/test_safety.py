@@ -5,7 +5,14 @@ import pytest
 
 from peerdisco.status.facts import FACTS_KEY, LOAD_KEY, NodeFacts, NodeLoad
 from peerdisco.status.load import load_now
-from peerdisco.status.safety import SETTLE_S, fewest_copies, lacking, stuck
+from peerdisco.status.safety import (
+    SETTLE_S,
+    are_all_living,
+    fewest_copies,
+    find_lost_zones,
+    lacking,
+    stuck,
+)
 from peerdisco_common.codec import encode
 from peerdisco_dht import Condition, Layout, RepairProgress, StorageNode
 from peerdisco_gossip import Member, MemberState
@@ -93,3 +100,25 @@ def test_without_one_estimate_there_is_no_total():
     condition = Condition(RepairProgress(since=SINCE - 1, walk_s=12.0))
     assert load_now(0, 0, condition, LAYOUT, 30.0, (1, ())).safe_s == 30
     assert load_now(0, 0, condition, LAYOUT, -1.0, (1, ())).safe_s == -1
+
+
+@pytest.mark.parametrize(
+    ("state", "placed", "given_up", "is_lost"),
+    [
+        (MemberState.SUSPECT, "ab", "", False),
+        (MemberState.DEAD, "ab", "", True),
+        (MemberState.DEAD, "a", "", True),
+        (None, "ab", "", True),
+        (MemberState.DEAD, "a", "b", False),
+    ],
+)
+def test_a_zone_is_lost_while_all_of_its_nodes_are_dead(state, placed, given_up, is_lost):
+    def member(name, state):
+        facts = encode(NodeFacts(name=name, zone=f"zone-{name}", stores=True))
+        return Member(name, ("127.0.0.1", 8990), state, 1, 0, {FACTS_KEY: facts})
+
+    members = [member("a", MemberState.ALIVE), *([] if state is None else [member("b", state)])]
+    nodes = tuple(StorageNode(name, f"zone-{name}") for name in placed)
+    layout = Layout(epoch=1, nodes=nodes, lost=tuple(given_up))
+    assert find_lost_zones(layout, members, str) == ({"zone-b": ("b",)} if is_lost else {})
+    assert are_all_living(layout, members) == (state is MemberState.SUSPECT)

@@ -32,7 +32,13 @@ from peerdisco_common.rest.errors import (
     Unauthorized,
     WrongMediaType,
 )
-from peerdisco_common.rest.messages import OPERATION_HEADER, PROOF_HEADER, USER_HEADER, Durability
+from peerdisco_common.rest.messages import (
+    OPERATION_HEADER,
+    PROOF_HEADER,
+    RUN_HEADER,
+    USER_HEADER,
+    Durability,
+)
 from peerdisco_common.urls import lists_code
 from peerdisco_webui.http.security import TOKEN_NAME, refuse_read_only
 
@@ -85,11 +91,13 @@ class Caller:
         user: Who the client says it is, else the name of its token, else `anonymous@ADDRESS`.
         operation: The client's session and the operation's number in it, which make a retry
             idempotent.
+        run: The name of the run that has sent the request, if any.
     """
 
     token: str | None = None
     user: str = ""
     operation: tuple[str, int] | None = None
+    run: str = ""
 
 
 ANONYMOUS = Caller()
@@ -254,7 +262,9 @@ def caller_of(request: web.Request, token: str | None = None) -> Caller:
         raise BadRequest(
             f"invalid {USER_HEADER}: use at most {USER_CHARACTERS_MAX} printable characters"
         )
-    return Caller(token if given is None else given, user, _operation(request))
+    run = request.headers.get(RUN_HEADER, "").rpartition("/")[2][:USER_CHARACTERS_MAX]
+    run = run if run.isprintable() else ""
+    return Caller(token if given is None else given, user, _operation(request), run)
 
 
 def _unquoted(request: web.Request, header: str) -> str | None:

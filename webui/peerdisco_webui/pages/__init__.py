@@ -15,6 +15,7 @@ from peerdisco_webui.pages.data import DataPages
 from peerdisco_webui.pages.frame import Frame
 from peerdisco_webui.pages.jobs import JobPages
 from peerdisco_webui.pages.machines import MachinePages
+from peerdisco_webui.pages.schedules import SchedulePages
 from peerdisco_webui.pages.settings import SettingsPages
 from peerdisco_webui.pages.stages import StagePages, StageReports
 from peerdisco_webui.pages.storage import StoragePages
@@ -35,6 +36,7 @@ class Pages:
             *frame.routes(),
             *ClusterPages(frame, views, self.newest).routes(),
             *MachinePages(frame, views).routes(),
+            *SchedulePages(frame, views).routes(),
             *SettingsPages(frame, views).routes(),
             *JobPages(frame, views, progress, reports).routes(),
             *StagePages(frame, views, reports).routes(),

@@ -23,7 +23,7 @@ from peerdisco_common.rest.exports import (
 )
 from peerdisco_common.rest.messages import TagEvent, TagHistory, TagView
 from peerdisco_common.rest.space import TreeOrder, TreePage, TreeRow
-from peerdisco_common.urls import RESULTS_TAG, RUN_TAG, lists_code
+from peerdisco_common.urls import RESULTS_TAG, RUN_TAG, SCHEDULE_TAG, lists_code
 from peerdisco_webui import tag_levels
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import may_write
@@ -245,7 +245,7 @@ def _job_of(tag: str) -> str:
     """The job whose purge deletes a tag; empty for other tags, such as saved results."""
     if tag.startswith(RUN_TAG):
         return tag.removeprefix(RUN_TAG).partition(":")[2]
-    return tag.split(":", 2)[2] if lists_code(tag) else ""
+    return tag.split(":", 2)[2] if lists_code(tag) and not tag.startswith(SCHEDULE_TAG) else ""
 
 
 def _writer(tag: str, events: list[TagEvent]) -> str:

@@ -1,0 +1,62 @@
+"""Saves a schedule as its program's tag, with the schedule's settings in an attribute."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import msgspec
+from msgspec.structs import replace
+
+from peerdisco.client.backup.manifests import SavedTag
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import NotFound
+from peerdisco.client.schedules import PATH, call_schedule
+from peerdisco.client.warnings import warn
+from peerdisco_common.rest.schedules import NewSchedule, SchedulePage, ScheduleView
+from peerdisco_common.urls import SCHEDULE_TAG, blob_id, blob_url
+
+ATTRIBUTE = "schedule"
+
+
+def list_by_tag(cluster: Cluster) -> dict[str, ScheduleView]:
+    """Return the schedules by their program tags. A node of an earlier release has none."""
+    with suppress(NotFound):
+        page = cluster.session.call("GET", PATH, SchedulePage)
+        return {schedule.program_tag: schedule for schedule in page.schedules}
+    return {}
+
+
+def attach_settings(tag: SavedTag, schedule: ScheduleView) -> SavedTag:
+    """Add the request that restores a schedule to its saved program tag."""
+    request = NewSchedule(
+        pack=blob_id(tag.urls[0][0]),
+        cron=schedule.cron,
+        timezone=schedule.timezone,
+        when=schedule.when,
+        since=schedule.since,
+    )
+    return replace(tag, attributes={ATTRIBUTE: msgspec.json.encode(request).decode()})
+
+
+def is_schedule(tag: SavedTag) -> bool:
+    """Return True if a saved tag stands for a schedule."""
+    return tag.name.startswith(SCHEDULE_TAG) and ATTRIBUTE in tag.attributes
+
+
+def restore_schedule(cluster: Cluster, tag: SavedTag, *, overwrite: bool) -> bool:
+    """Add a paused schedule whose blobs are uploaded, and return whether anything has changed.
+
+    Raises ValueError if the settings are damaged, or if a different schedule has the same name.
+    """
+    name = tag.name.removeprefix(SCHEDULE_TAG).partition(":")[0]
+    request = msgspec.json.decode(tag.attributes[ATTRIBUTE], type=NewSchedule)
+    if not overwrite:
+        with suppress(NotFound):
+            program = cluster.tag(cluster.schedules.show(name).program_tag)
+            if blob_url(request.pack) not in program.urls[0]:
+                raise ValueError(f"another schedule named {name} exists: pass --overwrite")
+            return False
+    request = replace(request, paused=True, replace=overwrite)
+    call_schedule(cluster.session, "PUT", name, value=request)
+    warn(f"the restored schedule {name} is paused. To start it: peerdisco schedule resume {name}")
+    return True

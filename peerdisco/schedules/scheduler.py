@@ -1,0 +1,306 @@
+"""`Scheduler` starts the runs that are due, records their outcomes, and deletes old runs.
+
+Only the first live storage node does this work. That choice merely saves effort: each step is a
+compare-and-set or is idempotent, so two nodes that both believe they are first do no harm.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+
+from msgspec.structs import replace
+
+from peerdisco import jobpack
+from peerdisco.access.token_list import TokenList
+from peerdisco.coordination.catalog.job_records import JobRecords
+from peerdisco.coordination.errors import JobRefused, JobUnreachable, NoSuchJob
+from peerdisco.coordination.jobs import Jobs
+from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
+from peerdisco.coordination.state.giving_up import abandoned
+from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.coordination.state.messages import JobRecord, RecordState
+from peerdisco.messages import RunInfo
+from peerdisco.schedules import core
+from peerdisco.schedules.clock import read_clocks
+from peerdisco.schedules.core import Now, Schedule
+from peerdisco.schedules.store import ScheduleStore
+from peerdisco.schedules.watched_tags import WatchedTags
+from peerdisco.spec.job_names import job_name
+from peerdisco.spec.wire_versions import Feature, supporting_nodes
+from peerdisco.status.schedule_alerts import encode_alerts
+from peerdisco_common.background import Spawn, background
+from peerdisco_common.codec import BadMessage
+from peerdisco_common.rest.schedules import RunState
+from peerdisco_dht import Layout, NodeState
+from peerdisco_dht.errors import Denied
+
+logger = logging.getLogger(__name__)
+
+WAKE = "schedules/wake"
+WAKE_TIMEOUT_S = 1.0
+ROUND_S = 5.0
+"""The longest time between two checks of the schedules."""
+EMPTY_ROUND_S = 60.0
+"""The same for a cluster without schedules. It matters only if a call of `WAKE` is lost."""
+PAUSE_S_MIN = 0.2
+TAGS_PER_ROUND = 10
+"""Watched tags take turns, so that their cost does not grow with their number."""
+RUN_POLL_S = 1.0
+FAILURES = (*STORAGE_ERRORS, JobRefused, JobUnreachable, BadMessage, ValueError)
+
+
+class Scheduler:
+    """Drives the schedules while this node is the first, and wakes the first node after a change.
+
+    Args:
+        announce: Publishes the failed and overdue schedules by gossip.
+    """
+
+    def __init__(
+        self,
+        ports: Ports,
+        jobs: Jobs,
+        tokens: TokenList,
+        layout: Callable[[], Layout],
+        entropy: Callable[[int], bytes],
+        announce: Callable[[bytes], None],
+    ) -> None:
+        self.ports = ports
+        self.store = ScheduleStore(ports.registers)
+        self.watched = WatchedTags(ports.tags)
+        self._jobs = jobs
+        self._records = JobRecords(ports.registers)
+        self._tokens = tokens
+        self._layout = layout
+        self._entropy = entropy
+        self._announce = announce
+        self._announced = b""
+        self._woken = asyncio.Event()
+        self._empty_until = -math.inf
+        self._advancing: set[str] = set()
+        self._cleaning: set[str] = set()
+        self._last_watcher = ""
+        ports.rpc.serve(WAKE, self._on_wake)
+
+    async def now(self) -> Now:
+        """Return the cluster's time. Raises StorageError."""
+        nodes = [node.id for node in self._layout().nodes if node.state is NodeState.UP]
+        return await read_clocks(self.ports, nodes)
+
+    async def wake(self) -> None:
+        """Ask the scheduling node to check the schedules now instead of in its next round."""
+        if node := self._find_first():
+            with suppress(OSError):
+                await self.ports.rpc.call(node, WAKE, b"", timeout=WAKE_TIMEOUT_S)
+
+    async def pause_for_token(self, token: str) -> list[str]:
+        """Pause the schedules that a revoked token has added, and return their names."""
+        schedules = await self.store.read()
+        names = [name for name, schedule in schedules.items() if schedule.token == token]
+        for name in names:
+            await self.store.change(name, lambda old: old and core.revoke(old, token))
+        return names
+
+    async def run(self) -> None:
+        """Check the schedules in rounds until cancelled."""
+        async with background() as spawn:
+            wait_s = ROUND_S
+            while True:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(wait_s):
+                        await self._woken.wait()
+                        await asyncio.sleep(PAUSE_S_MIN)
+                if self._woken.is_set():
+                    self._empty_until = -math.inf
+                self._woken.clear()
+                try:
+                    wait_s = await self._check_all(spawn)
+                except FAILURES as error:
+                    logger.info("event=schedules_unknown error=%s", error)
+                    wait_s = ROUND_S
+
+    async def _on_wake(self, _peer: str, _request: bytes) -> bytes:
+        self._woken.set()
+        return b""
+
+    def _find_first(self) -> str:
+        members = self.ports.members
+        able = frozenset(supporting_nodes(members.alive(), members.wires(), Feature.RUNS.since))
+        return next((node.id for node in self._layout().nodes if node.id in able), "")
+
+    async def _check_all(self, spawn: Spawn) -> float:
+        """Start a task for each schedule that needs work, and return the time to the next round."""
+        elapsed = asyncio.get_running_loop().time()
+        schedules: Mapping[str, Schedule] = {}
+        if self._find_first() != self.ports.me:
+            self._empty_until = -math.inf
+        elif elapsed >= self._empty_until and not (schedules := await self.store.read()):
+            self._empty_until = elapsed + EMPTY_ROUND_S
+        if not schedules:
+            self._publish(b"")
+            return ROUND_S
+        now = await self.now()
+        failed = [name for name, entry in schedules.items() if entry.error and not entry.paused]
+        overdue = [name for name, entry in schedules.items() if core.is_overdue(entry, now)]
+        self._publish(encode_alerts(failed, overdue))
+        watchers = self._choose_watchers(schedules)
+        wait_s = ROUND_S
+        for name, schedule in schedules.items():
+            left_s = _time_until_work(schedule, now)
+            if left_s > 0:
+                wait_s = min(wait_s, left_s)
+            if (left_s <= 0 or name in watchers) and name not in self._advancing:
+                self._advancing.add(name)
+                spawn(self._advance(name, schedule, now))
+            has_garbage = schedule.old_runs or schedule.old_tags or schedule.is_removed
+            if has_garbage and name not in self._cleaning:
+                self._cleaning.add(name)
+                spawn(self._clean_up(name, schedule))
+        return max(wait_s, PAUSE_S_MIN)
+
+    def _publish(self, alerts: bytes) -> None:
+        if alerts != self._announced:
+            self._announced = alerts
+            self._announce(alerts)
+
+    def _choose_watchers(self, schedules: Mapping[str, Schedule]) -> list[str]:
+        """Return the schedules whose turn it is to read their tag."""
+        names = [
+            name for name, entry in schedules.items() if entry.definition.when and not entry.paused
+        ]
+        chosen = sorted(names, key=lambda name: name <= self._last_watcher)[:TAGS_PER_ROUND]
+        self._last_watcher = chosen[-1] if chosen else ""
+        return chosen
+
+    async def _advance(self, name: str, old: Schedule, now: Now) -> None:
+        """Take a schedule's next step, and store the result unless the schedule has changed."""
+        try:
+            step = self._follow_run if old.active else self._begin_if_due
+            try:
+                new = replace(await step(name, old, now), problem="")
+            except FAILURES as error:
+                problem = str(error) or "a node did not respond in time"
+                new = replace(old, problem=problem[: core.ERROR_CHARACTERS_MAX])
+            if new == old:
+                return
+            if await self.store.swap(name, old, new) and new.runs and new.runs != old.runs:
+                logger.info(
+                    "event=scheduled_run run=%s state=%s", new.runs[0].name, new.runs[0].state
+                )
+            if not (old.problem and new.problem):
+                self._woken.set()
+        except FAILURES as error:
+            logger.info("event=schedule_delayed schedule=%s error=%s", name, error)
+        finally:
+            self._advancing.discard(name)
+
+    async def _begin_if_due(self, name: str, schedule: Schedule, now: Now) -> Schedule:
+        contents = await self.watched.read(schedule.definition.when)
+        schedule = core.follow_clock(schedule, now)
+        schedule = core.note_contents(schedule, contents, core.Authors(), now)
+        if core.next_time(schedule, now) > now.earliest:
+            return schedule
+        # The node that revoked a token may have failed before it paused the token's schedules.
+        for token in await self._tokens.entries() if schedule.token else ():
+            if token.revoked and token.id == schedule.token:
+                return core.revoke(schedule, token.id)
+        return core.begin_run(schedule, job_name(name, now.earliest, self._entropy), now, contents)
+
+    async def _follow_run(self, name: str, schedule: Schedule, now: Now) -> Schedule:
+        run = schedule.runs[0]
+        record = await self._records.read(run.name)
+        if run.state is RunState.STARTING:
+            if record is None and schedule.is_cancelled:
+                # Another node may be submitting the run. Taking its name makes that fail.
+                unused = JobRecord(RecordState.PURGED, (), b"")
+                record = await self._records.create(run.name, unused)
+            if record is None or record.state is RecordState.ACTIVE:
+                await self._submit(name, schedule)
+                return core.set_run_state(schedule, RunState.RUNNING)
+            if not record.digest:
+                return core.withdraw_run(schedule)
+        for _ in range(int(ROUND_S / RUN_POLL_S) - 1):
+            # The record stays active until the run's own jobs have been stopped too.
+            if record is None or record.state is not RecordState.ACTIVE:
+                return await self._end_run(await self._watch_during_run(schedule, now))
+            await asyncio.sleep(RUN_POLL_S)
+            record = await self._records.read(run.name)
+        return await self._watch_during_run(schedule, now)
+
+    async def _submit(self, name: str, schedule: Schedule) -> None:
+        """Submit the active run. Every node builds the same pack, so there is only one job."""
+        run, definition = schedule.runs[0], schedule.active
+        assert definition is not None
+        data = await self.ports.blobs.read(definition.pack, limit_bytes=jobpack.PACK_BYTES_MAX)
+        pack = jobpack.parse(data, python=None)
+        timezone = "" if definition.timezone == "UTC" else definition.timezone
+        info = RunInfo(definition.command, run.time, run.since, timezone, name)
+        spec = replace(
+            pack.spec, name=run.name, submitted_at=0.0, temporary_tag="", parent_run="", run=info
+        )
+        await self._jobs.submit(jobpack.repacked(data, pack, spec))
+
+    async def _watch_during_run(self, schedule: Schedule, now: Now) -> Schedule:
+        tag, run = schedule.definition.when, schedule.runs[0].name
+        if not tag or schedule.owed:
+            return schedule
+        try:
+            contents = await self.watched.read(tag)
+            authors = await self.watched.find_authors(tag, schedule.seen, contents, run)
+        except Denied:  # This is reported after the run.
+            return schedule
+        return core.note_contents(schedule, contents, authors, now)
+
+    async def _end_run(self, schedule: Schedule) -> Schedule:
+        end = partial(core.end_run, schedule)
+        try:
+            job = (await self._jobs.archived(schedule.runs[0].name)).status
+        except NoSuchJob:
+            return end(RunState.KILLED, "the run was purged before its outcome was recorded")
+        if job.error == abandoned():
+            return core.withdraw_run(schedule)
+        if job.status is JobPhase.READY:
+            return end(RunState.DONE, "")
+        if job.status is JobPhase.KILLED or job.error is None:
+            return end(RunState.KILLED, "the run was killed")
+        return end(RunState.FAILED, job.error.message or "the run failed")
+
+    async def _clean_up(self, name: str, schedule: Schedule) -> None:
+        """Delete old runs and programs, and finally a schedule that was removed."""
+        in_use = schedule.active.program_tag if schedule.active else ""
+        tags = [tag for tag in schedule.old_tags if tag != in_use]
+        runs = schedule.old_runs[: core.RUNS_KEPT]
+        is_finished = schedule.is_removed and not schedule.active and runs == schedule.old_runs
+        if is_finished:
+            tags.append(schedule.definition.program_tag)
+
+        def forget(current: Schedule | None) -> Schedule | None:
+            if current is None or (is_finished and current == schedule):
+                return None
+            old_runs = tuple(run for run in current.old_runs if run not in runs)
+            old_tags = tuple(tag for tag in current.old_tags if tag not in tags)
+            return replace(current, old_runs=old_runs, old_tags=old_tags)
+
+        try:
+            for tag in tags:
+                await self.ports.tags.delete(tag, now=True)
+            await self._jobs.purge_all(runs)
+            await self.store.change(name, forget)
+        except FAILURES as error:
+            logger.info("event=schedule_cleanup_delayed schedule=%s error=%s", name, error)
+        finally:
+            self._cleaning.discard(name)
+
+
+def _time_until_work(schedule: Schedule, now: Now) -> float:
+    if schedule.active or schedule.problem or core.covered_until(schedule, now) is None:
+        return 0.0
+    try:
+        return core.next_time(schedule, now) - now.earliest
+    except ValueError:  # This node lacks the time zone, which the next step reports.
+        return 0.0
