@@ -1,0 +1,103 @@
+"""A restarted program repeats none of its changes, and never receives another job's result."""
+
+import pytest
+
+
+def test_a_restarted_program_appends_once_and_sees_what_it_saw_before(start, finish, cluster):
+    run = finish(
+        start("""
+        print(ddfs.exists("log"))
+        ddfs.push("log", [io.BytesIO(b"line")])
+        print(list(submit(7).result()))
+        crash_once()
+        print(ddfs.exists("log"))
+        """)
+    )
+    assert (run.stdout, run.attempts, len(run.jobs)) == ("False\n[('a', 7)]\nTrue\n", 2, 1)
+    assert cluster.tag("log").entries == 1
+
+
+@pytest.mark.parametrize(
+    ("step", "difference"),
+    [
+        ("submit({'day': day})", "params\n    before: {'day': 1}"),
+        ("submit(map=lambda line, _: [(line, day)])", "global day\n    before: 1\n    now:    2"),
+        ("open('a', 'w').write(str(day)); submit(input=['a'])", "input\n    before: a file with"),
+        ("peerdisco.map(abs, [0, day])", "items\n    before: 2 items"),
+        ("ddfs.push('t', [io.BytesIO(bytes(day))])", "append to the tag t with these differences"),
+        ("ddfs.delete(f't{day}')", "delete the tag t2, but it used to delete the tag t1"),
+        ("ddfs.exists(f't{day}'); submit()", "read the tag t2, but it used to read the tag t1"),
+        ("day == 1 and submit()", "ended at a point where it used to submit the job echo"),
+    ],
+)
+def test_a_different_request_fails_the_run_and_shows_the_difference(
+    start, finish, step, difference
+):
+    started = start(f"""
+        day = 2 if is_restarted else 1
+        try:
+            {step}
+        except BaseException:
+            print("caught")
+        crash_once()
+        """)
+    run = finish(started)
+    assert (run.status, run.stdout, run.attempts) == (1, "", 2)
+    assert difference in run.stderr
+    assert len(run.jobs) <= 1
+
+
+def test_threads_find_their_own_jobs_in_any_order(start, finish):
+    run = finish(
+        start("""
+        from concurrent.futures import ThreadPoolExecutor
+
+        def work(number):
+            time.sleep(0.05 * (3 - number if is_restarted else number))
+            return dict(submit(number).result())["a"]
+
+        with ThreadPoolExecutor(4) as pool:
+            results = list(pool.map(work, range(4 if is_restarted else 3)))
+        crash_once()
+        print(results)
+        """)
+    )
+    assert (run.stdout, len(run.jobs)) == ("[0, 1, 2, 3]\n", 4)
+
+
+def test_a_read_after_a_polling_loop_receives_no_value_from_inside_the_loop(start, finish):
+    run = finish(
+        start("""
+        def wait_for_poll(line, path):
+            while not os.path.exists(path):
+                time.sleep(0.02)
+            yield line, 1
+
+        path = str(folder / "polled")
+        job = submit(path, map=wait_for_poll, output="tag://t", output_format="text")
+        while not job.done():
+            ddfs.exists("t")
+            (folder / "polled").touch()
+            time.sleep(0.05)
+        crash_once()
+        print(ddfs.exists("t"))
+        """)
+    )
+    assert run.stdout == "True\n", run.stderr
+
+
+def test_an_error_is_replayed_and_executor_calls_are_repeated(start, finish, tmp_path):
+    run = finish(
+        start("""
+        try:
+            ddfs.get("t")
+        except peerdisco.NotFound:
+            ddfs.tag("t", ["raw://x"])
+        with peerdisco.Executor() as executor:
+            executor.submit(os.system, f"echo call >> {folder}/calls").result()
+        crash_once()
+        print(ddfs.urls("t"))
+        """)
+    )
+    assert run.stdout == "[['raw://x']]\n", run.stderr
+    assert (tmp_path / "calls").read_text() == "call\ncall\n"
