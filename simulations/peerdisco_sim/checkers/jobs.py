@@ -185,8 +185,10 @@ class JobChecker:
         taps.around_async(
             directory, "kill", lambda job, **_options: lambda _: self.rules.killed(job, me)
         )
-        taps.before(directory, "purge", self.rules.purged)
-        taps.around_async(directory, "purge", lambda job: lambda _: self._kept.purged(job))
+        taps.before(directory, "purge", lambda job, **_options: self.rules.purged(job))
+        taps.around_async(
+            directory, "purge", lambda job, **_options: lambda _: self._kept.purged(job)
+        )
 
     def _applies(self, job: str, replica: JobReplica, index: int, command: bytes) -> taps.Observer:
         if not self.rules.is_new(job, index):
