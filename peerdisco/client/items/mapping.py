@@ -37,6 +37,7 @@ from peerdisco.client.jobs.links import linked
 from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.jobs.progress import Show, is_interactive, new_display
 from peerdisco.client.resolve import Peer, connect
+from peerdisco.items.blocks import ITEMS_MAX
 from peerdisco.spec.asynchrony import is_async
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.jobs import DoneBatch, JobView
@@ -124,6 +125,7 @@ def map(  # noqa: A001 - it stands for the builtin
     """
     if not (callable(function) and iterables):
         raise TypeError("map() takes a callable, and then at least one iterable of its arguments")
+    _check_length(iterables)
     old = None
     if resume is not None:
         peer, old = _resumed(resume, peer)
@@ -145,6 +147,20 @@ def map(  # noqa: A001 - it stands for the builtin
         results._is_paid = True  # noqa: SLF001
         left_running.watch(items.job.cluster, items.job.name)
     return results
+
+
+def _check_length(iterables: Iterable[Iterable[Any]]) -> None:
+    """Raise BadJob without reading any item if the iterables are known to be too long."""
+
+    def is_too_long(items: Iterable[Any]) -> bool:
+        # Other types may compute their length, or count other things than they yield.
+        return isinstance(items, range | list | tuple) and bool(items[ITEMS_MAX : ITEMS_MAX + 1])
+
+    if all(is_too_long(items) for items in iterables):
+        raise BadJob(
+            f"a map takes at most {ITEMS_MAX:,} items, and this one has more: make several maps, "
+            "or pass ranges or the names of files as items"
+        )
 
 
 class Map(Generic[T]):

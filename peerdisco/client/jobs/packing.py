@@ -99,6 +99,8 @@ def packed(
             cuts=tuple(cut for _, cut in divided if cut != Cut(cut.name)),
         )
         pack = _build(spec, plan.functions, warnings)
+        if packages is not None:
+            _check_size(pack)
     except (jobpack.Unpicklable, jobpack.BadPack) as error:
         raise BadJob(str(error)) from error
     for message in warnings:
@@ -300,8 +302,7 @@ def _with_lock(spec: JobSpec, plan: JobPlan, packages: Packages) -> None:
     plan.values["packages"] = packages.lock
 
 
-def _check(pack: bytes, inputs: int, packages: Packages | None) -> None:
-    """Raises BadJob or BadPack for a job that the nodes would refuse after the uploads."""
+def _check_size(pack: bytes) -> None:
     from peerdisco import jobpack
 
     if len(pack) > jobpack.PACK_BYTES_MAX:
@@ -310,6 +311,13 @@ def _check(pack: bytes, inputs: int, packages: Packages | None) -> None:
             f"{jobpack.PACK_BYTES_MAX >> 20} MiB: put large data into a file that the "
             "tasks read"
         )
+
+
+def _check(pack: bytes, inputs: int, packages: Packages | None) -> None:
+    """Raises BadJob or BadPack for a job that the nodes would refuse after the uploads."""
+    from peerdisco import jobpack
+
+    _check_size(pack)
     if inputs > INPUTS_MAX:
         raise BadJob(f"the job has {inputs} inputs; the limit is {INPUTS_MAX}: join small files")
     spec = jobpack.parse(pack, python=None).spec

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
@@ -13,6 +13,7 @@ from pyarrow import compute, parquet, types
 
 from peerdisco.dataflow.columns.folders import folder_of, note_of, noted
 from peerdisco.dataflow.columns.tables import for_parquet
+from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataset.tables.evolution import Evolution, fit_rows
 from peerdisco.dataset.tables.schemas import (
     UNKNOWN,
@@ -25,6 +26,7 @@ from peerdisco.dataset.tables.schemas import (
 )
 from peerdisco.errors import BadQuery
 from peerdisco.functions.task import Task
+from peerdisco.spec.table_changes import FOLDERS_MAX, TOO_MANY_FOLDERS
 
 FOLDER_BYTES_MAX = 255
 """The maximum length of a folder name on common file systems, in bytes."""
@@ -91,12 +93,19 @@ class Layout:
         ends = {0, len(table)}
         for key in keys:
             ends.update(compute.run_end_encode(table[key].combine_chunks()).run_ends.to_pylist())
+        # Refuse a column such as an id at once, instead of after writing thousands of files.
+        if len(ends) > FOLDERS_MAX and _count_partitions(table, keys) > FOLDERS_MAX:
+            raise BadRecord(TOO_MANY_FOLDERS)
         for start, end in pairwise(sorted(ends)) if len(table) else [(0, 0)]:
             values = (table[key][start] if end else pa.scalar(None) for key in keys)
             folder = "".join(f"{_folder(*pair)}/" for pair in zip(keys, values, strict=True))
             # Copy the rows, because a slice would keep the whole table in memory.
             is_whole = end - start == len(table)
             yield folder, note, others if is_whole else others.take(pa.arange(start, end))
+
+
+def _count_partitions(table: pa.Table, keys: Sequence[str]) -> int:
+    return len(table.group_by(list(keys), use_threads=False).aggregate([]))
 
 
 @lru_cache(1)

@@ -67,5 +67,5 @@ def test_the_rerun_of_an_append_asks_first_and_names_its_user(run):
     second = run("rerun", "@").output.strip()
     Job(second).wait(show=False)
     assert f"Rerun of {first} by {owner()}" in events(second)
-    changes = connect().tag_history("rows").changes
+    changes = connect().tag_history("rows").events
     assert {change.by for change in changes} == {"ann@laptop", owner()}

@@ -367,6 +367,8 @@ def test_jobs_that_nodes_would_refuse_are_refused_before_uploads(
         limits.setattr(jobpack, "PACK_BYTES_MAX", 100)
         with pytest.raises(BadJob, match="the limit is"):
             run(text)
+        with pytest.raises(BadJob, match="the limit is"):
+            Job("large", cluster).run(input=["raw://a"], map=lambda *_: [])
     facts = msgspec.structs.replace(cluster.status().facts, python="3.9", pythons=(), platforms=())
     monkeypatch.setattr(ClusterApi, "status", lambda _: facts)
     with pytest.raises(BadJob, match=r"runs Python 3\.9"):

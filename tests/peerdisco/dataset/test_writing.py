@@ -214,10 +214,13 @@ def test_a_folder_of_another_program_is_not_touched(tmp_path):
             write(days((0, 1)), tmp_path, mode=mode)
 
 
-def test_too_many_partitions_are_refused(tmp_path, monkeypatch):
-    monkeypatch.setattr("peerdisco.worker.output.commit.FOLDERS_MAX", 2)
+@pytest.mark.parametrize(
+    ("module", "count"), [("worker.output.commit", 3), ("dataset.execution.folders", 25)]
+)
+def test_too_many_partitions_are_refused(tmp_path, monkeypatch, module, count):
+    monkeypatch.setattr(f"peerdisco.{module}.FOLDERS_MAX", 2)
     with pytest.raises(Exception, match="partition by columns with fewer values"):
-        write(days((0, 1), (1, 1), (2, 1)), tmp_path)
+        write([{"day": day, "n": 1} for day in range(count)], tmp_path)
     assert [] == list(tmp_path.rglob("*.parquet"))
 
 
