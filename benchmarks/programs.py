@@ -1,0 +1,183 @@
+"""Programs, shared slots and schedules on three daemons with two slots each.
+
+    make bench NAME=programs                                 all of it, about five minutes
+    make bench NAME=programs ARGS="--size 0.2 --rounds 1"    a quick look
+
+    restart_s                 from killing the node of a program that has finished 50 jobs, until
+                              the program has submitted its next job on another node
+    shared_query_wait_tasks   how much longer a query with five stages takes on a full cluster than
+                              on an idle one, in durations of the other job's tasks of 20 s. The
+                              query has the same priority, and arrives just after these tasks start.
+    idle_schedules_cpu_pct    what 100 waiting schedules add to the busiest node, in percent of a
+                              core
+
+The first two figures are medians of the rounds. The last line is one JSON object.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import statistics
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from common_parts.options import among
+from common_parts.process_tree import tree_cpu_s
+from common_parts.reference import print_machine, reference_s
+
+import peerdisco
+from peerdisco.demo.nodes import DaemonProcess, daemons
+
+NODES = 3
+SLOTS = 2
+JOBS = 50
+STAGES = 5
+TASK_S = 20.0
+SCHEDULES = 100
+SETTLE_S = 10.0
+IDLE_S = 60.0
+WAIT_S_MAX = 120.0
+POLL_S = 0.02
+PARTS = ("restart", "query", "schedules")
+
+PROGRAM = """
+import sys
+import time
+from pathlib import Path
+
+from peerdisco import Job
+
+
+def submit(number):
+    return Job("step").run(input=[f"raw://{number}"], map=lambda line, params: [(line, 1)])
+
+
+folder, count = Path(sys.argv[1]), int(sys.argv[2])
+for number in range(count):
+    assert list(submit(number).result()) == [(str(number), 1)]
+if not (folder / "finished").exists():
+    (folder / "finished").touch()
+    time.sleep(600)  # The node is killed here.
+last = submit(count)
+(folder / "submitted").touch()
+last.wait()
+"""
+
+
+@contextmanager
+def new_cluster() -> Iterator[tuple[list[DaemonProcess], Path]]:
+    """Start the daemons, and yield them with the path of the program."""
+    with (
+        TemporaryDirectory(prefix="peerdisco-bench-") as directory,
+        daemons(Path(directory), NODES, ("--slots", str(SLOTS))) as nodes,
+    ):
+        os.environ["PEERDISCO"] = nodes[0].http
+        program = Path(directory, "steps.py")
+        program.write_text(PROGRAM)
+        yield nodes, program
+
+
+def wait_until(condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + WAIT_S_MAX
+    while not condition():
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"the cluster made no progress within {WAIT_S_MAX:.0f} s")
+        time.sleep(POLL_S)
+
+
+def measure_restart(jobs: int) -> float:
+    with new_cluster() as (nodes, program):
+        folder = program.parent
+        run = peerdisco.run_program(program, [str(folder), str(jobs)])
+        wait_until((folder / "finished").exists)
+        (attempt,) = run.status().attempts
+        victim = next(node for node in nodes if node.name == attempt.node)
+        began = time.monotonic()
+        victim.kill()
+        wait_until((folder / "submitted").exists)
+        restart_s = time.monotonic() - began
+        run.wait(show=False)
+        assert len(list(run.cluster.all_jobs("step@"))) == jobs + 1, "a job was repeated"
+    print(f"restart after {jobs} jobs: {restart_s:.2f} s")
+    return restart_s
+
+
+def time_query() -> float:
+    query = peerdisco.from_items([{"key": number, "n": 1} for number in range(1000)], tasks=4)
+    for _ in range(STAGES - 1):
+        query = query.with_columns(key="key // 3").group_by("key").agg(n="sum(n)")
+    began = time.monotonic()
+    result = query.collect(show=False)
+    took_s = time.monotonic() - began
+    stages = result.jobs[0].status().stages
+    assert sum(stage.done > 0 for stage in stages) == STAGES, "the plan has changed"
+    return took_s
+
+
+def sleep(line: str, seconds: float) -> Iterator[tuple[str, int]]:
+    time.sleep(seconds)
+    yield line, 1
+
+
+def measure_query_wait(task_s: float) -> float:
+    alone_s = time_query()
+    inputs = [f"raw://{number}" for number in range(1000)]
+    other = peerdisco.Job("long").run(input=inputs, map=sleep, params=task_s)
+    wait_until(lambda: other.status().stages[0].running == NODES * SLOTS)
+    shared_s = time_query()
+    other.purge()
+    print(f"query: {alone_s:.2f} s alone, {shared_s:.2f} s beside tasks of {task_s:g} s")
+    return (shared_s - alone_s) / task_s
+
+
+def idle_cpu_pct(nodes: Sequence[DaemonProcess], size: float) -> list[float]:
+    time.sleep(SETTLE_S * size)
+    before = [tree_cpu_s(node.pid) for node in nodes]
+    time.sleep(IDLE_S * size)
+    used = [tree_cpu_s(node.pid) - start for node, start in zip(nodes, before, strict=True)]
+    return [round(100 * cpu_s / (IDLE_S * size), 2) for cpu_s in used]
+
+
+def measure_idle_schedules(size: float) -> float:
+    hour = (datetime.now(UTC) + timedelta(hours=12)).hour
+    with new_cluster() as (nodes, program):
+        before = idle_cpu_pct(nodes, size)
+        schedules = peerdisco.connect().schedules
+        for number in range(round(SCHEDULES * size)):
+            cron = f"{number % 60} {hour} * * *"
+            schedules.add(f"nightly-{number}", program, cron=cron, timezone="UTC")
+        after = idle_cpu_pct(nodes, size)
+    print(f"percent of a core by node: {before} without schedules, {after} with them")
+    return max(new - old for old, new in zip(before, after, strict=True))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("--only", type=among(PARTS), default=PARTS)
+    parser.add_argument("--size", type=float, default=1.0)
+    parser.add_argument("--rounds", type=int, default=3)
+    options = parser.parse_args()
+    before = print_machine()
+    rounds = range(options.rounds)
+    figures = {}
+    if "restart" in options.only:
+        restarts = [measure_restart(round(JOBS * options.size)) for _ in rounds]
+        figures["restart_s"] = round(statistics.median(restarts), 2)
+    if "query" in options.only:
+        with new_cluster():
+            time_query()  # The nodes start their first processes.
+            waits = [measure_query_wait(TASK_S * options.size) for _ in rounds]
+        figures["shared_query_wait_tasks"] = round(statistics.median(waits), 2)
+    if "schedules" in options.only:
+        figures["idle_schedules_cpu_pct"] = round(measure_idle_schedules(options.size), 2)
+    print(json.dumps({**figures, "reference_s": [before, reference_s()]}))
+
+
+if __name__ == "__main__":
+    main()
