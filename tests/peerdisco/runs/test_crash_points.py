@@ -53,9 +53,13 @@ def test_tags_jobs_and_maps(cluster, finish, tmp_path):
 @pytest.mark.parametrize("table", ["tag://orders", "file://{}/orders/"])
 def test_writes_of_a_table(cluster, finish, tmp_path, table):
     pytest.importorskip("duckdb")
-    run = finish(start_crashing(cluster, PROGRAMS / "load.py", table.format(tmp_path), tmp_path))
+    moment = "" if NODE_FAULTS == "all" else "applied"
+    table = table.format(tmp_path)
+    run = finish(
+        start_crashing(cluster, PROGRAMS / "load.py", table, tmp_path, CRASH_MOMENT=moment)
+    )
     assert (run.status, run.stdout) == (0, "[1, 2, 4, 5, 6, 7, 8, 9, 300]\n"), run.stderr
-    assert run.attempts == 1 + 3 * len(run.jobs)
+    assert run.attempts == 1 + len(run.jobs) * (1 if moment else 3)
 
 
 def fail_nodes(run, daemons, folder, *, pauses):

@@ -2,7 +2,7 @@
 
 `CRASH_FOLDER` names a folder in which the attempts note the points that they have reached. With
 `CRASH_WAITS`, the program waits at each point for the test to do the damage. Otherwise it kills
-itself.
+itself. `CRASH_MOMENT` selects one of the three moments.
 """
 
 import os
@@ -16,7 +16,7 @@ write = Journal._write
 
 
 def reach(step, moment):
-    if not step.request.is_change:
+    if not step.request.is_change or not moment.endswith(os.environ.get("CRASH_MOMENT", "")):
         return
     marker = Path(os.environ["CRASH_FOLDER"], f"{step.request.position:02}-{moment}")
     if marker.exists():
