@@ -268,7 +268,18 @@ class _Code:
 
 def code_digest(code: CodeType) -> bytes:
     """Hash a code object, including its file name and line numbers."""
-    return blake3(marshal.dumps(code, 2)).digest(VERSION_BYTES)
+    return blake3(marshal.dumps(_without_slices(code), 2)).digest(VERSION_BYTES)
+
+
+def _without_slices(constant: Any) -> Any:
+    """Replace the slices among the constants of Python 3.14, which marshal's version 2 rejects."""
+    if type(constant) is slice:
+        return ["slice", constant.start, constant.stop, constant.step]  # no constant is a list
+    if type(constant) is tuple:
+        return tuple(map(_without_slices, constant))
+    if type(constant) is CodeType and sys.version_info >= (3, 14):
+        return constant.replace(co_consts=_without_slices(constant.co_consts))
+    return constant
 
 
 def has_data(value: object) -> bool:
