@@ -30,6 +30,7 @@ class Attempt(msgspec.Struct, frozen=True):
     Attributes:
         cluster: The ID of the run's cluster.
         pack: The path of the run's job pack.
+        folder: The temporary directory that contains the program.
         secrets: The names of the environment variables that contain secrets.
         time, since, timezone: See `RunInfo`.
     """
@@ -39,6 +40,7 @@ class Attempt(msgspec.Struct, frozen=True):
     cluster: str
     owner: str
     pack: str
+    folder: str
     secrets: tuple[str, ...]
     time: float
     since: float

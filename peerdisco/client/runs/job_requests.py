@@ -7,10 +7,12 @@ the same fingerprints as the cache.
 from __future__ import annotations
 
 import datetime as dt
+import functools
 import hashlib
+import os
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Any
 
 from msgspec.structs import replace
@@ -22,12 +24,13 @@ from peerdisco.client.jobs.inputs import Location, find_inputs
 from peerdisco.client.jobs.packing import PICKLING
 from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.client.jobs.recipes import find_spare_attributes
-from peerdisco.client.runs.current import Parts
+from peerdisco.client.runs.current import Parts, current_attempt
 from peerdisco.client.runs.tag_requests import identify_entry, summarize
 from peerdisco.items.blocks import BlockMaker
 from peerdisco.messages import Block
 from peerdisco.program.fingerprint import Fingerprint, Spare, Unkeyable
 from peerdisco.program.modules import own_modules_by_value
+from peerdisco.program.value_hash import encoded
 from peerdisco.spec.job_options import DISCO_PACK
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import blob_id
@@ -44,6 +47,9 @@ def describe_job(cluster: Cluster, plan: JobPlan) -> Parts:
     values = {name: value for name, value in values.items() if name not in _COMPARED_SEPARATELY}
     if DISCO_PACK in values:
         values[DISCO_PACK] = _unzip_worker(values[DISCO_PACK])
+    if "surroundings" in values:  # A Disco job sends the module search path of its machine.
+        modules, environment = values["surroundings"].__reduce__()[1]
+        values["surroundings"] = modules, {**environment, "PYTHONPATH": ""}
     # The texts of a stage may mention temporary files.
     values["pipeline"] = [
         repr(replace(stage, description="", subject="", decisions=())) for stage in plan.stages
@@ -83,7 +89,9 @@ def _describe_values(values: Mapping[str, Any], spare: Spare) -> dict[str, str]:
     with PICKLING, own_modules_by_value():
         for name, value in values.items():
             try:
-                fingerprint = Fingerprint(value, spare=spare)
+                fingerprint = Fingerprint(value, spare=spare, sought=[os.fsencode(_folder())])
+                if fingerprint.found:
+                    fingerprint = _RelocatedFingerprint(value, spare=spare)
             except Unkeyable as error:
                 raise BadJob(
                     f"cannot pickle the job's {name}: {error}. Create such an object inside the "
@@ -97,10 +105,33 @@ def _describe_values(values: Mapping[str, Any], spare: Spare) -> dict[str, str]:
     return parts
 
 
+class _RelocatedFingerprint(Fingerprint):
+    """Ignores the program's folder, which differs in each attempt and is part of `__file__`."""
+
+    def _atom(self, value: object) -> bytes | None:
+        if isinstance(value, PurePath):
+            return encoded(("path", _relocate(str(value))))
+        return super()._atom(_relocate(value) if type(value) is str else value)
+
+    def _in_runs(self, items: Sequence[Any]) -> Iterator[Any]:
+        return iter(items)  # Every string must pass through `_atom`.
+
+
+def _relocate(text: str) -> str:
+    return text.replace(_folder(), "<the run's folder>")
+
+
+@functools.cache
+def _folder() -> str:
+    attempt = current_attempt()
+    assert attempt is not None
+    return attempt.folder
+
+
 def _preview(value: Any, depth: int = PREVIEW_DEPTH_MAX) -> str:
     """Like `repr`, but short, and without the addresses that differ between processes."""
     if isinstance(value, _SCALARS):
-        return repr(value) if type(value) is str else str(value)
+        return repr(_relocate(value)) if type(value) is str else str(value)
     if depth and isinstance(value, list | tuple):
         items = (_preview(item, depth - 1) for item in value[:PREVIEW_ITEMS_MAX])
         return f"[{', '.join(items)}]"

@@ -21,7 +21,6 @@ import itertools
 import os
 import pickle
 import signal
-import sys
 import threading
 import time
 import traceback
@@ -35,7 +34,7 @@ from msgspec.structs import replace
 from peerdisco import jobpack
 from peerdisco.client.errors import BadJob, NoCluster, NotFound, Refused, Unavailable
 from peerdisco.client.jobs.future import Outages
-from peerdisco.client.runs.current import Attempt, Parts, Steps
+from peerdisco.client.runs.current import Attempt, Parts, Steps, current_attempt
 from peerdisco.client.runs.fenced_log import OUTAGE_S_MAX, FencedLog, Interrupted
 from peerdisco.client.runs.replay import OTHER_THREAD, Replay, Request, Step
 from peerdisco.errors import PeerdiscoError
@@ -266,7 +265,8 @@ def _fail_diverged(difference: str) -> NoReturn:
 
 def _fail(reason: str) -> NoReturn:
     """End the run. An exception would let the program's handlers make further changes."""
-    folder = sys.path[0]
+    attempt = current_attempt()
+    folder = attempt.folder if attempt else ""
     frames = [frame for frame in traceback.extract_stack() if frame.filename.startswith(folder)]
     os.write(2, f"{''.join(traceback.format_list(frames))}peerdisco: {reason}\n".encode())
     os._exit(1)

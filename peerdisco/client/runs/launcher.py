@@ -76,6 +76,7 @@ def _describe_attempt(number: int) -> Attempt:
         cluster=cluster.session.cluster_id,
         owner=spec.owner,
         pack=pack,
+        folder=os.getcwd(),
         secrets=tuple(variable for variable, _ in spec.options.secrets),
         time=spec.run.time or job.submitted_at,
         since=spec.run.since,

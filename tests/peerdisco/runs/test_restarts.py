@@ -101,3 +101,16 @@ def test_an_error_is_replayed_and_executor_calls_are_repeated(start, finish, tmp
     )
     assert run.stdout == "[['raw://x']]\n", run.stderr
     assert (tmp_path / "calls").read_text() == "call\ncall\n"
+
+
+def test_the_folder_of_the_attempt_is_not_a_difference(start, finish):
+    run = finish(
+        start("""
+        from peerdisco.disco.core import Job
+
+        submit({"root": pathlib.Path(__file__).parent, "program": __file__}).wait()
+        Job().run(input=["raw://a"], map=echo).wait()
+        crash_once()
+        """)
+    )
+    assert (run.status, len(run.jobs)) == (0, 2), run.stderr

@@ -110,7 +110,7 @@ def test_a_replaced_attempt_can_change_nothing(start, cluster, nodes, tmp_path, 
 
 def test_only_the_newest_attempt_can_extend_a_log(nodes, monkeypatch):
     monkeypatch.setenv("PEERDISCO", nodes[0].address)
-    first = Attempt("run", 1, "", "", "", (), 0.0, 0.0, "")
+    first = Attempt("run", 1, "", "", "", "", (), 0.0, 0.0, "")
     old = FencedLog("log", first)
     old.append(b"small")
     old.append(b"large" * 1000)
