@@ -1,22 +1,23 @@
-# One command for each habit. Every target makes its own virtual environment when there is none,
-# and adds what it needs to one that is there.
-#   make demo             the main job on three real daemons, one of which is killed
-#   make test             enough to trust a change: all but the slow tests
-#   make test-all         also what is slow by nature: browser, sshd, MinIO, Azurite, rolling upgrades,
-#                         most losses of real nodes, crash points, storms and the kept schedules
-#   make test-fast        only the tests that start no daemon
-#   make test-releases    the tests of earlier releases, against this code; ARGS=--sample for a few
-#   make test-deployments the Dockerfile under buildah, real Slurm, a bare host; as root on Debian
-# ARGS="-x tests/gossip" goes to pytest, and then only pytest runs.
-#   make check            format, lint and types
-#   make simulate SEED=17 one seeded cluster make bench NAME=walking
-#   make storms SEEDS=100 100 clusters under seeded disasters, and every schedule ever kept
-#   make fuzz             our parsers on mutated input, then the differential tests, 10 minutes each
-# MINUTES=1 is for each target, TARGETS="native unpickler" chooses among tests/fuzz/targets/ and
-# "differential".
-#   make reference        docs/reference/, from help texts and docstrings
-#   make screenshot       docs/screenshot.png, with Chromium
-# PYTHON=python3.13 chooses the interpreter, WHEELS=DIR installs without a network.
+# Every target creates the virtual environment .venv, or adds what it needs to an existing one.
+#
+#   make demo              Run a job on three real daemons, and kill one of them.
+#   make test              Run the quick suite. ARGS="-x tests/gossip" is passed on to pytest.
+#   make test-all          Run all tests. Without ARGS, also run `make storms`.
+#   make test-releases     Run the tests of earlier releases. ARGS=--sample runs only a few.
+#   make test-deployments  Test the Dockerfile, real Slurm and a bare host, as root on Debian.
+#   make coverage          Compare the branch coverage of the quick suite and of all tests.
+#   make planted-bugs      Check that the quick suite finds the bugs in tests/planted_bugs.toml.
+#   make check             Check formatting, lint and types. `make format` fixes what it can.
+#   make simulate SEED=17  Simulate one cluster.
+#   make storms SEEDS=100  Simulate 100 clusters under failures, and replay all saved failures.
+#   make fuzz              Fuzz each parser for 10 MINUTES. TARGETS="native unpickler" selects some.
+#   make bench NAME=raft   Run a benchmark. Without NAME, list the benchmarks.
+#   make docs              Build the documentation site in build/site.
+#   make reference         Regenerate docs/reference/ from help texts and docstrings.
+#   make screenshot        Regenerate docs/screenshot.png with Chromium.
+#
+# PYTHON=python3.13 selects the interpreter, JOBS=4 sets the number of cores, and WHEELS=DIR installs
+# from a folder of wheels without a network.
 
 VENV ?= .venv
 PYTHON ?= $(shell .ci/find-python)
@@ -27,36 +28,48 @@ AXE_STAMP = $(VENV)/.axe
 MINIO_STAMP = $(VENV)/.minio
 AZURITE_STAMP = $(VENV)/.azurite
 CLIENTS_STAMP = $(VENV)/.api-clients
+DOCS_STAMP = $(VENV)/.mkdocs
 FUZZ_STAMP = $(VENV)/.fuzzer
 SEED ?= 17
 # These seeds have been seen clean, on CPython 3.11; a change of the code makes other plays of them.
 SEEDS ?= 100
 # No storm begins later than this.
 MINUTES ?= 25
-# Processors. Tests wait for processes and timers of theirs, so one more runs at a time.
-JOBS ?= 2
-PYTEST_OPTIONS = -q -n $$(($(JOBS) + 1)) --dist worksteal --durations 15
+JOBS ?= $(shell $(BIN)/python -m tests.cores)
+# Tests often wait for processes and timers, so there is one more worker than there are cores.
+WORKERS = $$(($(JOBS) + 1))
+# The branch recorder needs Python 3.14 or later.
+COVERAGE_PYTHON ?= python3.14
+PYTEST_OPTIONS = -q -n $(WORKERS) --dist worksteal --durations 15
 PYTEST = $(BIN)/python -m pytest $(PYTEST_OPTIONS)
-WITH_DAEMONS = peerdisco/end_to_end examples released simulations
+ALL_STAMPS = $(DATA_STAMP) $(AXE_STAMP) $(MINIO_STAMP) $(AZURITE_STAMP) $(CLIENTS_STAMP)
 
 # Tests and storms start hundreds of interpreters: without byte code each would compile for seconds.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: demo test test-all test-fast test-releases test-deployments check format reference \
-  screenshot simulate corpus swarm storms fuzz bench wheel lock clean
+.PHONY: demo test test-all test-releases test-deployments coverage measure-coverage planted-bugs \
+  check format docs reference screenshot simulate corpus swarm storms fuzz bench wheel lock clean
 
 demo: $(STAMP)
 	@$(BIN)/peerdisco demo $(ARGS)
 
 test: $(DATA_STAMP)
-	$(PYTEST) -m "not slow" $(ARGS)
+	$(PYTEST) -m "quick and not slow" $(ARGS)
 
-test-all: $(DATA_STAMP) $(AXE_STAMP) $(MINIO_STAMP) $(AZURITE_STAMP) $(CLIENTS_STAMP)
+test-all: $(ALL_STAMPS)
 	$(PYTEST) $(ARGS)
 	$(if $(ARGS),,@$(MAKE) --no-print-directory storms)
 
-test-fast: $(STAMP)
-	$(PYTEST) -m "not slow" $(WITH_DAEMONS:%=--ignore tests/%) $(ARGS)
+coverage:
+	@command -v $(COVERAGE_PYTHON) >/dev/null || { \
+	  echo "make coverage needs Python 3.14 or later. Name it with COVERAGE_PYTHON=PATH."; exit 2; }
+	@$(MAKE) --no-print-directory measure-coverage VENV=.venv-coverage PYTHON=$(COVERAGE_PYTHON)
+
+measure-coverage: $(ALL_STAMPS)
+	$(BIN)/python -m tests.branches.report $(PYTEST_OPTIONS) $(ARGS)
+
+planted-bugs: $(DATA_STAMP)
+	$(BIN)/python -m tests.plant_bugs --workers $(WORKERS) $(ARGS)
 
 test-releases: $(DATA_STAMP)
 	$(BIN)/python -m tests.released.judge $(PYTEST_OPTIONS) $(ARGS)
@@ -73,6 +86,9 @@ check: $(STAMP)
 format: $(STAMP)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
+
+docs: $(DOCS_STAMP)
+	$(BIN)/mkdocs build
 
 reference: $(DATA_STAMP)
 	$(BIN)/python docs/reference/generate.py
@@ -137,6 +153,9 @@ $(CLIENTS_STAMP): tests/api_clients.txt requirements.lock | $(STAMP)
 	@rm -rf $(VENV)/api-clients
 	@PIP_TARGET=$(VENV)/api-clients $(INSTALL_OPTIONAL) || \
 	  echo "The clients of $< cannot be installed, so their errors are not tested." >&2
+
+$(DOCS_STAMP): docs/requirements.txt requirements.lock | $(STAMP)
+	@$(INSTALL_OPTIONAL)
 
 $(FUZZ_STAMP): tests/fuzz/requirements.txt requirements.lock | $(STAMP)
 	@$(INSTALL_OPTIONAL) || echo "atheris cannot be installed, so inputs are mutated blindly." >&2

@@ -19,6 +19,8 @@ from peerdisco.spec.resources import THREAD_VARIABLES
 from peerdisco.worker.process.subprocesses import INHERITED
 from tests.test_architecture import PACKAGES, ROOT
 
+pytestmark = pytest.mark.quick
+
 COMPUTED = {
     "peerdisco.client.storage.relay": ["no_proxy"],
     "peerdisco.cli.settings": [resolve.VARIABLE],

@@ -6,6 +6,8 @@ from peerdisco.client.target import parse_target
 from peerdisco.security.tokens import parse_token
 from peerdisco_common.addresses import dns_name, format_address, is_loopback
 
+pytestmark = pytest.mark.quick
+
 
 def test_an_ipv6_host_is_written_in_brackets():
     assert format_address(("10.0.0.1", 8989)) == "10.0.0.1:8989"

@@ -1,6 +1,10 @@
 """Pauses between retries."""
 
+import pytest
+
 from peerdisco_common.backoff import Backoff
+
+pytestmark = pytest.mark.quick
 
 
 def test_pauses_double_up_to_the_maximum_and_begin_again_after_a_reset():

@@ -2,7 +2,11 @@
 
 import copy
 
+import pytest
+
 from peerdisco_common.bounded import BoundedDict
+
+pytestmark = pytest.mark.quick
 
 
 def filled():

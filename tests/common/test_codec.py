@@ -7,6 +7,8 @@ import pytest
 
 from peerdisco_common.codec import BadMessage, decode
 
+pytestmark = pytest.mark.quick
+
 ROWS = [["a long text"] * 3] * 3
 
 

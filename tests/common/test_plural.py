@@ -1,6 +1,10 @@
 """Numbers with their nouns."""
 
+import pytest
+
 from peerdisco_common.plural import plural
+
+pytestmark = pytest.mark.quick
 
 
 def test_only_one_is_singular():

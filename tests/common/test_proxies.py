@@ -23,7 +23,10 @@ if TYPE_CHECKING:
     from peerdisco.execution.spool import SpoolFile
 
 # The standard library leaves a connection whose tunnel was refused to the garbage collector.
-pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+pytestmark = [
+    pytest.mark.quick,
+    pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
+]
 
 CONFIG = ExecutionConfig(fetch_timeout_s=30)
 

@@ -97,6 +97,7 @@ def test_it_reads_and_seeks_like_bytes_in_memory(make, folder, steps, buffer):
             assert expected.tell() == file.tell()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("make", FILES)
 def test_a_seek_never_ends_before_the_start(make, folder):
     with make(folder) as file:

@@ -13,6 +13,8 @@ from peerdisco.client.errors import JobError
 from peerdisco.host.logs import RATE_LIMIT_S, HostLog, RateLimit
 from peerdisco_common.terminal import EscapingStream, escape_line, escape_text, unguarded_terminal
 
+pytestmark = pytest.mark.quick
+
 TITLE = "\x1b]0;TITLE\x07"
 
 

@@ -75,6 +75,7 @@ def network(tmp_path):
         made.close()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("name", "join_file"), [("first", None), ("joining", JOIN_FILE)])
 def test_the_units_are_those_that_deploy_installs(name, join_file):
     text = (DEPLOY / f"systemd/{name}-node.service").read_text()
@@ -102,6 +103,7 @@ def test_a_service_may_write_to_its_data_wherever_that_is():
     assert "\nReadWritePaths=/usr/local/data\n" in system_unit(EXECUTABLE, "/usr/local/data")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "wrong", [{"data": "data"}, {"options": ["a\nUser=root"]}, {"user": "a b"}, {"join_file": "j"}]
 )

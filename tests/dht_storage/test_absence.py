@@ -62,6 +62,7 @@ async def test_a_node_that_returns_after_a_week_restores_no_garbage_and_catches_
     assert len(cluster.replicas(kept)) >= 3
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_tags_continue_after_most_of_their_replicas_are_lost_for_good(cluster):
     for number in range(20):
@@ -90,6 +91,7 @@ async def test_tags_continue_after_most_of_their_replicas_are_lost_for_good(clus
     assert not cluster[0].storage.awaited()
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_a_node_that_returns_after_it_was_given_up_overrules_no_other(cluster):
     """During the handover the node belongs to older replica sets, with high ballots."""

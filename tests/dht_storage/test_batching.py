@@ -13,6 +13,8 @@ from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.registers.batching import ITEMS_MAX, WAITING_MAX, Batcher
 from peerdisco_dht.site import Background
 
+pytestmark = pytest.mark.quick
+
 
 class Peer:
     """Answers each number with its double, once `go` is set."""

@@ -52,6 +52,7 @@ def test_what_was_put_is_read_from_every_node(world, nodes, size):
     world(story, nodes)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("size", [1, 64 << 10, 3 * MIB + 17])
 @in_cluster()
 async def test_a_file_of_the_node_becomes_a_blob_without_being_written_again(cluster, size):
@@ -203,6 +204,7 @@ async def test_a_small_corrupt_copy_is_not_returned_either(cluster):
     await cluster.eventually(lambda: node.holds(info.id))
 
 
+@pytest.mark.quick
 @in_cluster(6)
 async def test_a_slow_replica_does_not_delay_a_read(cluster):
     data = content(MIB)
@@ -380,6 +382,7 @@ async def test_an_owner_that_ends_leaves_only_what_others_hold(cluster):
     assert [3, 3] == [len(cluster.replicas(blob)) for blob in (twin, tagged)]
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_a_node_that_was_down_is_told_that_an_owner_has_ended(cluster):
     await cluster.crash("n0")
@@ -394,6 +397,7 @@ async def test_a_node_that_was_down_is_told_that_an_owner_has_ended(cluster):
     await cluster.eventually(lambda: not cluster.replicas(alone.id), seconds=15)
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_a_tag_names_the_last_replica_of_a_blob_only_when_it_has_another(cluster):
     info = await cluster[0].storage.blobs.put_bytes(b"collected elsewhere")

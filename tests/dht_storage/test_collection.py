@@ -134,6 +134,7 @@ async def test_what_a_living_owner_has_put_stays_until_the_owner_is_gone(cluster
     assert not cluster.replicas(blob)
 
 
+@pytest.mark.quick
 @in_cluster(3, config=COLLECTED)
 async def test_a_blob_of_very_many_owners_is_collected_when_all_that_could_have_put_it_are_gone(
     cluster,
@@ -171,6 +172,7 @@ async def test_a_dry_run_says_what_would_happen_and_changes_nothing(cluster):
     assert (await cluster[1].storage.collector.state()).last is None
 
 
+@pytest.mark.quick
 @in_cluster(3, config=COLLECTED)
 async def test_an_operator_can_hold_collections(cluster):
     with_calendar(cluster)
@@ -323,6 +325,7 @@ async def test_no_corrupt_copy_is_taken_out_of_the_trash(cluster):
     )
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_a_record_names_what_is_gone_although_a_node_is_silent(cluster):
     """A killed job whose pack was gone could not be archived while a node was away (seed 51)."""
@@ -390,6 +393,7 @@ async def test_others_have_their_turn_while_very_many_files_are_looked_through(c
     assert max(before - after for before, after in itertools.pairwise(left)) <= 500
 
 
+@pytest.mark.quick
 @in_cluster(4, config=replace(COLLECTED, repair_interval_s=20.0))
 async def test_garbage_does_not_come_back_from_a_node_that_keeps_no_data(cluster):
     """It has the cache of what was put through it, and no collection sweeps it."""
@@ -575,6 +579,7 @@ async def test_no_node_is_asked_before_a_collection_can_be_due(cluster):
     assert (await cluster[0].storage.collector.state()).generation == 2
 
 
+@pytest.mark.quick
 @in_cluster(1, config=COLLECTED)
 async def test_the_bytes_of_a_blob_with_a_corrupt_row_are_kept(cluster):
     """They may be the last there are."""
@@ -607,6 +612,7 @@ def test_a_corrupt_key_ends_no_collection(world, monkeypatch):
     world(story, 2, config=COLLECTED)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("row", "is_replica", "named", "held", "verdict"),
     [

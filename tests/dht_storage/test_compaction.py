@@ -13,6 +13,8 @@ from peerdisco_dht.tags.compaction import run_to_merge
 from peerdisco_dht.tags.head import Entry, Item, Segment, TagHead
 from tests.dht_storage.conftest import in_cluster
 
+pytestmark = pytest.mark.quick
+
 ENTRIES = 300
 """Enough for a segment of their own."""
 

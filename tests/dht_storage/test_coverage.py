@@ -1,9 +1,13 @@
 """How many machines may be lost without taking along what a node has."""
 
+import pytest
+
 from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_dht.repair import coverage as coverage_module
 from peerdisco_dht.repair.backlog import RepairProgress
 from peerdisco_dht.repair.coverage import Coverage
+
+pytestmark = pytest.mark.quick
 
 A, B, C = (chunk_list_of(bytes([number])).id for number in range(3))
 

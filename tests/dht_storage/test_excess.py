@@ -38,6 +38,7 @@ async def test_a_drained_node_is_empty_in_the_end_and_everything_is_elsewhere(cl
     await cluster.eventually(lambda: not rest(), 120.0)
 
 
+@pytest.mark.quick
 @in_cluster(4)
 async def test_a_drained_node_relies_on_no_corrupt_cache(cluster):
     """It had the last good copy, and dropped it (seed 961)."""
@@ -111,6 +112,7 @@ def test_a_copy_that_takes_longer_to_read_than_a_call_is_read_once(world):
     world(story, 4)
 
 
+@pytest.mark.quick
 @in_cluster(4)
 async def test_a_node_is_drained_although_a_disk_cannot_read_what_it_has(cluster):
     blob = await put_everywhere(cluster)

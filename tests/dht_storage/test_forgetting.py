@@ -117,6 +117,7 @@ async def test_an_operators_hold_stops_forgetting(cluster):
         await forget(cluster)
 
 
+@pytest.mark.quick
 @in_cluster(4)
 async def test_a_removed_node_that_returns_revives_nothing(cluster):
     tags, names = cluster[0].storage.tags, [f"tag{number}" for number in range(12)]
@@ -234,6 +235,7 @@ async def test_a_layout_that_an_earlier_release_has_passed_on_keeps_the_versions
     assert (await cluster[0].storage.tags.append("again", ENTRY)).version > old
 
 
+@pytest.mark.quick
 @in_cluster(config=replace(CONFIG, tombstone_s=100.0))
 async def test_only_running_time_with_upgraded_nodes_counts(cluster):
     await bury(cluster, "dead")
@@ -393,6 +395,7 @@ def storm(world, seed):
     return story
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.slow)])
 def test_no_storm_loses_or_revives_a_value(world, seed):
     story = storm(world, seed)

@@ -5,11 +5,15 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any, cast
 
+import pytest
+
 from peerdisco_dht.calls import NOTHING
 from peerdisco_dht.config import StorageConfig
 from peerdisco_dht.keys import PARTITIONS
 from peerdisco_dht.registers.handover import DONE, Handover
 from peerdisco_dht.registers.messages import PartitionsPage
+
+pytestmark = pytest.mark.quick
 
 FIRST, SECOND = 7, 8
 NEW = ("me", "x", "y")

@@ -115,6 +115,7 @@ def test_the_three_nearest_living_nodes_are_always_found(network, dead, loss):
     assert sorted(times)[int(0.95 * len(times))] < 0.25
 
 
+@pytest.mark.quick
 def test_neighbours_are_exact_and_buckets_split_by_range():
     rng = random.Random(3)
     me = rng.randbytes(20)
@@ -135,6 +136,7 @@ def test_neighbours_are_exact_and_buckets_split_by_range():
     assert all(a[1] + 1 == b[0] for a, b in itertools.pairwise(ranges))
 
 
+@pytest.mark.quick
 def test_a_full_bucket_keeps_the_old_contact_until_it_is_lost():
     me = bytes(20)
     table = RoutingTable(me)

@@ -28,6 +28,8 @@ from peerdisco_dht.layout.cache import remaining_of
 from peerdisco_dht.layout.layout import PREVIOUS_MAX, change
 from peerdisco_dht.registers.quorum import acceptors, reached
 
+pytestmark = pytest.mark.quick
+
 CONFIG = PlannerConfig(join_after_s=30.0, dead_after_s=600.0, voters=3)
 
 

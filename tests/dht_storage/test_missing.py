@@ -13,6 +13,8 @@ from peerdisco_dht.repair.missing import CHECK
 from tests.dht_storage.conftest import CONFIG, in_cluster
 from tests.dht_storage.test_scrub import corrupt, scrubbed
 
+pytestmark = pytest.mark.quick
+
 UNWALKED = replace(CONFIG, repair_interval_s=36_000.0)
 SIZES = (300, 100_000)
 

@@ -68,6 +68,7 @@ async def test_movers_may_die_or_hang_anywhere(cluster):
     assert halfway
 
 
+@pytest.mark.quick
 @in_cluster(5)
 async def test_a_corrupt_source_is_set_aside_and_the_rest_comes_from_another(cluster):
     reader = await put(cluster)

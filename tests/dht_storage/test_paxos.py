@@ -41,6 +41,8 @@ from peerdisco_dht.registers.value import (
     perform,
 )
 
+pytestmark = pytest.mark.quick
+
 KIND = PlainKind()
 EMPTY = DecodedValue(0, None, ())
 

@@ -12,6 +12,8 @@ from hypothesis import strategies as st
 from peerdisco_dht.keys import PARTITIONS
 from peerdisco_dht.layout.placement import Candidate, fair_shares, place
 
+pytestmark = pytest.mark.quick
+
 
 def node(number):
     digest = hashlib.sha256(str(number).encode()).digest()

@@ -73,6 +73,7 @@ def test_a_deleted_tag_is_there_for_undelete_alone():
     assert isinstance(KIND.apply(back.content, 5, encode(Undelete(9.0))), Refuse)
 
 
+@pytest.mark.quick
 def test_a_quarantine_ends_when_two_generations_ask_for_it():
     gone = deleted(TagHead())
     first = KIND.apply(gone, 4, encode(EndQuarantine(4, 7)))
@@ -191,6 +192,7 @@ async def test_the_blobs_of_a_deleted_tag_stay_for_its_quarantine_and_go_after_i
         await tags.undelete("lost")
 
 
+@pytest.mark.quick
 @in_cluster(3, config=COLLECTED)
 async def test_dry_runs_between_the_collections_do_not_keep_a_deleted_tag_for_ever(cluster):
     with_calendar(cluster)

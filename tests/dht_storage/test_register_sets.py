@@ -25,6 +25,8 @@ from peerdisco_dht.layout.planner import (
     spread_voters,
 )
 
+pytestmark = pytest.mark.quick
+
 
 def layout_of(zones, **fields):
     """A layout of so many nodes, or of one node for each letter, which is its zone."""

@@ -594,6 +594,7 @@ async def test_no_flipped_bit_of_a_row_passes_for_another_promise_or_value(clust
         assert not after.granted or after.accepted == before.accepted
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_one_good_value_outranks_two_corrupt_ones(cluster):
     await cluster[0].storage.registers.create("x", b"first")
@@ -629,6 +630,7 @@ async def test_a_corrupt_value_is_replaced_by_the_next_one(cluster):
     assert found.value == b"next"
 
 
+@pytest.mark.quick
 @in_cluster(1)
 async def test_a_corrupt_row_is_not_returned_and_hides_no_other(cluster):
     """Collections read many registers in one request."""

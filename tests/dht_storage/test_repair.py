@@ -121,6 +121,7 @@ def test_progress_tells_what_is_left_and_how_long_it_takes():
     assert (progress.bytes_per_s, progress.left_s) == (50.0, 6.0)
 
 
+@pytest.mark.quick
 @given(st.lists(st.tuples(st.integers(1, 3), st.integers(0, 9), st.integers(0, 5)), max_size=30))
 def test_what_is_left_is_what_was_added_and_not_finished(adds):
     backlog = Backlog()
@@ -323,6 +324,7 @@ def test_repair_goes_on_after_a_restart_and_does_not_begin_anew(world, seed):
     world(story, 4, seed=seed, config=slow)
 
 
+@pytest.mark.quick
 @in_cluster(
     3,
     config=replace(

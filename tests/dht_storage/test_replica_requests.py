@@ -37,6 +37,7 @@ TUNED = replace(CONFIG, lease_s=LEASE_S, trash_s=20.0, repair_interval_s=5.0)
 BLOB = "b3-" + "5" * 64
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("value", ["", "0", "8", "-1", "three", "1.5", "9" * 50, "\u0663"])
 def test_a_number_of_copies_is_1_to_7(value):
     with pytest.raises(Limit, match="1 to 7"):
@@ -84,6 +85,7 @@ def test_a_request_for_copies_never_reduces_them(standing, asked, after):
     assert raised(standing, asked, usual=3) == after
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("unique", [False, True])
 @in_cluster(6, config=TUNED)
 async def test_the_copies_that_an_append_asks_for_outlast_it(cluster, unique):
@@ -161,6 +163,7 @@ async def test_a_tag_gets_more_copies_at_once_and_fewer_after_a_collection(clust
     await cluster.eventually(lambda: counting(cluster, first.id) == 3)
 
 
+@pytest.mark.quick
 @in_cluster(4, config=TUNED)
 async def test_a_tag_that_wants_one_copy_of_its_blobs_keeps_its_own_list_as_safe_as_any(cluster):
     loop = asyncio.get_running_loop()

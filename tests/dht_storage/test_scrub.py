@@ -12,6 +12,8 @@ from peerdisco_dht.blobs.blob_store import INLINE, SET_ASIDE, file_path
 from peerdisco_dht.repair.scrub import ROW
 from tests.dht_storage.conftest import CONFIG, in_cluster
 
+pytestmark = pytest.mark.quick
+
 MIB = 1 << 20
 SIZES = (10, 100_000, 2 * MIB + 5)
 

@@ -68,6 +68,7 @@ def test_the_smaller_of_share_and_bytes_counts(free, total, state):
     assert state_of(free, total, CONFIG) is state
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("size", SIZES)
 @in_cluster(5, config=replace(CONFIG, repair_interval_s=5.0))
 async def test_other_nodes_store_what_does_not_fit_until_there_is_space(cluster, size):
@@ -88,6 +89,7 @@ async def test_other_nodes_store_what_does_not_fit_until_there_is_space(cluster,
     await cluster.eventually(lambda: set(counting(cluster, blob)) == set(replica_set))
 
 
+@pytest.mark.quick
 @in_cluster(9)
 async def test_there_are_enough_copies_although_replicas_and_the_next_node_are_full(cluster):
     data = random.Random(1).randbytes(100_000)
@@ -138,6 +140,7 @@ async def test_a_full_node_counts_for_nothing_in_its_own_puts(cluster):
     assert len({*counting(cluster, blob)} - {full.id}) >= 2
 
 
+@pytest.mark.quick
 @in_cluster(
     8,
     config=replace(CONFIG, repair_interval_s=5.0),
@@ -293,6 +296,7 @@ def _held(node, blobs):
     return [blob for blob in blobs if node.holds(blob)]
 
 
+@pytest.mark.quick
 @in_cluster(3, config=replace(CONFIG, low_bytes=0, read_only_bytes=0))
 async def test_a_disk_that_fills_up_in_the_middle_of_a_put_keeps_nothing_of_it(cluster):
     data = random.Random(1).randbytes(3 * MIB)
@@ -399,6 +403,7 @@ def test_what_jobs_need_to_end_is_stored_through_a_node_whose_disk_is_full(world
     world(story, 3)
 
 
+@pytest.mark.quick
 @in_cluster(2)
 async def test_a_node_that_could_not_keep_a_vital_blob_does_not_count_as_a_copy(cluster):
     fill_up(cluster[0], 0)

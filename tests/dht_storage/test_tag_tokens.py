@@ -24,6 +24,8 @@ from peerdisco_dht.tags.head import (
 from peerdisco_dht.tags.tokens import Claim, Secret, keep, may_read, may_write, reveal
 from tests.dht_storage.conftest import in_cluster
 
+pytestmark = pytest.mark.quick
+
 SALT = b"0123456789abcdef"
 KEY = b"k" * 32
 SECRET = Secret(b"salt", b"digest")

@@ -218,6 +218,7 @@ async def test_listing_pages_through_all_partitions_in_order(cluster):
     assert len((await cluster[4].storage.tags.list()).names) == 121
 
 
+@pytest.mark.quick
 @in_cluster(6)
 async def test_a_page_is_full_although_nodes_have_more_than_their_share(cluster, monkeypatch):
     monkeypatch.setattr("peerdisco_dht.registers.listing.SHARE_SLACK", 0)
@@ -229,6 +230,7 @@ async def test_a_page_is_full_although_nodes_have_more_than_their_share(cluster,
         assert (names[:limit], names[limit - 1]) == (page.names, page.next)
 
 
+@pytest.mark.quick
 @in_cluster(6)
 async def test_a_glance_has_what_a_majority_has_of_existing_tags(cluster):
     storage, names = cluster[0].storage, [f"t{number}" for number in range(30)]

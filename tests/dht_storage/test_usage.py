@@ -45,6 +45,7 @@ async def test_segments_of_long_tags_count_and_protected_tags_too(cluster):
     assert used.bytes > 5000
 
 
+@pytest.mark.quick
 def test_counting_many_blobs_lets_other_tasks_run(world, monkeypatch):
     looked_at = 0
 

@@ -99,6 +99,7 @@ async def test_versions_cost_what_their_changes_removed(cluster):
     assert 0 < sum((await cluster[0].storage.usage.sizes(kept.blobs)).values()) < 30_000
 
 
+@pytest.mark.quick
 @in_cluster(1)
 async def test_a_revert_undoes_the_last_change_of_the_entries(cluster):
     tags = cluster[0].storage.tags
@@ -122,6 +123,7 @@ async def test_a_revert_undoes_the_last_change_of_the_entries(cluster):
     assert (await tags.get("a")).entries == 302
 
 
+@pytest.mark.quick
 @in_cluster(1)
 async def test_a_revert_passes_over_the_empty_tag_that_a_job_creates(cluster):
     tags = cluster[0].storage.tags
@@ -163,6 +165,7 @@ async def test_a_revert_applies_once(cluster):
     assert (await tags.get("a")).urls == (("other",), ("mine",), ("x",))
 
 
+@pytest.mark.quick
 @in_cluster(1)
 async def test_a_version_needs_the_last_token_of_its_tag(cluster):
     tags, old, new = cluster[0].storage.tags, Caller("old"), Caller("new")
@@ -185,6 +188,7 @@ async def test_a_version_needs_the_last_token_of_its_tag(cluster):
         await tags.get("a")
 
 
+@pytest.mark.quick
 @pytest.mark.usefixtures("small_pages")
 @in_cluster(3, config=COLLECTED)
 async def test_versions_stay_for_the_quarantine_and_count_for_no_quota(cluster):
@@ -207,6 +211,7 @@ async def test_versions_stay_for_the_quarantine_and_count_for_no_quota(cluster):
         await tags.get_version("a", 7)
 
 
+@pytest.mark.quick
 @pytest.mark.usefixtures("small_pages")
 @in_cluster(3, config=replace(COLLECTED, versions_bytes=2, versions_factor=1))
 async def test_the_budget_releases_the_oldest_versions_but_no_deleted_tag(cluster):
@@ -261,6 +266,7 @@ async def test_dropped_and_internal_versions_are_freed(cluster):
         await tags.get_version("b", 1)
 
 
+@pytest.mark.quick
 @in_cluster(3, config=replace(COLLECTED, collection_interval_s=100))
 async def test_a_node_of_an_earlier_release_frees_no_version(cluster):
     with_calendar(cluster)

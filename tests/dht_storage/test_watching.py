@@ -2,8 +2,12 @@
 
 import asyncio
 
+import pytest
+
 from peerdisco_dht.registers.rows import SCAN_ROWS
 from tests.dht_storage.conftest import in_cluster
+
+pytestmark = pytest.mark.quick
 
 
 def watch_of(node):

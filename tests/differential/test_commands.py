@@ -4,6 +4,7 @@ import io
 import subprocess
 from collections import Counter
 
+import pytest
 from hypothesis import example
 from hypothesis import strategies as st
 
@@ -42,6 +43,7 @@ def shell(line, text):
     return done.stdout
 
 
+@pytest.mark.quick
 @differential(6, job=jobs(), entrance=entrances, size=split_sizes, partitions=partition_counts)
 @example(job=([("a", b"b\na\r")], READ, None, b"b\na\n"), entrance="file", size=1, partitions=1)
 @example(job=([("a", MARKED)], "cat", None, MARKED), entrance="inline", size=1, partitions=1)

@@ -20,8 +20,6 @@ from peerdisco.dataset.plan import join_order, joins, rules  # noqa: E402
 from tests.differential.chains import Chain  # noqa: E402
 from tests.differential.test_datasets import act, reported  # noqa: E402
 
-pytestmark = pytest.mark.slow
-
 seeds = st.integers(0, 1 << 32 if MINUTES else 3)
 
 
@@ -55,6 +53,7 @@ def test_a_chain_is_right_without_any_one_rule(database, tmp_path_factory, seed)
             act(chain, chain.sort(link) if action else link, action or "collect", None, options)
 
 
+@pytest.mark.quick
 @differential(2, seed=seeds)
 def test_a_chain_is_right_with_sides_at_the_limits(database, tmp_path_factory, seed):
     chain, link, options = drawn(seed, database, tmp_path_factory.mktemp("limits"))

@@ -24,6 +24,8 @@ from peerdisco_election.status import Cause
 from tests.election import script
 from tests.election.world import DISK_DELAY, QUICK, Cluster, nothing
 
+pytestmark = pytest.mark.quick
+
 LIMITS = {
     "appends": "inflight_appends_max",
     "window": "inflight_bytes_max",

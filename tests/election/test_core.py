@@ -18,6 +18,8 @@ from peerdisco_election.messages import (
 )
 from tests.election.world import QUICK, Cluster, nothing
 
+pytestmark = pytest.mark.quick
+
 
 def test_10_2_1_a_leaders_appends_leave_before_its_own_write_and_acknowledgements_after():
     """Dissertation, 10.2.1: writing in parallel."""

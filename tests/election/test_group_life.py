@@ -11,6 +11,8 @@ import pytest
 from peerdisco_election import Dropped, NotLeader, Unknown
 from tests.election.nodes import Net
 
+pytestmark = pytest.mark.quick
+
 MakeNet = Callable[..., Net]
 
 

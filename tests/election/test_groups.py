@@ -10,6 +10,8 @@ import pytest
 from peerdisco_election import Dropped, Group, LeaderChanged, NotLeader, Unknown
 from tests.election.nodes import BrokenStore, Net
 
+pytestmark = pytest.mark.quick
+
 MakeNet = Callable[..., Net]
 
 

@@ -1,8 +1,12 @@
 """Members that join again, having forgotten the group: when they may stand for election."""
 
+import pytest
+
 from peerdisco_election.messages import Append
 from peerdisco_election.status import Cause, Role
 from tests.election.world import Cluster
+
+pytestmark = pytest.mark.quick
 
 
 def test_who_gets_the_whole_log_with_the_leaders_last_message_stands_when_it_is_gone():

@@ -30,6 +30,8 @@ from peerdisco_election.messages import (
     VoteResponse,
 )
 
+pytestmark = pytest.mark.quick
+
 ENTRY = Entry(7, 3, EntryKind.COMMAND, b"x")
 MEMBERS = Configuration(("a", "b"), ("b", "c"), ("d",))
 

@@ -1,8 +1,12 @@
 """The node-pair heartbeat: two silences, one digest, and doubts that are withdrawn."""
 
+import pytest
+
 from peerdisco_election.config import RaftConfig
 from peerdisco_election.messages import NodeHeartbeat, NodeHeartbeatResponse
 from peerdisco_election.pairs import Due, Pairs, View, digest
+
+pytestmark = pytest.mark.quick
 
 CONFIG = RaftConfig(election_timeout=1.0, heartbeat_interval=0.25, evidence_delay_max=0.1)
 

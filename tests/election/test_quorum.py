@@ -1,11 +1,14 @@
 """Majorities, also joint ones, against counting by hand."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco_election import quorum
 from peerdisco_election.membership import configuration, enter_joint, leave_joint
 from peerdisco_election.quorum import Vote
+
+pytestmark = pytest.mark.quick
 
 NAMES = st.sets(st.sampled_from("abcdefg"), min_size=1)
 VALUES = st.dictionaries(st.sampled_from("abcdefg"), st.integers(0, 9))

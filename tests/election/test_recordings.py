@@ -6,6 +6,8 @@ import pytest
 
 from tests.election.foreign import read, replay, write
 
+pytestmark = pytest.mark.quick
+
 FILES = sorted((Path(__file__).parent / "recordings").glob("*.txt"))
 
 

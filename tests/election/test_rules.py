@@ -19,6 +19,8 @@ from peerdisco_election.status import Role
 from tests.election.plays import PLAYS
 from tests.election.world import QUICK, Cluster, nothing
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize("play", PLAYS, ids=lambda play: play.__name__)
 def test_a_play_ends_well(play):

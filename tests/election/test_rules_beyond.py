@@ -18,6 +18,8 @@ from peerdisco_election.messages import (
 from peerdisco_election.status import Cause, Role
 from tests.election.world import QUICK, Cluster
 
+pytestmark = pytest.mark.quick
+
 ABC = configuration("abc")
 
 

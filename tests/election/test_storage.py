@@ -9,6 +9,8 @@ from peerdisco_election.log import Log, Recovered
 from peerdisco_election.membership import configuration
 from peerdisco_election.messages import Entry, EntryKind, HardState, Snapshot
 
+pytestmark = pytest.mark.quick
+
 ABC = configuration("abc")
 
 

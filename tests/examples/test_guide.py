@@ -76,6 +76,7 @@ def test_the_recipes_of_map_print_what_their_page_shows(run):
     assert expected == run("-", stdin=blocks(section, "python"))
 
 
+@pytest.mark.quick
 def test_the_paid_calls_print_what_their_page_shows(run):
     page = GUIDE.with_name("paid-calls.md").read_text(encoding="utf-8")
     assert blocks(page, "text").replace("\n\n", "\n") == run("-", stdin=blocks(page, "python"))

@@ -7,6 +7,8 @@ import pytest
 from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.members import MemberState
 
+pytestmark = pytest.mark.quick
+
 LAN = GossipConfig()
 LOCAL = GossipConfig.local()
 

@@ -18,6 +18,8 @@ import pytest
 from peerdisco_gossip import messages as m
 from peerdisco_gossip.config import GossipConfig
 
+pytestmark = pytest.mark.quick
+
 FILES = sorted((Path(__file__).parent / "conversations").glob("*.txt"))
 
 

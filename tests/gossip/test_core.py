@@ -2,6 +2,8 @@
 
 import random
 
+import pytest
+
 from peerdisco_gossip import messages as m
 from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.core import Core
@@ -24,6 +26,8 @@ from tests.gossip.core_talk import (
     sends,
     state,
 )
+
+pytestmark = pytest.mark.quick
 
 
 def test_who_leaves_says_so_and_falls_silent():

@@ -12,6 +12,8 @@ from peerdisco_gossip.limits import PAYLOAD_BYTES_MAX
 from peerdisco_gossip.port import Address, OnDatagram
 from peerdisco_gossip.seal import Seal
 
+pytestmark = pytest.mark.quick
+
 KEY = b"k" * 32
 ALICE, BOB = id_from_bytes(b"a" * 20), id_from_bytes(b"b" * 20)
 

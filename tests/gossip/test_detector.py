@@ -27,6 +27,8 @@ from tests.gossip.core_talk import (
     told,
 )
 
+pytestmark = pytest.mark.quick
+
 # -- probing
 
 

@@ -12,6 +12,8 @@ from peerdisco_gossip.duplicates import continues
 from peerdisco_gossip.outbox import Send
 from tests.gossip.core_talk import ME, A, alive, asked, gossip
 
+pytestmark = pytest.mark.quick
+
 HERE, THERE = ("10.0.0.9", 8990), ("10.6.6.6", 8990)
 
 

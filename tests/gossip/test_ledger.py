@@ -26,6 +26,8 @@ from tests.gossip.core_talk import (
     told,
 )
 
+pytestmark = pytest.mark.quick
+
 # -- the order of claims
 
 

@@ -166,6 +166,7 @@ def alive_packet(number, incarnation=0):
     return encode(Packet(Gossip(), (encode(claim),)))
 
 
+@pytest.mark.quick
 async def test_garbage_from_a_genuine_peer_is_counted_and_changes_nothing():
     source = HandFed()
     membership = hand_fed(source)

@@ -11,6 +11,8 @@ from peerdisco_common import codec
 from peerdisco_gossip import messages as m
 from peerdisco_gossip.limits import ACCEPTED_BYTES_MAX, BODY_BYTES_MAX, COUNT_MAX
 
+pytestmark = pytest.mark.quick
+
 A, B = "a" * 32, "b" * 32
 LONG_HOST = "1111:2222:3333:4444:5555:6666:7777:8888"
 

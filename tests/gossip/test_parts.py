@@ -16,6 +16,8 @@ from peerdisco_gossip.members import Members, MemberState, Record
 from peerdisco_gossip.probe import ProbeOrder
 from peerdisco_gossip.suspicion import Suspicion, begin
 
+pytestmark = pytest.mark.quick
+
 
 def rumour(key, size=10):
     return Rumour(key, key.encode().ljust(size, b"."))

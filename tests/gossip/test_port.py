@@ -14,6 +14,8 @@ from peerdisco_gossip import port as port_module
 from peerdisco_gossip.port import open_aioudp_port, open_asyncio_port
 from tests.gossip.port_suite import SUITE, Ear
 
+pytestmark = pytest.mark.quick
+
 HOST = "127.0.0.1"
 
 

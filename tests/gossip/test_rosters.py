@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -16,6 +17,8 @@ from peerdisco_gossip.keys import id_from_bytes
 from peerdisco_gossip.limits import BUCKETS, INCARNATION_JUMP_MAX
 from peerdisco_gossip.members import Members, MemberState, Record
 from tests.gossip.core_talk import ALIVE, DEAD, LEFT, ME, SUSPECT, A, B, C, fresh, row
+
+pytestmark = pytest.mark.quick
 
 
 def node(number):

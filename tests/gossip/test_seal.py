@@ -19,6 +19,8 @@ from peerdisco_gossip.limits import (
 )
 from peerdisco_gossip.seal import WINDOW_PACKETS, ReplayWindow, Seal
 
+pytestmark = pytest.mark.quick
+
 ALICE = id_from_bytes(b"a" * 20)
 BOB = id_from_bytes(b"b" * 20)
 OLD, NEW = b"o" * 32, b"n" * 32

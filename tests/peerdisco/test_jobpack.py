@@ -28,6 +28,8 @@ from peerdisco.worker.program.definitions import Definitions
 from peerdisco_common.codec import encode
 from peerdisco_sim.workloads.programs import add_up, count_words
 
+pytestmark = pytest.mark.quick
+
 
 def spec(python=PYTHON):
     stages = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))

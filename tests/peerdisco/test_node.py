@@ -34,6 +34,7 @@ def test_a_node_with_a_full_disk_stops_with_a_message() -> None:
         assert "Free space or replace the disk, then restart the node" in ended["n1"]
 
 
+@pytest.mark.quick
 def test_a_disk_filled_by_others_first_refuses_data_and_then_stops_the_node() -> None:
     with World(42) as world:
         ended: dict[str, str] = {}

@@ -9,6 +9,8 @@ import pytest
 from peerdisco.daemon.platforms import require_node_platform
 from peerdisco.errors import ConfigurationError
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize("platform", ["linux", "darwin"])
 def test_a_node_runs_on_linux_and_macos(platform, monkeypatch):

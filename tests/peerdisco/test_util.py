@@ -7,6 +7,8 @@ import pytest
 
 from peerdisco import util
 
+pytestmark = pytest.mark.quick
+
 
 def test_kvgroup_groups_adjacent_keys_without_sorting():
     pairs = [("a", 1), ("a", 2), ("b", 3), ("a", 4)]

@@ -9,6 +9,8 @@ import pytest
 
 from tests.released.interface import describe, lost
 
+pytestmark = pytest.mark.quick
+
 RECORDS = {"0.1.0": "interface.json", "0.5.0": "interface-0.5.0.json"}
 
 

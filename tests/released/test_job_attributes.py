@@ -9,6 +9,8 @@ import pytest
 from peerdisco import BadJob, Job, Stage, result_iterator
 from peerdisco.cli.program import _from_functions
 
+pytestmark = pytest.mark.quick
+
 
 class Lengths(Job):
     input = ("raw://four",)

@@ -19,6 +19,8 @@ from peerdisco.program.pickling import dumps
 from peerdisco.worker.loading import PlainLoader
 from tests.released.nodes import RELEASES, ROOT, NoHistory, environment, take_out
 
+pytestmark = pytest.mark.quick
+
 PLACES = {
     "peerdisco.client.async_ddfs": ["AsyncDDFS"],
     "peerdisco.client.cluster": ["Cluster"],

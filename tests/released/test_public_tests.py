@@ -1,6 +1,10 @@
 """Which tests of an earlier release may judge this one."""
 
+import pytest
+
 from tests.released.public_tests import public_part
+
+pytestmark = pytest.mark.quick
 
 SOURCE = """
 from peerdisco import Job

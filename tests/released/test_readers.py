@@ -16,6 +16,8 @@ from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.messages import InputKind, LocalInput
 from tests.peerdisco.dataflow.conftest import MemoryFiles
 
+pytestmark = pytest.mark.quick
+
 TEXT = b"one\ntwo\n"
 
 

@@ -8,7 +8,7 @@ import pytest
 from peerdisco import Columns, Job
 from peerdisco.functions import Params, parquet_reader, sum_combiner, sum_reduce
 
-pytestmark = pytest.mark.filterwarnings("error")
+pytestmark = [pytest.mark.quick, pytest.mark.filterwarnings("error")]
 
 LONG = Decimal("1234567890.12345678901234567890123456789")
 

@@ -7,6 +7,8 @@ import pytest
 from peerdisco import InvalidTag
 from peerdisco_common.rest.upkeep import LayoutRequest
 
+pytestmark = pytest.mark.quick
+
 PLACES = {
     "peerdisco.client.chunking": "Reader",
     "peerdisco.client.chunks": "CHUNK_BYTES LINE_BYTES_MAX",

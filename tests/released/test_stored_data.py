@@ -105,6 +105,7 @@ def test_quotas_hold(cluster: Cluster) -> None:
     assert contents.QUOTA == {name: getattr(quota, name) for name in contents.QUOTA}
 
 
+@pytest.mark.quick
 def test_an_ended_job_is_told_of_with_its_results(cluster: Cluster, ddfs: DDFS) -> None:
     (job,) = cluster.jobs(prefix="ended@").jobs
     results = Job(job.name, cluster).wait(timeout=0)

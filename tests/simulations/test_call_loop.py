@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from peerdisco.spec.call_limits import CallGrant, CallLimits, CallResponse, Claim
 from peerdisco.worker.calls.call import Call, Callee
 from peerdisco.worker.calls.core import DispatcherCore
@@ -11,6 +13,8 @@ from peerdisco.worker.messages import decode_response, encode
 from peerdisco_sim.world.call_loop import CallLoop
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.world import World
+
+pytestmark = pytest.mark.quick
 
 
 def dispatching(world, respond, function):

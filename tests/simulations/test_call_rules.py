@@ -5,6 +5,8 @@ import pytest
 from peerdisco.spec.call_limits import CallLimits
 from peerdisco_sim.rules.calls import Attempt, CallRules, Job
 
+pytestmark = pytest.mark.quick
+
 
 class History:
     """One job with two tasks."""

@@ -43,6 +43,7 @@ def test_a_failure_prints_the_line_that_replays_it(monkeypatch):
     assert "t=1.500: rule on n1: broken with 4 nodes" in result.output
 
 
+@pytest.mark.quick
 def test_a_bug_of_the_scenario_is_a_failure_with_its_traceback(monkeypatch):
     monkeypatch.setitem(SCRIPTS, "raft", crash)
     result = call("run", "--scenario", "raft", "--seed", "4")
@@ -59,6 +60,7 @@ def test_json_ends_with_one_object(monkeypatch):
     assert {"cluster_hours", "undecided", "cpu_s", "fault_kinds", "knobs", "digests"} <= set(found)
 
 
+@pytest.mark.quick
 def test_a_campaign_that_runs_nothing_fails(tmp_path):
     for arguments in (
         ["corpus", str(tmp_path)],
@@ -70,6 +72,7 @@ def test_a_campaign_that_runs_nothing_fails(tmp_path):
         assert "FAILED: no run has finished" in result.output
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [

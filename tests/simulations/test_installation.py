@@ -45,6 +45,7 @@ def test_a_run_has_the_same_digest_under_other_paths(tmp_path, monkeypatch):
     assert digest_elsewhere(WITH_TRACEBACKS) == before
 
 
+@pytest.mark.quick
 def test_a_path_that_is_sent_is_a_violation(monkeypatch):
     monkeypatch.setattr(processes, "portable_response", lambda frame: frame)
     assert {failure.name for failure in execute(WITH_TRACEBACKS).failures} == {"N8 path sent"}

@@ -6,6 +6,8 @@ from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, JobState
 from peerdisco_sim.rules.items import ItemRules
 from peerdisco_sim.rules.jobs import JobRules
 
+pytestmark = pytest.mark.quick
+
 A, B = DoneBatch(first=2, count=2, url="blob:a"), DoneBatch(first=0, count=2, url="blob:b")
 ACTIVE, READY, DEAD = JobState.ACTIVE, JobState.READY, JobState.DEAD
 

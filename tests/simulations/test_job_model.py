@@ -1,5 +1,7 @@
 """What clients see of one job: histories that one order explains, and histories that none does."""
 
+import pytest
+
 from peerdisco_sim.rules.job_model import (
     ACTIVE,
     DEAD,
@@ -13,6 +15,8 @@ from peerdisco_sim.rules.job_model import (
     Submit,
 )
 from peerdisco_sim.rules.linearizability import NEVER, Linearizability, Operation, decide
+
+pytestmark = pytest.mark.quick
 
 SUBMITTED = Operation(0, 1, Submit())
 

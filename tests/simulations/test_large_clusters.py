@@ -258,6 +258,7 @@ def test_a_zone_that_holds_most_nodes_may_be_lost(world):
     large.finish_job()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("is_planted", [False, True])
 def test_an_outage_finds_registers_that_are_not_spread(world, monkeypatch, is_planted):
     if is_planted:

@@ -22,6 +22,8 @@ from peerdisco_sim.rules.tag_model import (
     Undelete,
 )
 
+pytestmark = pytest.mark.quick
+
 
 class Register:
     """A model: writes of numbers, reads that must see the last one."""

@@ -13,6 +13,8 @@ from peerdisco_sim.world.machine import sim_machine
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.world import World
 
+pytestmark = pytest.mark.quick
+
 
 class Silent:
     def __init__(self, files):

@@ -36,6 +36,8 @@ from peerdisco_sim.real.targets import NotNow, RealTargetResolver, Skipped
 from peerdisco_sim.run.faults import FAULTS
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 
+pytestmark = pytest.mark.quick
+
 PORT = 9000
 
 

@@ -73,6 +73,7 @@ def test_a_number_that_belongs_to_another_process_by_now_is_left_alone(
     eventually(lambda: one not in descendants(tree.pid))
 
 
+@pytest.mark.quick
 def test_what_a_daemon_started_is_known_when_its_parents_are_gone(tree, tmp_path):
     cluster = RealCluster(tmp_path, None, Abilities("--loopback", "--loopback"))
     assert len(cluster.processes()) == 4
@@ -125,6 +126,7 @@ def test_a_worker_that_hangs_goes_on_in_the_calm_at_the_latest(tree, tmp_path, m
     eventually(lambda: stopped() == 0)
 
 
+@pytest.mark.quick
 def test_no_job_loses_more_processes_than_one_of_its_tasks_may(tree, tmp_path):
     [attempts_max] = [JobSpec("j", "", (), (), 0, "").attempts_max]
     assert attempts_max - 1 == workload.PROCESSES_LOST_MAX
@@ -136,6 +138,7 @@ def test_no_job_loses_more_processes_than_one_of_its_tasks_may(tree, tmp_path):
     assert len(descendants(tree.pid)) == 3
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("error", "rules"),
     [(NotFound(404, "no such blob"), ["result not there"]), (Unavailable("no replica"), [])],

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import itertools
 
+import pytest
+
 from peerdisco_common.rest.jobs import ErrorView
 from peerdisco_dht import TAG_OWNER
 from peerdisco_gossip import MemberState
@@ -23,6 +25,8 @@ from peerdisco_sim.rules.registers import AcceptorRules
 from peerdisco_sim.rules.traffic import WINDOW_S, CopyLimit, RateLimit
 from peerdisco_sim.run.excuses import hides_data, is_excused
 from peerdisco_sim.world.recorder import TimedEvent
+
+pytestmark = pytest.mark.quick
 
 
 class Verdicts:

@@ -1,10 +1,13 @@
 """Shrinking, with a judge that knows what it takes."""
 
 import msgspec
+import pytest
 
 from peerdisco_sim.campaign.result import Result, Violation
 from peerdisco_sim.campaign.shrink import Shrinker, minimize
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
+
+pytestmark = pytest.mark.quick
 
 FAULTS = tuple(Fault(float(at), "kill", f"n{at % 5}") for at in range(40))
 

@@ -130,6 +130,7 @@ def test_with_enough_room_nothing_is_deleted_or_said(world):
     assert not any(said(text)(disks.ask(follow)) for text in ("deleted", "WARNING"))
 
 
+@pytest.mark.quick
 def test_results_whose_replicas_will_not_fit_are_announced_while_there_is_room(world):
     disks = Disks(world, 4 * MB, stages=0, last=scatter)
     status = disks.until(lambda status: forecasts_in(status.events))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TypeVar
 
 import msgspec
+import pytest
 
 import peerdisco_sim.run.daemon as daemon_module
 from peerdisco_sim.campaign.campaign import UNREACHED_SEEDS_MIN, UNUSED_SEEDS_MIN, Campaign
@@ -49,6 +50,7 @@ def test_the_swarm_uses_every_kind_of_fault_every_knob_and_every_workload():
     assert sorted(WORKLOADS) == sorted(work)
 
 
+@pytest.mark.quick
 def test_a_campaign_that_demands_all_branches_upgrades_nodes_under_running_jobs():
     """Each new workload takes seeds from the others; only this mix restarts a job."""
     schedules = (generate(seed, WORKLOADS) for seed in range(UNREACHED_SEEDS_MIN))
@@ -66,6 +68,7 @@ def test_seeds_differ_in_what_they_leave_out():
     assert len(frozenset(mixes)) > 0.9 * len(mixes)
 
 
+@pytest.mark.quick
 def test_what_was_never_used_or_reached_is_named():
     faults, knobs, marks = dict.fromkeys(FAULTS, 1), tuple(RANGES), dict.fromkeys(MARKS, 1)
     marks[next(iter(MARKS))] = 0
@@ -76,6 +79,7 @@ def test_what_was_never_used_or_reached_is_named():
     assert len(MARKS) == len(unreached([]))
 
 
+@pytest.mark.quick
 def test_a_campaign_that_uses_and_reaches_too_little_fails():
     nothing = Result(label="", replay="")
     few = Campaign([nothing] * (UNUSED_SEEDS_MIN - 1))
@@ -87,6 +91,7 @@ def test_a_campaign_that_uses_and_reaches_too_little_fails():
     assert Campaign(problems=enough.uncovered()).failed
 
 
+@pytest.mark.quick
 def test_a_campaign_that_leaves_a_hundredth_of_its_histories_undecided_fails():
     def uncovered(histories, undecided):
         half = Result(label="", replay="", histories=histories // 2)

@@ -11,6 +11,8 @@ import pytest
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.world.node import SimNode
 
+pytestmark = pytest.mark.quick
+
 PORT = 7000
 
 

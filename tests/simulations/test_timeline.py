@@ -54,6 +54,7 @@ def page(run):
     return render(changed, watcher, title=f"title {NASTY}", replay="peerdisco simulate replay x")
 
 
+@pytest.mark.quick
 def test_rows_tell_who_was_up_who_led_and_who_was_down(run):
     faults, *nodes, _ = timeline_of(*run).rows
     rows = {row.name: row for row in nodes}
@@ -78,6 +79,7 @@ def test_watching_does_not_change_what_happens(run):
     assert execute(SCHEDULE).digest == run[0].digest
 
 
+@pytest.mark.quick
 def test_what_a_page_is_filled_with_cannot_break_out(page):
     assert '<script>alert("x")' not in page
     assert page.count("</script>") == 2

@@ -47,6 +47,7 @@ def test_a_verdict_that_only_counts_nodes_is_found_out(monkeypatch):
     assert any("some tags are unavailable" in line for one in growing() for line in lines(one))
 
 
+@pytest.mark.quick
 def test_a_verdict_that_is_withheld_for_a_minute_is_a_violation(
     monkeypatch,
 ):

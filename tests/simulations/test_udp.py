@@ -10,6 +10,8 @@ import pytest
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.world.node import SimNode
 
+pytestmark = pytest.mark.quick
+
 PORT = 9000
 
 

@@ -107,6 +107,7 @@ def test_the_functions_may_come_as_a_class_or_a_mapping(program):
     assert run_alone(by_class) == run_alone(by_name)
 
 
+@pytest.mark.quick
 def test_a_class_counts_with_the_attributes_that_a_real_run_takes():
     def backwards(file, size, url):
         return [file.read().decode()[::-1]]
@@ -143,6 +144,7 @@ def test_objects_of_per_process_stay_with_their_stage_and_job_under_faults(progr
     assert trial.exact, trial.text()
 
 
+@pytest.mark.quick
 def test_a_run_alone_partitions_keys_as_a_cluster_does():
     def moments(line, params):
         for hours in range(6):
@@ -177,6 +179,7 @@ def test_a_job_of_a_reduce_alone_sees_all_of_its_input(program):
     assert {("lines", 400): 1} == alone
 
 
+@pytest.mark.quick
 def test_a_job_that_fails_alone_is_no_matter_of_disasters(program):
     def broken(line, params):
         raise ZeroDivisionError(line)
@@ -185,6 +188,7 @@ def test_a_job_that_fails_alone_is_no_matter_of_disasters(program):
         run_alone(load_program({"map": broken, "input": program.parent / "text"}))
 
 
+@pytest.mark.quick
 def test_what_cannot_be_run_is_said_in_words(tmp_path):
     with pytest.raises(BadInput, match="no input"):
         load_program({"map": split})
@@ -213,6 +217,7 @@ class Named:
     what: object
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("one", "same", "other"),
     [
@@ -231,11 +236,13 @@ def test_records_are_compared_by_their_values(one, same, other):
     assert count_records([one]) != count_records([other])
 
 
+@pytest.mark.quick
 def test_records_without_a_hash_are_shown_as_they_are():
     words = difference(count_records([]), count_records([("k", {"a": [1]})]))
     assert "such as [('k', {'a': [1]})]" in words
 
 
+@pytest.mark.quick
 def test_records_that_come_more_than_once_are_all_counted():
     program = load_program({"map": split, "input": ["raw://a b", "raw://b"]})
     trial = try_job(program, nodes=1, seeds=(), replay=str, processes=1)
@@ -243,6 +250,7 @@ def test_records_that_come_more_than_once_are_all_counted():
     assert "exactly the 3 records" in trial.text()
 
 
+@pytest.mark.quick
 def test_a_run_without_faults_counts_in_the_sum():
     wrong = Result(label="no faults", replay="again", violations=(Violation(1.0, "wrong", ""),))
     found = json.loads(Trial(7, wrong, [Result(label="seed 1", replay="")]).json())
@@ -292,6 +300,7 @@ def test_the_command_says_whether_the_job_was_right_every_time(program):
     assert {"ops", "violations", "cluster_hours", "fault_kinds", "knobs", "cpu_s"} <= set(found)
 
 
+@pytest.mark.quick
 def test_a_job_that_is_not_the_same_every_time_is_found_and_named(program):
     path = str(program.parent / "forgetful.py")
     result = CliRunner().invoke(job, [path, "--nodes", "3", "--seeds", "0", "--jobs", "1"])
@@ -307,6 +316,7 @@ def test_a_terminal_shows_the_progress(program, monkeypatch):
     assert "100%" in CliRunner().invoke(job, options).stderr
 
 
+@pytest.mark.quick
 def test_a_missing_file_ends_with_a_usage_error(tmp_path):
     result = CliRunner().invoke(job, [str(tmp_path / "nothing.py")])
     assert 2 == result.exit_code

@@ -7,6 +7,8 @@ import pytest
 
 from peerdisco_sim.version import commit_of
 
+pytestmark = pytest.mark.quick
+
 
 def git(directory, *arguments):
     who = ("-c", "user.name=A", "-c", "user.email=a@example.org", "-c", "commit.gpgsign=false")

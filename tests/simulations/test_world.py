@@ -25,6 +25,8 @@ from peerdisco_sim.errors import Deadlock, EscapedSimulation
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.world import World
 
+pytestmark = pytest.mark.quick
+
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
 

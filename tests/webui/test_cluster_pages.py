@@ -39,6 +39,7 @@ async def page(web, path, **headers):
         return await response.text()
 
 
+@pytest.mark.quick
 def test_a_chart_leaves_out_the_steps_without_samples():
     busy = {255: 4, 270: 4, 300: 1}
     points = tuple(Point(at=at, nodes=1, slots=4, slots_busy=count) for at, count in busy.items())
@@ -72,6 +73,7 @@ async def test_the_table_has_zones_and_used_memory(others, web):
     assert "1.5 kB used<small><span>0 of 4.5 kB</span> reserved" in html
 
 
+@pytest.mark.quick
 async def test_200_nodes_are_tiles_with_those_in_trouble_first(others, web):
     others += [node(f"n{number:03}", slots=8) for number in range(199)]
     others[150] = replace(others[150], state=MemberState.DEAD)
@@ -90,6 +92,7 @@ async def test_tiles_are_in_the_order_of_their_numbers_and_without_domains(other
     assert labels == ["192.168.100.200", "node-a", *(f"w{number}" for number in range(5, 13))]
 
 
+@pytest.mark.quick
 async def test_gpus_are_shown_only_where_there_are_some(others, web):
     assert "GPUs" not in await page(web, "/") + await page(web, "/nodes/node-a")
     others.append(node("big", slots=4, gpus=2, gpus_taken=(1.0, 0.25)))
@@ -138,6 +141,7 @@ async def test_a_read_only_session_sees_no_log_and_no_buttons(whole_node, monkey
             assert HOSTILE not in html
 
 
+@pytest.mark.quick
 async def test_a_refused_browser_gets_a_page_that_says_why(whole_node):
     async def confirm(token):
         if token == "doubtful":
@@ -161,6 +165,7 @@ async def test_a_refused_browser_gets_a_page_that_says_why(whole_node):
         assert (status, "node-a" in text) == (403, False)
 
 
+@pytest.mark.quick
 async def test_rest_has_what_the_pages_show(others, web):
     others.append(node("gone", state=MemberState.DEAD))
 
@@ -177,6 +182,7 @@ async def test_rest_has_what_the_pages_show(others, web):
     assert await get("cluster/agreement") == {"agree": [], "disagree": [], "undecided": []}
 
 
+@pytest.mark.quick
 async def test_only_nodes_that_the_browser_can_reach_are_offered(others, web, whole_node):
     version = whole_node.do(whole_node.node.api.cluster.status).version
     others += [
@@ -195,6 +201,7 @@ async def test_only_nodes_that_the_browser_can_reach_are_offered(others, web, wh
     assert re.findall(offered, tunnelled) == ["https://10.0.0.2:8989/jobs"]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("origin", "path", "is_allowed"),
     [

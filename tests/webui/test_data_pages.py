@@ -54,6 +54,7 @@ async def test_the_data_page_shows_sizes_sorts_and_pages(web):
     assert "logs:55" == rows(await page(web, "/data?prefix=logs:&sort=size"))[0]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("sort", ["name", "size"])
 async def test_an_open_tab_shows_changes_without_counting_again(web, monkeypatch, sort):
     """Also behind more large folders than one listing skips."""
@@ -71,6 +72,7 @@ async def test_an_open_tab_shows_changes_without_counting_again(web, monkeypatch
     assert "not counted yet" in html
 
 
+@pytest.mark.quick
 async def test_names_are_there_before_the_first_count_ends(web, monkeypatch):
     async def never(*_, **options):
         await asyncio.Event().wait()
@@ -115,6 +117,7 @@ async def test_an_unchanged_page_is_not_sent_again(web):
         assert await response.read() == b""
 
 
+@pytest.mark.quick
 async def test_a_folder_with_one_tag_leads_straight_to_it(web):
     for name in ("deep:a:b:c", "deep:d:1", "deep:d:2"):
         await tag(web, name)
@@ -123,6 +126,7 @@ async def test_a_folder_with_one_tag_leads_straight_to_it(web):
     assert 'href="/data?prefix=deep%3Ad%3A">d:</a>' in html
 
 
+@pytest.mark.quick
 async def test_links_are_shown_without_their_credentials(web):
     await tag(web, "links", "https://ada:s3cret@example.org/a?key=s3cret", "tag://a:s3cret@/other")
     html = await page(web, "/data/links")

@@ -129,6 +129,7 @@ def test_a_timeline_has_a_row_for_each_node_and_marks_what_went_wrong():
     assert [Look.FAILED] == [mark.look for mark in ada.marks]
 
 
+@pytest.mark.quick
 def test_a_slow_task_is_described_in_words():
     running = "has been running for 1 min 0 s on ada, 30 times the median"
     assert running == skew(SLOW)
@@ -159,6 +160,7 @@ async def test_the_page_of_a_job_shows_the_newest_events_and_older_ones_on_deman
     assert "?before=" not in older
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("until", "is_shown"), [(0.0, False), (5.0, False), (1e10, True)])
 async def test_the_page_says_what_was_reused_and_how_to_resume(job, web, until, is_shown):
     stages = (StageView(name="map", done=9, reused=7),)
@@ -173,6 +175,7 @@ async def test_the_page_says_what_was_reused_and_how_to_resume(job, web, until, 
     assert "--resume" not in await read(web, "/jobs/j")
 
 
+@pytest.mark.quick
 async def test_the_page_of_a_job_does_without_a_timeline_that_is_not_to_be_had(job, web):
     job.times = None
     html = await read(web, "/jobs/j")

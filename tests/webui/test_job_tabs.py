@@ -175,6 +175,7 @@ async def test_results_that_lack_an_input_say_so_and_lead_to_its_task(cluster, w
     assert [True, False] == ["[map:1] ValueError" in page, "[map:0]" in page]
 
 
+@pytest.mark.quick
 async def test_a_browser_gets_a_page_for_a_download_that_fails(retried, web):
     path = f"/api/v1/jobs/{quote(retried)}/results/download?columns=a,b,c"
     for accepted, kind in (("text/html", "text/html"), ("*/*", "application/problem+json")):
@@ -185,6 +186,7 @@ async def test_a_browser_gets_a_page_for_a_download_that_fails(retried, web):
         assert (kind == "text/html") == ('/results">Back to the job' in text)
 
 
+@pytest.mark.quick
 async def test_a_job_that_has_written_a_tag_shows_that_tag(cluster, web):
     job = Job("writes", cluster).run(
         input=["raw://a"],

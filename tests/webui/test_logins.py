@@ -83,6 +83,7 @@ async def test_the_cookie_is_limited_to_this_node_and_hidden_from_scripts(person
     assert not cookie["domain"]
 
 
+@pytest.mark.quick
 async def test_other_websites_cannot_use_a_session(person):
     await log_in(person, await make_link(person))
     form = {"Content-Type": "text/plain", "User-Agent": "Mozilla/5.0", **FETCH}
@@ -127,6 +128,7 @@ async def test_the_number_of_used_links_is_limited(person, whole_node):
     assert 204 == (await log_in(person, second))[0]
 
 
+@pytest.mark.quick
 async def test_a_session_expires(person, clock):
     """The open page says why it cannot be refreshed, and no browser asks for a password."""
     await log_in(person, await make_link(person))

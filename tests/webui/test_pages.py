@@ -259,6 +259,7 @@ async def test_jobs_without_a_response_are_listed_anyway(jobs, web, monkeypatch)
     assert html.count("3 of 4 tasks done") == 2
 
 
+@pytest.mark.quick
 async def test_a_list_of_jobs_keeps_no_results_in_memory(jobs):
     stages = (StageView(name="map", done=3),)
     jobs.add("j", JobState.READY, stages=stages, results=(("raw://x",),))

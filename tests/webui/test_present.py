@@ -9,6 +9,8 @@ from peerdisco_common.rest.jobs import ErrorView, JobState, JobSummary, StageVie
 from peerdisco_common.units import UNKNOWN, size, span
 from peerdisco_webui.present import BAR_WIDTH, bar, clock, lasted, percent, place, tally, time_left
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(
     ("count", "text"),

@@ -207,6 +207,7 @@ def test_the_token_is_read_from_the_header(header, token):
     assert token_of(make_mocked_request("GET", "/", headers={"Authorization": header})) == token
 
 
+@pytest.mark.quick
 def test_an_insecure_listener_is_refused():
     secret = by_token(verify)
     check_exposure("127.0.0.1", tls=False, authorize=public_policy)

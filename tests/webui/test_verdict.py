@@ -6,6 +6,8 @@ import pytest
 from peerdisco_common.rest.messages import ClusterFacts, Lack, Level, MemberState, MemberView
 from peerdisco_webui.verdict import judge
 
+pytestmark = pytest.mark.quick
+
 FACTS = ClusterFacts(cluster="c", node="n", name="a", version="1", replicas=3)
 
 

@@ -10,6 +10,8 @@ from peerdisco.status.facts import FACTS_KEY, NodeFacts
 from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 
+pytestmark = pytest.mark.quick
+
 OWN, ALL, STILL_ALL = LocalUsers.OWN, LocalUsers.ALL, LocalUsers.STILL_ALL
 
 

@@ -11,6 +11,8 @@ from peerdisco.access.token_list import PLAIN_MAX, ListFull, TokenEntry, TokenLi
 from peerdisco.security.tokens import BadToken, Grant
 from tests.dht_storage.conftest import in_cluster
 
+pytestmark = pytest.mark.quick
+
 FAR = 2 * 10**9
 STRICT, PLAIN = Grant("strict", FAR, is_strict=True), Grant("plain", FAR, is_strict=False)
 

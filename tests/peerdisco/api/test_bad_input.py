@@ -206,6 +206,7 @@ async def test_a_body_over_the_limit_is_refused_before_it_is_sent(web):
     assert await stored(web) == before
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("method", "path", "status"),
     [("POST", BLOBS, b" 400 "), ("POST", CHUNKS, b" 400 "), ("PUT", "/ddfs/a$1-2-3", b" 403 ")],

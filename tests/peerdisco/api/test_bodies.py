@@ -204,6 +204,7 @@ def test_a_client_resumes_an_upload_whose_mover_is_lost(node, mover, data, fault
     assert data == get(node, id_of(data)).read()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("fault", ["killed mover", "damaged copy"])
 def test_a_download_that_fails_is_short_and_never_wrong(node, mover, data, fault):
     blob = DDFS(node.address).cluster.put_blob(data).id
@@ -233,6 +234,7 @@ def secure(node, monkeypatch):
         yield f"pdc1.{fingerprint(authority.public_bytes(Encoding.DER))}.good@{address}"
 
 
+@pytest.mark.quick
 def test_a_mover_does_the_tls_of_large_bodies_and_each_request_needs_its_token(secure, mover, data):
     before = written(mover)
     with closing(Session(parse_target(secure))) as session:

@@ -6,6 +6,8 @@ from hypothesis import strategies as st
 
 from peerdisco.api.storage.tags import LineTooLong, chunks_of_lines
 
+pytestmark = pytest.mark.quick
+
 
 async def pieces_of(data, size):
     for start in range(0, len(data), size):

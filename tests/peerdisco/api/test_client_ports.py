@@ -16,6 +16,8 @@ from peerdisco.status.facts import FACTS_KEY, NodeFacts
 from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 
+pytestmark = pytest.mark.quick
+
 NETWORK = "127.0.0.2"
 """Stands for an address at which other machines reach this one."""
 

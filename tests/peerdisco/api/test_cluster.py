@@ -18,6 +18,8 @@ from peerdisco_gossip import Member
 from peerdisco_gossip import MemberState as Belief
 from peerdisco_webui.verdict import judge
 
+pytestmark = pytest.mark.quick
+
 A, B, C, D = (letter * 32 for letter in "abcd")
 
 

@@ -16,6 +16,8 @@ from peerdisco.dataflow.formats import text_of
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.http.wire import PIECE_BYTES, decompressed
 
+pytestmark = pytest.mark.quick
+
 TEXT = "".join(f"line {number} {'x' * (number % 60)}\n" for number in range(20_000)).encode()
 CHUNKS = "/api/v1/tags/t/chunks"
 BODY = b"more than ten bytes"

@@ -16,6 +16,8 @@ from peerdisco_dht import TagPage
 from peerdisco_webui import Access, by_token
 from tests.whole_node import two_nodes
 
+pytestmark = pytest.mark.quick
+
 OURS = {"X-Peerdisco": "1"}
 
 

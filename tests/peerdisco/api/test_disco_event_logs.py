@@ -1,8 +1,12 @@
 """Clients of Disco follow the events of a job by byte offsets."""
 
+import pytest
+
 from peerdisco.api.disco import event_logs
 from peerdisco.api.disco.event_logs import EventLogs
 from peerdisco_common.rest.jobs import EventView
+
+pytestmark = pytest.mark.quick
 
 JOB = ("wc@1", 1.0)
 

@@ -204,6 +204,7 @@ async def test_saved_results_are_a_tag(disco):
     assert len((await get(disco, f"/ddfs/tag/disco:results:{name}"))["urls"]) == 1
 
 
+@pytest.mark.quick
 async def test_a_job_without_stages_has_its_inputs_as_results(disco):
     inputs = ["raw://a", ["http://localhost:1/b", "http://localhost:2/b"]]
     pack = disco_pack({**MAPREDUCE, "input": inputs, "map?": False, "reduce?": False})
@@ -224,6 +225,7 @@ async def test_the_scheduler_of_a_pack_limits_its_tasks(disco):
     assert re.findall("assigned|DONE", events) == 2 * ["assigned", "DONE"]
 
 
+@pytest.mark.quick
 async def test_bad_packs_and_unknown_jobs_get_discos_answers(disco):
     for pack, reason in (
         (b"nonsense", "invalid header"),
@@ -240,6 +242,7 @@ async def test_bad_packs_and_unknown_jobs_get_discos_answers(disco):
     await get(disco, "/disco/ctrl/jobinfo", 404, name="no")
 
 
+@pytest.mark.quick
 async def test_a_pack_that_comes_again_after_an_unknown_outcome_is_the_same_job(
     disco, whole_node, monkeypatch
 ):
@@ -291,6 +294,7 @@ async def test_settings_decide_about_new_jobs(disco):
         await post(disco, "/disco/ctrl/save_settings", {"accept_new_jobs": "1"})
 
 
+@pytest.mark.quick
 async def test_nodes_are_a_table_and_have_figures(disco):
     table = await get(disco, "/disco/ctrl/load_config_table")
     [[name, slots]] = table
@@ -335,6 +339,7 @@ async def test_nodes_have_figures_while_a_job_is_being_purged(disco, whole_node,
     assert [whole_node.node.config.name] == list(info)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("path", "value", "status"),
     [
@@ -371,6 +376,7 @@ async def test_a_web_page_cannot_submit_a_job(disco):
             assert answer.status in (403, 415), headers
 
 
+@pytest.mark.quick
 async def test_outputs_of_a_finished_stage_can_be_read_while_the_next_one_runs(disco):
     jobdict = {
         **PIPELINE,

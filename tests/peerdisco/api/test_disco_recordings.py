@@ -99,6 +99,7 @@ def node():
     node.close()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_a_node_answers_as_recorded(node, path):
     node.clear()

@@ -13,6 +13,8 @@ from peerdisco import DDFS
 from peerdisco.api.storage import files
 from peerdisco_dht import Storage, StorageFull
 
+pytestmark = pytest.mark.quick
+
 
 def post(node, tag, body, **query):
     url = f"http://{node.address}/api/v1/tags/{tag}/files?{urlencode(query)}"

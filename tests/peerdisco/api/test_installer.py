@@ -22,6 +22,7 @@ async def test_only_a_join_token_gets_it(whole_node, web):
     assert (await web.head(PATH, headers=bearer(made["token"]))).status == 200
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("pieces", [[], [b"half"]])
 async def test_a_failure_while_packing_is_noticed(whole_node, web, monkeypatch, pieces):
     async def failing():

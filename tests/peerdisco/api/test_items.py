@@ -59,6 +59,7 @@ def refusal(request, *arguments, **more):
     return raised.value
 
 
+@pytest.mark.quick
 async def test_bad_requests_are_refused_and_leave_the_job_as_it_was(web, cluster, calls):
     path = f"/api/v1/jobs/{calls.job.name}"
     blocks = [
@@ -84,6 +85,7 @@ async def test_bad_requests_are_refused_and_leave_the_job_as_it_was(web, cluster
     assert [1, 2] == all_done(cluster, calls.job.name)[1]
 
 
+@pytest.mark.quick
 def test_a_job_without_items_says_so_and_an_unknown_one_is_not_found(cluster, whole_node):
     name = unique_job_name("plain")
     spec = JobSpec(name, "ann@here", (StageSpec("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)

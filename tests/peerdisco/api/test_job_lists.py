@@ -65,6 +65,7 @@ def test_lists_of_all_jobs_go_on_after_the_first_page(cluster, monkeypatch):
     assert names == [job.name for job in cluster.all_jobs()]
 
 
+@pytest.mark.quick
 async def test_lists_of_all_jobs_are_whole_or_fail(web, whole_node, cluster, monkeypatch):
     name, views = ended(cluster), whole_node.node.api.jobs
     whole, gaps = views.list, []

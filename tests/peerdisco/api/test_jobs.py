@@ -14,6 +14,8 @@ from peerdisco.coordination.catalog.listing import JobList
 from peerdisco.coordination.state.messages import Event
 from peerdisco.messages import Grouping, JobSpec, StageSpec
 
+pytestmark = pytest.mark.quick
+
 
 def count(line, params):
     del params

@@ -4,6 +4,8 @@ import pytest
 
 from peerdisco.api.masking import masked
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(
     ("text", "shown"),

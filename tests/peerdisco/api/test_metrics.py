@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 import msgspec
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from peerdisco.api.cluster.cluster import ClusterApi
@@ -36,6 +37,7 @@ async def test_the_manual_lists_exactly_the_metrics_that_exist(web):
     assert {name for name, *_ in await scrape(web)} == set(listed)
 
 
+@pytest.mark.quick
 async def test_health_is_503_only_while_something_is_unavailable(web, monkeypatch):
     response = await web.get("/api/v1/health")
     assert (response.status, (await response.json())["level"]) == (200, "warning")

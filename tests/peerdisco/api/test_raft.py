@@ -51,6 +51,7 @@ class _Rpc:
         self._offices.handlers[self._me, method] = handler
 
 
+@pytest.mark.quick
 async def test_groups_are_listed_and_shown_through_any_node():
     """Members, leader, log positions, and the last election with its cause."""
     offices = Offices()
@@ -80,6 +81,7 @@ async def test_groups_are_listed_and_shown_through_any_node():
             await views["a"].show("unheard of")
 
 
+@pytest.mark.quick
 async def test_a_group_without_a_majority_is_recovered_when_confirmed():
     """A healthy group is not recovered, nor one from a member that is dead."""
     offices = Offices()

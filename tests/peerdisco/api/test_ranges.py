@@ -5,6 +5,8 @@ import pytest
 from peerdisco_common.rest.errors import BadRequest, RangeNotSatisfiable
 from peerdisco_webui.http.conditions import byte_range
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(
     ("header", "size", "expected"),

@@ -11,6 +11,8 @@ from peerdisco import __version__
 from peerdisco.dataflow.formats import text_of
 from peerdisco_dht import Unavailable
 
+pytestmark = pytest.mark.quick
+
 
 async def test_health_names_the_program(web):
     async with web.get("/healthz") as response:

@@ -23,6 +23,8 @@ from peerdisco_dht import (
     StorageNode,
 )
 
+pytestmark = pytest.mark.quick
+
 ONE = {"kind": "prefix", "name": "logs:", "bytes": 1000}
 
 

@@ -13,6 +13,8 @@ from peerdisco.messages import INPUTS_MAX, Grouping, RunOptions, StageSpec
 from peerdisco_common.rest.errors import BadRequest, TooLarge
 from peerdisco_webui.http.wire import ITEMS_MAX, JSON_BYTES_MAX, Caller
 
+pytestmark = pytest.mark.quick
+
 ADA = Caller(None, "ada", None)
 
 

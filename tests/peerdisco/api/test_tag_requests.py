@@ -113,6 +113,7 @@ async def test_a_repeated_change_is_applied_once(web, tag):
         assert await status(web, "POST", tag, json={"urls": []}, headers=headers) == 400
 
 
+@pytest.mark.quick
 async def test_tags_are_read_and_written_under_conditions(web, tag):
     body = {"urls": [["raw://x"]]}
     assert await status(web, "PUT", tag, json=body, headers={"If-Match": '"1"'}) == 412
@@ -171,6 +172,7 @@ async def test_blobs_are_read_under_conditions(web):
         assert (response.status, response.headers["Content-Length"]) == (200, "10")
 
 
+@pytest.mark.quick
 def test_conditions_follow_the_rfc():
     assert not not_modified({}, "1")
     assert not_modified({"If-None-Match": "*"}, "1")

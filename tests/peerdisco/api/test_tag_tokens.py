@@ -50,6 +50,7 @@ def lines(cluster, name):
     return sorted(result_iterator(Job(name, cluster).wait(show=False)))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("entry", "headers"), [(URL, None), ([URL], None), ("wages", {"X-Peerdisco-Tag-Token": TOKEN})]
 )
@@ -68,6 +69,7 @@ async def test_a_token_that_an_open_tag_does_not_need_is_dropped(web, cluster):
     assert [] == await places_with_token(web, answer["name"])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("entry", "expected"),
     [(URL.replace("@", "-not@"), 401), (URL + "-missing", 404), (["raw://a", URL], 400)],
@@ -77,6 +79,7 @@ async def test_refusals_do_not_repeat_the_token(web, cluster, entry, expected):
     assert (expected, False) == (status, TOKEN in str(answer))
 
 
+@pytest.mark.quick
 async def test_a_token_in_the_entry_of_a_tag_is_in_no_error(web, cluster):
     async with web.put("/api/v1/tags/outer", json={"urls": [[URL]]}) as response:
         assert response.status == 200
@@ -105,6 +108,7 @@ def test_so_is_a_python_job_with_a_token_in_a_further_replica(cluster):
         Job("j", cluster).run(input=[["raw://a", URL]], map=echo)
 
 
+@pytest.mark.quick
 async def test_the_arguments_that_a_disco_job_sends_to_its_tasks_have_no_token(web, cluster):
     class Simple(SimpleJob):
         def map(self, worker, task, **jobargs):

@@ -17,6 +17,8 @@ from peerdisco_dht import Caller, Quota, QuotaKind, Tag, TagPage, Unavailable
 from peerdisco_dht.capacity.quotas import COUNT_AGE_S
 from peerdisco_webui.http.wire import Caller as WebCaller
 
+pytestmark = pytest.mark.quick
+
 ANONYMOUS = Caller()
 
 

@@ -122,6 +122,7 @@ async def test_what_runs_again_outlives_the_first_job(web):
     assert "ready" == (await get(web, third))["state"]
 
 
+@pytest.mark.quick
 async def test_a_job_whose_inputs_are_gone_does_not_run_again(web):
     async with web.post("/api/v1/tags/words", json={"urls": [["raw://word"]]}) as response:
         assert response.status == 200

@@ -110,6 +110,7 @@ async def test_a_token_that_was_never_listed_is_revoked_by_itself(whole_node, cl
     assert (await ask(stranger, token))[0] == 401
 
 
+@pytest.mark.quick
 def test_a_revocation_names_the_tokens_that_stay(cluster):
     parent = cluster.tokens.create(name="parent")
     child = connect(parent.client).tokens.create(name="child")
@@ -117,6 +118,7 @@ def test_a_revocation_names_the_tokens_that_stay(cluster):
     assert connect(child.client).members()
 
 
+@pytest.mark.quick
 def test_a_name_that_is_unknown_or_ambiguous_revokes_nothing(cluster):
     twins = [cluster.tokens.create(name="twin") for _ in range(2)]
     with pytest.raises(Refused, match=f"by its id .*{twins[0].id}"):
@@ -127,6 +129,7 @@ def test_a_name_that_is_unknown_or_ambiguous_revokes_nothing(cluster):
     assert all(connect(one.client).members() for one in twins)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "body", [{"readonly": True}, {"ttl_s": 0}, {"ttl_s": 1e30}, {"name": "a\nb"}, {"name": "-"}, []]
 )
@@ -155,6 +158,7 @@ def test_full_access_from_an_earlier_release_is_never_passed_off_as_read_only(wh
             connect(address).tokens.create(read_only=True)
 
 
+@pytest.mark.quick
 async def test_a_join_token_lasts_as_asked_until_it_is_revoked(whole_node, cluster):
     made = cluster.tokens.join(ttl_s=parse_duration("52w1d"))
     token, secret = parse_token(made.command, JOIN_PREFIX), whole_node.node.identity.secret
@@ -165,6 +169,7 @@ async def test_a_join_token_lasts_as_asked_until_it_is_revoked(whole_node, clust
         await redeem_token(token, time.time)
 
 
+@pytest.mark.quick
 async def test_a_session_is_read_only_if_its_link_is_and_can_be_revoked(cluster, stranger):
     made = cluster.tokens.login(read_only=True)
     assert await log_in(stranger, made.link) == 204
@@ -177,6 +182,7 @@ async def test_a_session_is_read_only_if_its_link_is_and_can_be_revoked(cluster,
     assert await log_in(stranger, unused.link) == 401
 
 
+@pytest.mark.quick
 async def test_logging_out_ends_a_session_but_not_a_pasted_token(cluster, stranger):
     for secret, after in (
         (cluster.login_link(), 401),
@@ -225,6 +231,7 @@ def contents(cluster, tmp_path_factory):
     return [*names, items.name], hidden
 
 
+@pytest.mark.quick
 async def test_a_read_only_token_on_all_routes(whole_node, cluster, stranger, contents):
     """It changes nothing, and no response has a pack, a token, or the id of a blob with code."""
     (jobs, hidden), token = contents, cluster.tokens.create(read_only=True).client
@@ -290,6 +297,7 @@ def test_a_read_only_program_reads_results_and_data_but_runs_nothing(cluster, co
         Job("refused", reader).run(input=["raw://a"], map=lambda line, _: [(line, 1)])
 
 
+@pytest.mark.quick
 async def test_the_file_of_the_nodes_own_user_is_renewed(
     whole_node, cluster, tmp_path, monkeypatch
 ):

@@ -5,6 +5,8 @@ from click.testing import CliRunner
 
 from peerdisco.cli.start import peerdisco
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(("word", "meant"), [("ls", "backup list"), ("restore", "restore")])
 def test_a_guessed_command_is_not_taken_for_a_folder(word, meant, tmp_path, monkeypatch):

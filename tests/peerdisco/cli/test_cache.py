@@ -66,6 +66,7 @@ def test_stages_are_listed_with_their_entries_and_expiry(run_there, name):
     assert len(listed(run_there)) == 4
 
 
+@pytest.mark.quick
 def test_a_full_miss_says_what_has_changed_and_the_old_cache_is_marked(run_there, name, capsys):
     cached(name)
     Job(name).run(input=INPUTS, map=drawn, reduce=same, params=2, cache=True).wait(show=True)
@@ -115,6 +116,7 @@ def test_entries_outlive_the_purge_of_their_jobs_and_a_drop_frees_their_space(
     assert blobs() <= others
 
 
+@pytest.mark.quick
 def test_what_a_failed_job_keeps_is_listed_and_dropped(run_there, whole_node, name):
     job = start(name, [*INPUTS, "raw://bad"], max_cores=1)
     with pytest.raises(JobError):
@@ -153,6 +155,7 @@ def test_clients_cannot_read_what_is_cached_of_a_protected_tag(run_there, name, 
             DDFS().urls(stage["tag"])
 
 
+@pytest.mark.quick
 def test_a_request_that_is_not_clear_drops_nothing(run_there, whole_node, name):
     (job := start(name, cache=True)).wait()
     for arguments, message in (

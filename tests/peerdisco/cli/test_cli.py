@@ -79,6 +79,7 @@ def test_a_narrow_list_of_jobs_leaves_out_the_coordinators(run_there, whole_node
         assert ("(abs)" in shown, "Coordinator" in shown) == (True, has_all)
 
 
+@pytest.mark.quick
 def test_tokens(run, nodes):
     assert run("token", "create").output == f"{nodes[0].address}\n", "everybody gets in"
     assert run("token", "join").output.startswith("peerdisco --join pd1.")
@@ -125,6 +126,7 @@ def test_a_job_without_input_is_refused(run, tmp_path):
     assert run("job", "list").output == ""
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [("def map(line:\n", "SyntaxError"), ("import nothing_of_this_name\n", "ModuleNotFoundError")],
@@ -164,6 +166,7 @@ def test_listing_the_events_of_a_busy_job_ends(run, monkeypatch):
     assert run("job", "events", "busy").output.endswith("\tn0\tmap:0 assigned\n")
 
 
+@pytest.mark.quick
 def test_a_class_of_a_program_is_chosen_by_name(run, tmp_path):
     program = tmp_path / "classes.py"
     program.write_text(
@@ -199,6 +202,7 @@ class Fail(Count):
 """
 
 
+@pytest.mark.quick
 def test_commands_of_disco_work(run, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", sys.path[:])
@@ -247,6 +251,7 @@ def test_a_module_without_the_job_is_refused(run, program, told):
     assert told in refused.output
 
 
+@pytest.mark.quick
 def test_a_job_pack_of_disco_runs(run, tmp_path):
     worker = b"#!/bin/sh\necho 'FATAL 6 \"told\"'\n"
     described = {"prefix": "packed", "owner": "", "worker": "./job", "save_results": False}
@@ -260,6 +265,7 @@ def test_a_job_pack_of_disco_runs(run, tmp_path):
     assert (refused.exit_code, "no job pack" in refused.output) == (2, True)
 
 
+@pytest.mark.quick
 def test_options_of_disco_change_a_job(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", sys.path[:])
@@ -301,6 +307,7 @@ pipeline = [("split", Stage("only", process=map))]
 """
 
 
+@pytest.mark.quick
 def test_a_module_may_have_a_pipeline_and_an_encoding(run, tmp_path):
     (tmp_path / "stages.py").write_text(PIPELINE)
     (tmp_path / "text").write_bytes(b"caf\xe9\n")
@@ -308,6 +315,7 @@ def test_a_module_may_have_a_pipeline_and_an_encoding(run, tmp_path):
     assert run("job", "results", "@", "--records").output == "café\t0\n"
 
 
+@pytest.mark.quick
 def test_a_dead_job_ends_with_code_3_and_the_traceback(run, tmp_path):
     program = tmp_path / "failing.py"
     program.write_text("def map(e, p):\n    raise ValueError('bad line')\n")
@@ -345,6 +353,7 @@ def test_a_list_of_jobs_that_is_cut_says_so(run, tmp_path):
     assert "" == run("job", "list", "cut", "--limit", "2").stderr
 
 
+@pytest.mark.quick
 def test_the_newest_job_is_not_guessed(run, tmp_path, monkeypatch):
     """`purge @` purged the second newest when the node of the newest one was slow."""
     program = tmp_path / "counting.py"
@@ -367,6 +376,7 @@ def test_the_newest_job_is_not_guessed(run, tmp_path, monkeypatch):
     assert run("job", "purge", name).exit_code == 0
 
 
+@pytest.mark.quick
 def test_files_are_stored_and_read(run, tmp_path):
     text = tmp_path / "text"
     text.write_bytes(b"one\ntwo\n")
@@ -388,6 +398,7 @@ def test_files_are_stored_and_read(run, tmp_path):
     assert run("ddfs", "exists", "texts").exit_code == 1
 
 
+@pytest.mark.quick
 def test_attributes(run):
     run("ddfs", "tag", "t")
     assert run("ddfs", "setattr", "t", "owner", "Ännchen / x").exit_code == 0
@@ -405,6 +416,7 @@ def test_attributes(run):
     assert run("ddfs", "getattr", "t", "owner").exit_code == 1
 
 
+@pytest.mark.quick
 def test_errors_have_messages_and_exit_codes(run):
     result = run("ddfs", "get", "nothing")
     assert (result.exit_code, result.output) == (1, "peerdisco: tag 'nothing' does not exist\n")
@@ -434,6 +446,7 @@ def test_every_own_command_can_be_imported():
         assert isinstance(peerdisco.get_command(group, name), click.Command)
 
 
+@pytest.mark.quick
 def test_help_lists_all_commands_without_importing_them():
     output = CliRunner().invoke(peerdisco, ["--help"]).output
     for name, (_, text) in COMMANDS.items():
@@ -449,6 +462,7 @@ def test_no_summary_of_a_command_is_cut_off_in_help():
             assert "..." not in shown.partition("\nCommands:\n")[2]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -510,6 +524,7 @@ def test_without_a_cluster_the_exit_code_is_4():
     assert ": Connection refused). Start one with" in done.stderr
 
 
+@pytest.mark.quick
 def test_an_inline_job_prints_sorted_records_and_warns_of_ignored_globals(run, tmp_path):
     program, text = tmp_path / "ignoring.py", tmp_path / "text"
     program.write_text(f"{PROGRAM}\noutput = 'tag://out'\noutput_format = 5\n")

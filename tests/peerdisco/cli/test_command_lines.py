@@ -9,6 +9,8 @@ import pytest
 
 from tests.peerdisco.cli.conftest import command
 
+pytestmark = pytest.mark.quick
+
 PIECES = [*"ab.//. '\"\\$`;&|<>*?~#(){}=!\n\t-1é", "$(echo x)", "{}", "..", "\udcff", "\r"]
 SHOW = "printf '<%s>'"
 

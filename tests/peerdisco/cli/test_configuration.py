@@ -89,6 +89,7 @@ def test_settings_from_files_and_options_are_combined(files, started):
     assert shown()["set.storage.call_timeout_s"] == (5.0, str(files.user))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("text", "message"),
     [
@@ -115,6 +116,7 @@ def test_a_file_may_have_a_byte_order_mark_and_names_of_variables(files):
     assert shown()["no-storage"][0] is True
 
 
+@pytest.mark.quick
 def test_commands_use_the_cluster_that_a_file_names(files, servers, monkeypatch):
     monkeypatch.delenv("PEERDISCO", raising=False)
     files.user.write_text(f'peer = "{",".join(servers.addresses)}"\n')

@@ -50,6 +50,7 @@ def test_all_of_discos_commands_are_there():
         assert command.help, name
 
 
+@pytest.mark.quick
 def test_tags_are_put_copied_touched_and_found(run):
     assert run("ddfs", "put", "a", "raw://1", "raw://2").output == "a: 2 entries\n"
     version = as_json(run("ddfs", "get", "a"))["version"]
@@ -78,6 +79,7 @@ def test_tags_are_put_copied_touched_and_found(run):
     assert run("ddfs", "ls").output == "c\n"
 
 
+@pytest.mark.quick
 def test_deleted_tags_are_listed_and_restored(run):
     run("ddfs", "tag", "a", "raw://1")
     run("ddfs", "touch", "b")
@@ -94,6 +96,7 @@ def test_deleted_tags_are_listed_and_restored(run):
     assert run("ddfs", "undelete", "a").exit_code == 1
 
 
+@pytest.mark.quick
 def test_changes_are_listed_and_reverted(run):
     run("ddfs", "tag", "undone", "raw://1")
     run("ddfs", "put", "undone", "raw://2", "raw://3")
@@ -159,6 +162,7 @@ def test_options_of_disco_for_replicas_and_nodes_are_accepted(run):
     assert run("ddfs", "cat", "u").stdout_bytes == b"y\nx"
 
 
+@pytest.mark.quick
 def test_a_terminal_lists_tags_of_jobs_only_on_request(run, monkeypatch):
     run("ddfs", "touch", "disco:input:j@1", "disco:job:j@1", "logs")
     assert run("ddfs", "ls").output == "disco:input:j@1\ndisco:job:j@1\nlogs\n"
@@ -170,6 +174,7 @@ def test_a_terminal_lists_tags_of_jobs_only_on_request(run, monkeypatch):
     assert run("ddfs", "ls", "disco:").stdout == "disco:input:j@1\ndisco:job:j@1\n"
 
 
+@pytest.mark.quick
 def test_an_incomplete_listing_is_printed_and_fails(run, monkeypatch):
     run("ddfs", "touch", "a")
     whole = TagsApi.list
@@ -184,6 +189,7 @@ def test_an_incomplete_listing_is_printed_and_fails(run, monkeypatch):
     assert "12 of the 4096 key partitions" in result.stderr
 
 
+@pytest.mark.quick
 def test_unreadable_tags_do_not_prevent_a_listing(run):
     for name in ("a", "b", "c"):
         run("ddfs", "put", name, f"raw://{name}")
@@ -201,6 +207,7 @@ def test_a_write_to_an_unreadable_tag_prints_its_version(run, monkeypatch):
     assert run("ddfs", "tag", "t", "raw://x").output == "t: version 3\n"
 
 
+@pytest.mark.quick
 def test_tokens_come_from_the_option_or_the_environment(run, monkeypatch):
     assert run("ddfs", "tag", "t", "raw://x", "-t", "s3cret").exit_code == 0
     denied = run("ddfs", "urls", "t")
@@ -242,6 +249,7 @@ def test_history_shows_who_changed_what(run):
     assert as_json(run("ddfs", "history", "changed", "--json"))["name"] == "changed"
 
 
+@pytest.mark.quick
 def test_directories_and_archives_are_pushed(run, tmp_path):
     (tmp_path / "d" / "e").mkdir(parents=True)
     for name in ("d/b", "d/a", "d/e/c"):
@@ -274,6 +282,7 @@ def test_an_update_lists_skipped_files(run, tmp_path):
     assert again.stdout == ""
 
 
+@pytest.mark.quick
 def test_a_terminal_shows_names_and_a_pipe_urls(run, tmp_path, monkeypatch):
     (tmp_path / "июнь.csv").write_text("x\n")
     [[url, named]] = as_json(run("ddfs", "chunk", "t", str(tmp_path / "июнь.csv"), "--json"))
@@ -296,6 +305,7 @@ def test_files_of_an_archive_keep_their_names(run, tmp_path):
     assert ("/name=июнь.csv.gz/" in urls, "/name=июль.csv.gz/" in urls) == (True, True)
 
 
+@pytest.mark.quick
 def test_a_damaged_archive_is_refused(run, tmp_path):
     (tmp_path / "text").write_text("no archive\n" * 100)
     content = random.Random(5).randbytes(100_000)
@@ -322,6 +332,7 @@ def test_invalid_options_are_usage_errors(run):
     assert (refused.exit_code, "it requires -x" in refused.stderr) == (2, True)
 
 
+@pytest.mark.quick
 def test_records_are_chunked_by_a_reader_and_shown_by_xcat(run, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "my_reader.py").write_text(
@@ -393,6 +404,7 @@ def test_a_terminated_command_leaves_no_temporary_files(servers, tmp_path):
     assert os.listdir(tmp_path) == []
 
 
+@pytest.mark.quick
 def test_files_of_one_name_in_different_directories_can_be_told_apart(run, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for folder in ("a", "b"):

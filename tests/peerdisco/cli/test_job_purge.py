@@ -103,6 +103,7 @@ def plain(result):
     return sorted(line.partition("@")[0].split()[-1] for line in result.stdout.splitlines())
 
 
+@pytest.mark.quick
 @pytest.mark.usefixtures("mixed")
 def test_jobs_are_found_by_state_owner_and_name_with_sizes_and_reasons(run, monkeypatch):
     assert ["etl-bad"] == plain(run("job", "list", "--state", "failed"))
@@ -154,6 +155,7 @@ def test_many_jobs_are_purged_but_active_ones_only_on_request(run, jobs):
     assert [] == jobs.names()
 
 
+@pytest.mark.quick
 def test_the_age_of_a_job_counts_from_its_end(run, jobs, monkeypatch):
     jobs.ready("long")
     whole = JobsApi.list
@@ -211,6 +213,7 @@ def test_an_empty_name_is_refused_before_anything_changes(run, jobs, command):
     assert len(others) == len(jobs.names())
 
 
+@pytest.mark.quick
 @pytest.mark.usefixtures("mixed")
 def test_filters_hold_on_a_node_that_ignores_them(run, jobs, monkeypatch):
     """A node of an earlier release lists all jobs, and they would all have been purged."""
@@ -229,6 +232,7 @@ def test_filters_hold_on_a_node_that_ignores_them(run, jobs, monkeypatch):
     assert ["etl-busy", "etl-good", "stopped"] == jobs.names()
 
 
+@pytest.mark.quick
 def test_retention_is_off_until_set_and_keeps_what_was_saved(run, jobs, nodes, monkeypatch, caplog):
     saved, tagged = jobs.ready("saved", save=True), jobs.ready("tagged")
     DDFS(jobs.cluster).tag("mine", jobs.cluster.job(tagged).results)
@@ -251,6 +255,7 @@ def test_retention_is_off_until_set_and_keeps_what_was_saved(run, jobs, nodes, m
     assert "retention is off" in run("job", "retention", "off").stdout
 
 
+@pytest.mark.quick
 def test_what_jobs_and_tags_need_is_spared_until_they_do_not(run, jobs, tmp_path):
     gate, ddfs = tmp_path / "gate", DDFS(jobs.cluster)
     stored = jobs.cluster.job(jobs.ready("stored")).results
@@ -290,6 +295,7 @@ def test_a_job_that_is_being_resumed_is_spared(jobs, tmp_path):
     assert ["first", "second"] == jobs.names()
 
 
+@pytest.mark.quick
 def test_nothing_is_purged_on_an_incomplete_list_or_a_wrong_clock(run, jobs, monkeypatch):
     jobs.ready("old")
     jobs.cluster.set_retention(max_age_s=1e-3)
@@ -321,6 +327,7 @@ def test_a_job_is_old_only_by_the_clocks_of_its_coordinator_and_its_client():
     assert ["b@1:0:0"] == list(expired(ended, Limits(DAY_S), now, 0))
 
 
+@pytest.mark.quick
 def test_du_ranks_prefixes_and_counts_a_blob_once_in_each(run, jobs):
     ddfs = DDFS(jobs.cluster)
     sizes = {"a": 1, "a:x": 10, "a:y:1": 300, "a:y:2": 300, "a-b": 20, "b:z": 300, "c:": 400}
@@ -363,6 +370,7 @@ def test_a_node_sweeps_by_itself():
         node.close()
 
 
+@pytest.mark.quick
 def test_a_job_that_is_being_submitted_holds_up_no_purge(run, jobs, monkeypatch):
     for name in ("old", "first", "second"):
         jobs.ready(name)
@@ -401,6 +409,7 @@ def test_jobs_are_purged_together_or_one_by_one_by_an_earlier_release(jobs):
     assert [] == jobs.names()
 
 
+@pytest.mark.quick
 def test_uploads_without_a_job_are_deleted_by_the_second_check(jobs, tmp_path):
     (tmp_path / "text").write_text("a\n")
     kept = f"disco:input:{jobs.ready('kept', inputs=[str(tmp_path / 'text')])}"
@@ -415,6 +424,7 @@ def test_uploads_without_a_job_are_deleted_by_the_second_check(jobs, tmp_path):
     assert stray in jobs.cluster.tags(deleted=True).names
 
 
+@pytest.mark.quick
 def test_the_status_says_when_ended_jobs_fill_disks_without_retention(run, jobs, monkeypatch):
     watch, advice = jobs.retention._watch_hoard, "`peerdisco job retention set --max-age 30d`"
     jobs.ready("old")

@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from peerdisco import jobpack
 from peerdisco.client.names import unique_job_name
 from peerdisco.messages import Grouping, JobSpec, StageSpec
@@ -12,6 +14,7 @@ def count(line, params):
     return [(line, 1)]
 
 
+@pytest.mark.quick
 def test_the_tasks_of_a_job_are_listed_and_it_runs_again(whole_node, run_there):
     name = unique_job_name("listed")
     inputs = (("raw://a",), ("raw://bc",))

@@ -37,6 +37,7 @@ def test_any_node_pauses_and_resumes_another(run_there, whole_node):
     assert before == pauses(run_there)
 
 
+@pytest.mark.quick
 def test_a_pause_tells_what_the_node_runs_now(run_there, whole_node, monkeypatch):
     loads = whole_node.node.loads
     before = pauses(run_there)
@@ -53,6 +54,7 @@ def test_a_node_that_does_not_exist_is_named(run_there):
     assert (1, "node 'nobody' does not exist" in failed.output) == (failed.exit_code, True)
 
 
+@pytest.mark.quick
 def test_both_tables_of_a_terminal_have_the_ids_since_names_may_be_alike(run_there, monkeypatch):
     ids = [node["id"] for node in json.loads(run_there("nodes", "--json").output)]
     monkeypatch.setattr(Printer, "__init__", lambda self, json: vars(self).update(json=0, fancy=1))

@@ -76,6 +76,7 @@ def test_unreferenced_blobs_are_collected(run_there, tmp_path):
     assert done.output == run_there("ddfs", "gc", "--status").output
 
 
+@pytest.mark.quick
 def test_collections_are_held_and_released(run_there):
     assert run_there("ddfs", "gc", "--hold").output == "garbage collection is on hold\n"
     refused = run_there("ddfs", "gc")
@@ -85,6 +86,7 @@ def test_collections_are_held_and_released(run_there):
     assert json.loads(run_there("ddfs", "gc", "--release", "--json").output) == {"held": False}
 
 
+@pytest.mark.quick
 def test_the_layout_is_shown_and_changes_are_planned_before_they_are_made(run_there, tmp_path):
     def state():
         line = run_there("layout", "show").stdout.splitlines()[1]
@@ -135,6 +137,7 @@ def test_a_plan_names_nodes_of_unknown_contents(run_there, tell):
     assert "node-c did not report" in done.stderr
 
 
+@pytest.mark.quick
 def test_giving_up_a_node_needs_a_confirmation_of_the_loss(run_there, monkeypatch, tmp_path):
     with two_nodes() as (first, second):
         monkeypatch.setenv("PEERDISCO", first.address)
@@ -151,6 +154,7 @@ def test_giving_up_a_node_needs_a_confirmation_of_the_loss(run_there, monkeypatc
         assert "Given up: node-b" in shown.stderr
 
 
+@pytest.mark.quick
 def test_a_key_is_looked_up(run_there):
     output = run_there("dht", "find", "tag://words").output
     assert output.startswith("key 0c555fd7ca0fbc681f87c6f1da661c23c885902f, partition 197, epoch ")
@@ -159,6 +163,7 @@ def test_a_key_is_looked_up(run_there):
     assert "reported by node-b; nearest nodes that responded: node-b" in output
 
 
+@pytest.mark.quick
 def test_df_shows_the_space_of_nodes_and_pending_repairs(run_there, tell, tmp_path):
     push(run_there, "df:data", b"data", tmp_path)
     first, second = (line.split("\t") for line in run_there("ddfs", "df").stdout.splitlines())
@@ -186,6 +191,7 @@ def test_df_shows_the_space_of_nodes_and_pending_repairs(run_there, tell, tmp_pa
     assert nodes[0]["repair"]["blobs_left"] == 3
 
 
+@pytest.mark.quick
 def test_scrub_shows_its_findings_and_can_be_started(run_there, tell):
     begun = time.time()
     assert run_there("ddfs", "scrub", "--now").exit_code == 0
@@ -215,6 +221,7 @@ def test_du_shows_the_size_of_tags(run_there, tell, tmp_path):
     assert "1 blob not found" in run_there("ddfs", "du").stderr
 
 
+@pytest.mark.quick
 def test_quotas_are_set_shown_and_removed(run_there, tmp_path):
     push(run_there, "quota:1", bytes(500), tmp_path)
     assert run_there("ddfs", "quota", "set", "prefix", "quota:").exit_code == 2

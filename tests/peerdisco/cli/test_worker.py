@@ -9,6 +9,8 @@ from click.testing import CliRunner
 from peerdisco.cli.stream import contents
 from peerdisco.cli.worker import worker
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture(autouse=True)
 def _files(tmp_path, monkeypatch):

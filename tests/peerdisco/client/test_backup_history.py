@@ -11,6 +11,8 @@ from peerdisco.client.backup.history import BackupHistory
 from peerdisco.client.backup.manifests import Backup, ManifestWriter, SavedTag
 from peerdisco_dht.blobs.identity import chunk_list_of
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def backups(tmp_path, monkeypatch):

@@ -58,6 +58,7 @@ def test_nothing_that_a_bad_record_had_yielded_counts(anywhere, tmp_path, capsys
     assert 1 == capsys.readouterr().err.count("WARNING: the results lack 2 bad records")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("limit", "more", "problem"),
     [
@@ -76,6 +77,7 @@ def test_the_limit_is_for_all_tasks_together(anywhere, limit, more, problem):
         run().result()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("reader", [None, json_reader])
 def test_a_task_that_exceeds_the_count_ends_the_job_at_once(anywhere, tmp_path, reader):
     (path := tmp_path / "text").write_text("x\n" * 100)
@@ -125,6 +127,7 @@ def test_a_bad_csv_row_costs_no_other(inline, seed):
     assert lines == [one.line for one in job.bad_records()]
 
 
+@pytest.mark.quick
 def test_rows_that_two_stray_quotes_have_swallowed_count(inline):
     text = 'n,a,b\n1,a,b\n2,"a,b\n' + "3,a,b\n" * 50 + '4,a,5"\n5,a,b\n'
     job = inline(text, map_reader=csv_reader, map=whole)
@@ -171,6 +174,7 @@ def in_a_group(line):
     raise ExceptionGroup("grouped", [KeyError(), TimeoutError()])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("call", "problem"),
     [
@@ -220,6 +224,7 @@ def test_held_records_are_snapshots(inline):
     assert [(0, ["a"]), (0, ["a", "b"])] == list(inline("a b", map=growing).result())
 
 
+@pytest.mark.quick
 def test_a_record_that_yields_more_than_is_held_is_never_half_counted(inline, monkeypatch):
     monkeypatch.setattr(local, "MEMORY_BYTES_MAX", 50_000)
     assert 2000 == len(list(inline("1 " * 2000).result()))
@@ -227,6 +232,7 @@ def test_a_record_that_yields_more_than_is_held_is_never_half_counted(inline, mo
         inline("1 " * 2000 + "x")
 
 
+@pytest.mark.quick
 def test_sampling_for_a_total_order_counts_nothing(anywhere):
     given = [f"raw://{word}" for word in "3x12"]
     job = anywhere(input=given, map=numbers, sort="total", partitions=2, max_bad_records=1)
@@ -270,6 +276,7 @@ def test_reused_tasks_bring_their_bad_records_along(cluster):
     assert (fine, 1, 0) == run(resume=failed, map=whole, max_bad_records=None)[1]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("limit", [-1, 1.0, True, "1%", float("nan"), 10**400])
 def test_an_unclear_limit_is_refused(inline, limit):
     with pytest.raises(BadJob, match="an integer such as 100, or a share"):

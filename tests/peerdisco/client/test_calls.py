@@ -13,6 +13,8 @@ from peerdisco.client.jobs.packing import packed
 from peerdisco.client.jobs.planning import planned
 from peerdisco.functions.readers import parquet_reader
 
+pytestmark = pytest.mark.quick
+
 
 def with_option(file, size, url, params, limit=1):
     return file

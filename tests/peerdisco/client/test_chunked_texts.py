@@ -122,6 +122,7 @@ def test_no_row_of_a_table_is_split(ddfs, write, form, name):
     assert text(ddfs) == table()
 
 
+@pytest.mark.quick
 def test_a_job_reads_the_rows_of_three_files_by_their_own_headers(ddfs, write):
     files = [
         write("1.csv", table(TABLE[:900])),
@@ -215,6 +216,7 @@ def test_unreadable_inputs_are_refused_before_anything_is_sent(ddfs, write, puts
     assert not ddfs.exists("t")
 
 
+@pytest.mark.quick
 def test_an_update_sends_only_new_chunks(ddfs, write, puts):
     content = b"".join(b"line %d\n" % n for n in range(20_000))
     first = ddfs.chunk("t", write("app.log.1", content), chunk_size=30_000, update=True)
@@ -249,6 +251,7 @@ def test_a_folder_is_refused_with_advice(ddfs, tmp_path):
         ddfs.chunk("t", [tmp_path])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("name", "content"),
     [

@@ -101,6 +101,7 @@ def test_an_input_without_records_makes_no_chunk(ddfs, tmp_path):
         assert (urls, tag.urls) == ([], ())
 
 
+@pytest.mark.quick
 def test_a_record_over_the_limit_is_located(ddfs, tmp_path):
     path = tmp_path / "data"
     path.write_bytes(b"short\n" * 10 + b"x" * 500 + b"\n" + b"short\n" * 10)
@@ -116,6 +117,7 @@ def test_a_record_over_the_limit_is_located(ddfs, tmp_path):
     assert len(list(ddfs.list())) == 1
 
 
+@pytest.mark.quick
 def test_damaged_inputs_and_failing_readers_change_no_tag(ddfs, tmp_path):
     def fails(fd, size, url):
         yield "one"

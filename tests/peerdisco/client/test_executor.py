@@ -163,6 +163,7 @@ def test_short_calls_do_not_widen_the_window_of_long_ones_behind_them(executor, 
     assert sum(not call.cancelled() for call in calls) <= 2 * SLOTS
 
 
+@pytest.mark.quick
 def test_a_map_that_times_out_cancels_its_waiting_calls(executor, gate):
     with pytest.raises(TimeoutError):
         next(executor.map(gate.call, range(1000), timeout=0.1))
@@ -179,6 +180,7 @@ def test_a_map_whose_calls_were_cancelled_raises_and_does_not_just_end(executor,
         list(results)
 
 
+@pytest.mark.quick
 def test_a_buffered_map_takes_items_as_needed_also_without_its_executor(cluster):
     numbers = itertools.count()
     results = Executor(peer=cluster).map(str, numbers, buffersize=3)
@@ -189,6 +191,7 @@ def test_a_buffered_map_takes_items_as_needed_also_without_its_executor(cluster)
     until(lambda: not threads())
 
 
+@pytest.mark.quick
 def test_max_workers_holds_while_a_closed_job_still_runs(cluster, gate, packs):
     with Executor(2, peer=cluster) as executor:
         calls = [executor.submit(gate.call, 0)]
@@ -216,6 +219,7 @@ def test_a_job_that_is_stopped_fails_only_its_own_calls(executor, cluster, gate,
     assert executor.submit(abs, -2).result(TIMEOUT_S) == 2
 
 
+@pytest.mark.quick
 def test_a_failed_initializer_breaks_the_executor(cluster):
     with Executor(1, divmod, (1, 0), peer=cluster) as executor:
         calls = [executor.submit(abs, number) for number in range(20)]
@@ -228,6 +232,7 @@ def test_a_failed_initializer_breaks_the_executor(cluster):
     assert (job_names(cluster), threads()) == ([], [])
 
 
+@pytest.mark.quick
 def test_bad_arguments_are_refused_at_once(cluster):
     for options in ({"partitions": 2}, {"retries": -1}, {"max_workers": 2, "max_cores": 3}):
         with pytest.raises((TypeError, BadJob), match=list(options)[-1]):
@@ -275,6 +280,7 @@ def test_an_idle_executor_has_no_job_and_no_threads(executor, cluster, monkeypat
         assert not job_names(cluster)
 
 
+@pytest.mark.quick
 def test_calls_fail_if_there_never_was_a_cluster():
     (port,) = free_ports("127.0.0.1", 1)
     nowhere = Cluster(Session(parse_target(f"127.0.0.1:{port}"), retry_timeout_s=0.1))
@@ -370,6 +376,7 @@ def test_a_call_that_may_be_long_holds_up_no_other(executor, gate):
         executor.shutdown()
 
 
+@pytest.mark.quick
 def test_a_busy_executor_purges_what_it_has_sent_and_read(executor, cluster, packs, monkeypatch):
     monkeypatch.setattr(dispatcher, "JOB_BYTES_MAX", 250_000)
     for call in (lambda: (len, os.urandom(100_000)), lambda: (os.urandom, 100_000)):

@@ -19,6 +19,8 @@ from peerdisco.client import BadInput, Refused, TokenNeeded
 from peerdisco.client.filesystem import DDFSFileSystem, tag_of
 from peerdisco.client.storage import parts
 
+pytestmark = pytest.mark.quick
+
 LINES = [f"line {number} {'x' * (number % 60)}\n" for number in range(30_000)]
 TEXT = "".join(LINES).encode()
 

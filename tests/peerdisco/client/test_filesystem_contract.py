@@ -8,6 +8,8 @@ from fsspec.tests.abstract.common import GLOB_EDGE_CASES_TESTS as GLOBS
 
 from peerdisco.client.filesystem import DDFSFileSystem
 
+pytestmark = pytest.mark.quick
+
 
 def with_some_globs(test, first):
     """Copy, get and put expand patterns alike, so each takes other ones of fsspec's."""

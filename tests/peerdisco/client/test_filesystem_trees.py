@@ -114,6 +114,7 @@ def test_names_that_no_disk_accepts_are_refused_before_writing(files, tmp_path):
     assert found == {"h", "others/one", "others/a/b"}
 
 
+@pytest.mark.quick
 def test_two_files_that_would_be_one_tag_are_refused(files, tmp_path):
     for name in ("ann@here.log", "ann.here.log", "other"):
         (tmp_path / name).write_text(name)
@@ -145,6 +146,7 @@ def test_a_tag_that_cannot_be_read_can_be_written(files, servers):
     assert len(files.ddfs.urls("t", token="secret")) == 1
 
 
+@pytest.mark.quick
 def test_exclusive_creation_succeeds_once(files):
     first, second = files.open("t", "xb"), files.open("t", "xb")
     first.write(b"first")

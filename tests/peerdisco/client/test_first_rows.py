@@ -14,6 +14,8 @@ from peerdisco.client.jobs.records import Records
 from peerdisco.client.target import Target
 from peerdisco.client.transport.session import Session
 
+pytestmark = pytest.mark.quick
+
 
 def inline(cluster, *records, **options):
     job = Job("shown", cluster)

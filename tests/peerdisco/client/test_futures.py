@@ -39,6 +39,7 @@ def waiting(cluster, tmp_path):
     )
 
 
+@pytest.mark.quick
 def test_jobs_are_awaited_and_come_as_they_end(cluster, waiting, tmp_path):
     first, second, third = map(waiting, ("first", "second", "third"))
     told = SimpleQueue()
@@ -88,6 +89,7 @@ def test_the_standard_library_waits_for_jobs_as_for_any_future(cluster, waiting,
     third.kill()
 
 
+@pytest.mark.quick
 def test_callbacks_come_in_order_and_at_once_after_the_end(waiting, tmp_path, caplog):
     job, called = waiting("job"), SimpleQueue()
     job.add_done_callback(lambda _: 1 / 0)
@@ -166,6 +168,7 @@ def test_a_job_that_was_submitted_here_has_not_ended_while_no_node_responds(wait
     assert called.get(timeout=60)
 
 
+@pytest.mark.quick
 def test_partitions_that_are_ready_come_before_the_others(cluster, tmp_path):
     paths = [tmp_path / name for name in "abc"]
     paths[1].touch()
@@ -194,6 +197,7 @@ def fail(line, params):
     yield line, 1
 
 
+@pytest.mark.quick
 def test_an_exception_comes_back_as_it_was(cluster, tmp_path):
     job = Job(peer=cluster).run(input=["raw://a", "raw://b"], map=fail)
     with pytest.raises(Mistake, match="code 7") as caught:
@@ -288,6 +292,7 @@ def test_a_task_whose_input_is_not_known_does_not_run_again_here(cluster):
         job.debug("fail:1")
 
 
+@pytest.mark.quick
 def test_a_task_of_a_failed_job_runs_again_here(cluster, tmp_path):
     def pairs(line, params):
         yield from ((word, 1) for word in line.split())

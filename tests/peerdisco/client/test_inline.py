@@ -182,6 +182,7 @@ def records_of(*values):
     return Job().run(runner="inline", input=["raw://"], map=lambda line, params: pairs).result()
 
 
+@pytest.mark.quick
 def test_json_has_the_nearest_of_what_it_lacks(tmp_path):
     numpy = pytest.importorskip("numpy")
     given = (numpy.arange(2), numpy.float32(0.5), {7}, Point(1), [math.nan], {b"a": 1, (1, 2): 2})
@@ -219,6 +220,7 @@ def test_a_pipe_is_written_to(sales, tmp_path):
     assert (tmp_path / "pipe").is_fifo()
 
 
+@pytest.mark.quick
 def test_a_failed_save_changes_nothing(sales, tmp_path):
     (tmp_path / "sales.csv").write_text("before")
     with pytest.raises(Exception, match="has 3 fields, but there are 4 columns"):
@@ -242,6 +244,7 @@ def test_tables(sales, tmp_path):
     assert pandas.read_parquet(tmp_path / "sales.parquet").equals(sales.to_pandas(COLUMNS))
 
 
+@pytest.mark.quick
 def test_inputs_may_be_anywhere(tmp_path):
     import fsspec
 

@@ -148,6 +148,7 @@ def test_the_programs_of_a_task_begin_with_no_signal_blocked(cluster):
     assert int(blocked, 16) == 0
 
 
+@pytest.mark.quick
 @pytest.mark.skipif(sys.platform != "linux", reason="counters are reported only at pauses")
 def test_pages_and_commands_show_a_running_task(cluster, addresses, tmp_path):
     with hanging(cluster, str(tmp_path / "gate"), on_a_lock) as job:

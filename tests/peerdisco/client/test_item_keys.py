@@ -62,6 +62,7 @@ def test_keys_are_equal_where_the_values_print_alike(values):
     assert len(set(texts)) == len(set(found)) == len(set(zip(texts, found, strict=True)))
 
 
+@pytest.mark.quick
 def test_it_matters_which_part_of_the_function_a_closure_has():
     rows = [[0], [0]]
     closures = [(lambda row=row: row) for row in (*rows, [0])]
@@ -90,6 +91,7 @@ def test_a_value_has_one_key_whether_items_share_it_or_not():
         assert 2 == len(set(keys([table, table, changed, changed])))
 
 
+@pytest.mark.quick
 def test_equal_copies_within_large_values_are_not_one_object():
     large, padding = [[0]] + [0.5] * 40_000, [0.25] * 40_000
     first, second = [large, *padding], [copy.deepcopy(large), *padding, 1]
@@ -124,6 +126,7 @@ def test_a_large_value_is_hashed_once_wherever_the_items_have_it(monkeypatch):
     assert next(entered) < 2 * len(rows)
 
 
+@pytest.mark.quick
 def test_arrays_differ_by_any_element_their_type_and_their_shape():
     numpy = pytest.importorskip("numpy")
     for size in (10, 10_000, 300_000):

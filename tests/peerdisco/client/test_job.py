@@ -65,6 +65,7 @@ def add_up(pairs, params):
         yield word, sum(counts)
 
 
+@pytest.mark.quick
 def test_a_job_counts_words(cluster, ddfs, tmp_path):
     text = tmp_path / "text"
     text.write_text("to be or\nnot to be\n")
@@ -98,6 +99,7 @@ def test_attributes_of_a_class_are_its_parameters(cluster):
     assert list(result_iterator(again.wait())) == [("c", 1)]
 
 
+@pytest.mark.quick
 def test_inputs_are_tags_files_or_urls(cluster, tmp_path, packs):
     blob = cluster.put_blob(b"x y\n")
     cluster.append("words", [[blob.url]])
@@ -132,6 +134,7 @@ def test_an_input_may_be_a_pattern_of_file_names(cluster, tmp_path):
     assert ["*.log.old"] == list(read("*.log.old"))
 
 
+@pytest.mark.quick
 def test_an_unknown_scheme_is_refused_with_the_nearest_one(cluster, packs, monkeypatch):
     def submit(url, **more):
         Job("j", cluster).run(input=[["raw://x"], [url]], map=count_words, **more)
@@ -297,6 +300,7 @@ def test_waiting_outlives_an_overload_that_began_with_the_job(cluster, monkeypat
     assert asked
 
 
+@pytest.mark.quick
 def test_waiting_times_out_although_nodes_are_slow(cluster, monkeypatch):
     """Nodes look for a coordinator, which the job may lack for hours."""
     job = Job(peer=cluster).run(input=["raw://x"], map=count_words)
@@ -321,6 +325,7 @@ def test_the_profile_of_a_stage_has_no_other_stage_in_it(monkeypatch):
         assert sorted(expected) == sorted(name for _, _, name in Job().profile_stats(stage).stats)
 
 
+@pytest.mark.quick
 def test_functions_that_cannot_be_sent_are_refused_before_uploads(cluster, tmp_path, puts):
     thread = threading.Thread()
 
@@ -347,6 +352,7 @@ def test_functions_that_cannot_be_sent_are_refused_before_uploads(cluster, tmp_p
         Job("a/b", cluster).run(input=["raw://x"], map=count_words)
 
 
+@pytest.mark.quick
 def test_jobs_that_nodes_would_refuse_are_refused_before_uploads(
     cluster, tmp_path, puts, monkeypatch
 ):
@@ -435,6 +441,7 @@ def test_the_result_iterator_accepts_one_url_and_a_map_reader(cluster):
     assert list(result_iterator("tag://t", peer=cluster, reader=reader)) == [b"x\n", b"y\n"]
 
 
+@pytest.mark.quick
 def test_reading_continues_at_the_next_replica_without_repeating_records(cluster, tmp_path):
     good, bad = tmp_path / "good", tmp_path / "bad"
     good.write_bytes(b"1\n2\n3\n")
@@ -470,6 +477,7 @@ def test_results_are_unpickled_only_if_trusted(cluster, records):
     assert (key, type(value).__name__) == ("a", "Custom")
 
 
+@pytest.mark.quick
 def test_progress_is_one_line_for_each_change(cluster, monkeypatch, capsys):
     job = Job(peer=cluster).run(input=["raw://x"], map=count_words)
     job.wait()

@@ -9,6 +9,8 @@ from peerdisco import Columns, Job, Stage, csv_reader
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.functions import parquet_reader, this_input_name
 
+pytestmark = pytest.mark.quick
+
 pa = pytest.importorskip("pyarrow")
 parquet = pytest.importorskip("pyarrow.parquet")
 

@@ -29,6 +29,7 @@ def ended(results):
     return results
 
 
+@pytest.mark.quick
 def test_values_are_taken_over_wherever_their_items_stand_and_the_others_run(cluster, capsys):
     def flawed(value):
         return os._exit(9) if value == "crash" else ("old", value + 0)
@@ -77,6 +78,7 @@ def test_equal_items_keep_their_own_values(cluster):
     assert [b"", *drawn[1:], drawn[0], b""] == new
 
 
+@pytest.mark.quick
 def test_a_map_that_has_raised_and_still_runs_is_waited_for(cluster, tmp_path, monkeypatch):
     gate = tmp_path / "gate"
 
@@ -133,6 +135,7 @@ def test_many_shuffled_items_get_their_own_values(cluster, monkeypatch, listed_m
     )
 
 
+@pytest.mark.quick
 def test_own_classes_and_large_values_are_compared_and_no_result_is_read(cluster, monkeypatch):
     @dataclass
     class Point:
@@ -152,6 +155,7 @@ def test_own_classes_and_large_values_are_compared_and_no_result_is_read(cluster
     assert [Point((mark, one.x)) for mark, one in zip(marks, items, strict=True)] == list(new)
 
 
+@pytest.mark.quick
 def test_an_item_whose_value_is_lost_runs_again(cluster, monkeypatch):
     old = ended(peerdisco.map(marked("old"), [1, 2], peer=cluster))
     page = cluster.done_batches(old.name)
@@ -162,6 +166,7 @@ def test_an_item_whose_value_is_lost_runs_again(cluster, monkeypatch):
     assert ([("old", 1), ("new", 2)], 1) == (list(new), new.resumed.unfinished)
 
 
+@pytest.mark.quick
 def test_what_cannot_be_resumed_is_refused_by_name(cluster, monkeypatch):
     job = Job("plain", cluster).run(input=["raw://a"], map=lambda line, _: [])
     purged, other = (ended(peerdisco.map(abs, [1], peer=cluster)) for _ in range(2))

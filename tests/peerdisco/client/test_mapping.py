@@ -64,6 +64,7 @@ def test_arrays_and_tables_give_what_the_builtin_gives(cluster):
     assert expected == list(peerdisco.map(describe, *iterables(), peer=cluster))
 
 
+@pytest.mark.quick
 def test_results_can_be_read_again_in_every_way_and_by_several_threads(cluster):
     expected = [n**2 for n in range(5000)]
     results = peerdisco.map(pow, range(5000), itertools.repeat(2), peer=cluster)
@@ -134,6 +135,7 @@ def test_no_exception_is_taken_for_the_end(cluster, kind):
             list(read(results))
 
 
+@pytest.mark.quick
 def test_finished_items_of_a_cancelled_map_stay_readable(cluster, tmp_path):
     results = peerdisco.map(gated(tmp_path), [1, -2, 3], peer=cluster)
     assert {0: 2, 2: 6} == dict(itertools.islice(results.as_completed(), 2))

@@ -139,6 +139,7 @@ def test_a_failure_shows_the_record_of_the_inputs_own_map(cluster):
         job.debug()
 
 
+@pytest.mark.quick
 def test_no_name_is_given_where_it_is_not_known():
     def pairs(file, size, url):
         yield this_input_name(), 1
@@ -153,6 +154,7 @@ def test_no_name_is_given_where_it_is_not_known():
             run(reduce=asks, **options)
 
 
+@pytest.mark.quick
 def test_a_mapping_as_input_stands_for_its_keys_as_in_the_releases():
     run = partial(Job().run, runner="inline", map=lambda text, params: [(text, 1)])
     assert {"a": 1} == totals(run(input={"raw://a": "raw://b"}))
@@ -167,6 +169,7 @@ NAMED = {"orders": "missing.csv", "users": "missing.jsonl"}
 CHAINED = Stage("chained", process=write_rows, input_chain=READERS)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("options", "message"),
     [

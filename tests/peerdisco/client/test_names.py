@@ -14,6 +14,8 @@ from peerdisco.jobpack import parse
 from peerdisco_common.rest.disco_urls import disco_blob_url
 from peerdisco_common.rest.messages import Append
 
+pytestmark = pytest.mark.quick
+
 Write = Callable[[str, str], Path]
 
 

@@ -25,6 +25,8 @@ from peerdisco.worker.loading import WorkerFailed
 from peerdisco.worker.output import parts as task_parts
 from peerdisco.worker.output.folder import Folder
 
+pytestmark = pytest.mark.quick
+
 fsspec = pytest.importorskip("fsspec")
 local = pytest.importorskip("fsspec.implementations.local")
 

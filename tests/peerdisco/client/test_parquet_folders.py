@@ -56,6 +56,7 @@ def test_libraries_open_the_tag_in_one_line(files, parts):
     assert expected == frame.collect()["n"].to_list()
 
 
+@pytest.mark.quick
 def test_a_pattern_finds_each_row_of_several_tags_once(files):
     expected = write(files, "days:1", 2) + write(files, "days:2@parquet", 1)
     files.pipe_file("days/notes", b"text")
@@ -78,6 +79,7 @@ def test_tags_below_are_not_mixed_into_the_table(files):
     assert expected == numbers(files, files.glob("sales/*.parquet"))
 
 
+@pytest.mark.quick
 def test_the_tag_is_copied_moved_and_deleted_as_a_whole(files, tmp_path):
     expected = write(files, "a:t", 2)
     first, _ = files.ls("a/t", detail=False)
@@ -105,6 +107,7 @@ def test_pushed_files_are_a_folder_unless_one_would_be_left_out(files, tmp_path)
     assert [] == files.glob("t/*")
 
 
+@pytest.mark.quick
 def test_a_long_folder_is_not_listed_for_each_file(files, monkeypatch):
     monkeypatch.setattr(parquet_folders, "LONG_FILES_MIN", 2)
     monkeypatch.setattr(parquet_folders, "LONG_FOLDER_S", 1e6)
@@ -115,12 +118,14 @@ def test_a_long_folder_is_not_listed_for_each_file(files, monkeypatch):
         assert call("t") not in get.mock_calls
 
 
+@pytest.mark.quick
 def test_a_folder_counts_in_the_size_of_its_directory(files):
     write(files, "out:t", 2)
     size = sum(map(len, files.cat("out/t/*").values()))
     assert 0 < size == files.du("out") == files.du("out/t") == files.du("out/t", withdirs=True)
 
 
+@pytest.mark.quick
 def test_a_pulled_file_seeks_like_a_local_one(files):
     local = io.BytesIO(bytes(range(251)) * 4000)
     files.pipe_file("t", local.getvalue())
@@ -130,6 +135,7 @@ def test_a_pulled_file_seeks_like_a_local_one(files):
             assert (local.tell(), 1_004_000) == (file.tell(), len(file))
 
 
+@pytest.mark.quick
 def test_urls_serve_ranges_and_need_their_secret(files):
     files.pipe_file("t", b"0123456789")
     [url] = map(urlsplit, files.ddfs.http_urls("t"))
@@ -145,6 +151,7 @@ def test_urls_serve_ranges_and_need_their_secret(files):
     assert 404 == get("", "/" + "0" * 32 + url.path[33:])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("exempt", [{}, {"NO_PROXY": "example.invalid"}])
 def test_urls_pass_by_the_proxy_of_the_program(files, exempt):
     files.pipe_file("t", b"0123456789")

@@ -11,6 +11,8 @@ from peerdisco.client.jobs.progress import display
 from peerdisco_common.rest.jobs import AttemptView, JobState, JobView, Outcome, StageView
 from peerdisco_common.terminal import EscapingStream
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def notebook(monkeypatch):

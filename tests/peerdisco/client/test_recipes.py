@@ -367,6 +367,7 @@ def test_the_data_of_a_package_counts_if_a_value_has_a_path_into_it(tmp_path, ru
     assert BOTH == changed(first, with_file("n.txt", "2"))
 
 
+@pytest.mark.quick
 def test_models_of_pydantic_count_without_their_addresses(run):
     pytest.importorskip("pydantic")
     program = """
@@ -430,6 +431,7 @@ def test_only_options_that_exist_are_left_out():
     assert internal == (recipes.NOT_IN_KEY | recipes.OF_RESULTS) - OPTIONS.keys()
 
 
+@pytest.mark.quick
 def test_a_worker_in_another_language_counts_by_its_files(tmp_path):
     def reuse(folder, program, data, cache=True, **environment):
         (tmp_path / folder).mkdir()
@@ -445,6 +447,7 @@ def test_a_worker_in_another_language_counts_by_its_files(tmp_path):
     assert reuse("e", "1", "1", "v1") == reuse("f", "2", "1", "v1") != reuse("g", "1", "2", "v1")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("program", "words"),
     [

@@ -106,6 +106,7 @@ def test_an_object_that_is_replaced_between_two_ranges_is_refused(bucket, later)
         read("bucket://host/x")
 
 
+@pytest.mark.quick
 def test_an_object_that_is_edited_and_grows_is_refused(bucket, monkeypatch):
     def edited(self, path, **_):
         content, self.objects[path] = self.objects[path], OLD[:9000] + b"new" + OLD[9003:] + b"x\n"

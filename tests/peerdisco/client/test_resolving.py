@@ -118,16 +118,19 @@ def test_lock_files_keep_their_versions(wheels):
     assert ["low==2.0"] == pins(resolve("pyproject.toml"))
 
 
+@pytest.mark.quick
 def test_a_file_with_another_hash_than_was_locked_is_refused():
     with pytest.raises(BadJob, match=r"no file of low 1\.0 .* hashes"):
         resolve(written("hashed.txt", f"low==1.0 \\\n  --hash=sha256:{'0' * 64}\n"))
 
 
+@pytest.mark.quick
 def test_extras_of_peerdisco_bring_their_libraries(wheels):
     wheels.add("fsspec", "2030.1")
     assert ["fsspec==2030.1"] == pins(resolve(["peerdisco[fsspec,packages]"]))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("asked", "message"),
     [
@@ -146,12 +149,14 @@ def test_what_cannot_be_met_is_refused_with_the_reason(asked, message):
         resolve(asked())
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("value", ["numpy", 3, [1], ["a\nb"], {"a": "1"}, True])
 def test_other_values_of_the_option_are_refused(value):
     with pytest.raises(BadOption, match="must be a list of requirements"):
         checked({"packages": value})
 
 
+@pytest.mark.quick
 def test_the_flag_splits_only_between_requirements():
     assert ["a>=1, <3", "b[x,y]", "./c"] == packages_flag("a>=1, <3,b[x,y], ./c")
     assert ["same", "gone.txt"] == [packages_flag("same"), packages_flag("gone.txt")]
@@ -183,6 +188,7 @@ def test_without_a_cache_folder_the_process_remembers(monkeypatch, tmp_path):
     assert (resolve(["low"]), 1) == (resolve(["low"]), len(runs))
 
 
+@pytest.mark.quick
 def test_the_cache_keeps_to_its_limits(monkeypatch):
     monkeypatch.setattr(cache, "ON_DISK_MAX", 1)
     monkeypatch.setattr(cache, "WHEEL_BYTES_MAX", 1)
@@ -236,6 +242,7 @@ def test_dependencies_in_another_file_of_a_project_are_read_again(asked, monkeyp
         assert needed in pins(resolve(asked))
 
 
+@pytest.mark.quick
 def test_a_project_changes_with_all_that_may_be_its_code_or_data():
     def changes_with(name):
         before, file = cache.stamp("app"), Path("app", name)
@@ -299,6 +306,7 @@ def test_a_folder_of_wheels_is_the_only_source(wheels):
     assert ["low==3.0"] == pins(resolve(["low"], folder))
 
 
+@pytest.mark.quick
 def test_the_lock_is_for_the_platforms_of_the_nodes(wheels):
     (folder := Path("own")).mkdir()
     for file in wheels.folder.iterdir():
@@ -332,6 +340,7 @@ def test_same_takes_this_programs_versions_without_builds_that_no_index_has(monk
         resolve("same", libraries=[Library("conda_only", "conda-only", "1.0")])
 
 
+@pytest.mark.quick
 def test_same_sends_what_was_installed_from_a_path(monkeypatch, tmp_path):
     """An index may have another package of that name and version."""
     wheel, site = build_wheel(tmp_path, "low", "1.0", "ours = True"), tmp_path / "site-packages"
@@ -406,6 +415,7 @@ def test_a_configured_index_is_left_to_the_nodes(private):
     assert () == resolve(["low"]).wheels == resolve([f"-i {private.login}", "low"], False).wheels
 
 
+@pytest.mark.quick
 def test_pips_settings_mean_what_they_mean_to_pip(private):
     (folder := Path("extra")).mkdir()
     build_wheel(folder, "low", "0.1")
@@ -442,6 +452,7 @@ def test_an_index_is_reached_as_pip_reaches_it(way, private, wheels, monkeypatch
         assert "low" in sent(resolve(["low"], True))
 
 
+@pytest.mark.quick
 def test_no_build_asks_an_index_for_peerdisco(private):
     written("pip.conf", f"[global]\nindex-url = {private.login}")
     file = write_project(Path("app"), "app", "") / "pyproject.toml"
@@ -453,6 +464,7 @@ def test_no_build_asks_an_index_for_peerdisco(private):
     assert not any("peerdisco" in path for path in private.asked)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("meant", ["same", "script", "requirements.txt", "uv.lock"])
 def test_a_keyword_or_a_file_in_a_list_is_not_taken_for_a_project(meant):
     with pytest.raises(BadOption, match=f"did you mean packages='{meant}'"):
@@ -476,6 +488,7 @@ def test_same_warns_of_a_project_that_has_changed_since_it_was_installed(monkeyp
     assert "app/__init__.py has changed" in warning
 
 
+@pytest.mark.quick
 def test_a_lock_that_is_out_of_date_gives_a_warning():
     write_project(Path(), "app", "", ["low<2"])
     run_uv("lock")

@@ -15,6 +15,8 @@ from peerdisco.client.jobs.planning import planned
 from peerdisco.messages import Resources, RunOptions
 from peerdisco.spec.resources import missing_labels, resources_of
 
+pytestmark = pytest.mark.quick
+
 
 def words(line, params):
     return [(word, 1) for word in line.split()]

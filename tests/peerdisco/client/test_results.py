@@ -10,6 +10,8 @@ import pytest
 
 from peerdisco import PeerdiscoError, result_iterator
 
+pytestmark = pytest.mark.quick
+
 
 @dataclass
 class Order:

@@ -152,6 +152,7 @@ def test_finished_reduces_are_taken_unless_their_stage_is_named(run):
     assert (dict(job.result()), run.called) == (COUNTS, LINES)
 
 
+@pytest.mark.quick
 def test_a_killed_job_is_resumed_from_a_shell(run, servers, tmp_path, nodes):
     def stuck(line, params):
         time.sleep(60 * (line == LINES[3]))
@@ -234,6 +235,7 @@ def test_params_count_for_a_partition_function_that_deletes_them_as_in_earlier_r
         run(resume=run.failed(partition=by_nothing, params=1), partition=by_nothing, params=2)
 
 
+@pytest.mark.quick
 def test_what_would_not_fit_is_refused_before_any_upload(run, puts, tmp_path, monkeypatch):
     plain, own = run.failed(), run.failed(partition=by_params, params=1)
     (file := tmp_path / "text").write_text("a\n")
@@ -280,6 +282,7 @@ def test_params_may_change_if_the_partition_function_does_not_use_them(run):
     assert (dict(job.result()), reused(job)) == (COUNTS, [4, 0])
 
 
+@pytest.mark.quick
 def test_jobs_that_cannot_be_resumed_are_refused_with_the_reason(run, nodes):
     (ready := run()).wait()
     items = peerdisco.map(abs, [1], peer=run.cluster)
@@ -304,6 +307,7 @@ def test_jobs_that_cannot_be_resumed_are_refused_with_the_reason(run, nodes):
             run(resume=job)
 
 
+@pytest.mark.quick
 def test_auto_partitions_keep_their_labels_when_inputs_are_added(run):
     more = [f"raw://w{number}" for number in range(14)]
     job = run(resume=run.failed(partitions="auto"), partitions="auto", input=INPUTS + more)
@@ -362,6 +366,7 @@ def chunks(spec, name):
     return [pair for pair in pairs if Path(pair[0]).name == name]
 
 
+@pytest.mark.quick
 def test_files_are_cut_as_before_on_another_cluster_and_not_sent_again(
     run, tmp_path, puts, monkeypatch
 ):
@@ -383,6 +388,7 @@ def test_files_are_cut_as_before_on_another_cluster_and_not_sent_again(
     assert dict(Job(run.cluster.rerun(job.name), run.cluster).result()) == dict(job.result())
 
 
+@pytest.mark.quick
 def test_what_a_resumed_job_has_run_is_found_by_the_next_cached_one(run, tmp_path):
     def lengths(line, params):
         if line == params:
@@ -492,6 +498,7 @@ def test_equal_outputs_of_a_stage_never_share_one_in_the_next(cluster):
     assert (len(fresh), cached) == (6, fresh)
 
 
+@pytest.mark.quick
 def test_another_number_for_partitioned_output_fails_instead_of_parting_keys(cluster):
     def start(partitions, bad=None, **options):
         def words(interface, state, label, lines):
@@ -517,6 +524,7 @@ def test_another_number_for_partitioned_output_fails_instead_of_parting_keys(clu
         assert sorted(job.result()) == sorted(COUNTS.items())
 
 
+@pytest.mark.quick
 def test_a_resumed_task_repeats_its_warnings(run, tmp_path):
     (file := tmp_path / "latin").write_bytes(b"caf\xe9\n")
     inputs = [file.as_uri(), "raw://bad"]
@@ -540,6 +548,7 @@ def test_a_cached_output_names_the_node_that_has_its_file(run, nodes):
     assert [bool(one.node) for one in entries.values()] == [True] * len(INPUTS)
 
 
+@pytest.mark.quick
 def test_what_a_partition_method_reads_of_its_job_must_be_the_same(cluster, tmp_path):
     class Shifted(Job):
         shift, unrelated = 0, 0

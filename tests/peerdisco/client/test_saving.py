@@ -13,6 +13,8 @@ import pytest
 from peerdisco import BadInput
 from peerdisco.client.jobs.records import Records
 
+pytestmark = pytest.mark.quick
+
 
 def records(*given):
     """The only other reader looks for tables, and finds none."""

@@ -78,6 +78,7 @@ def test_a_node_of_another_cluster_is_skipped(nodes, servers, strangers):
     cluster.session.close()
 
 
+@pytest.mark.quick
 def test_only_new_sessions_use_a_cluster_that_replaced_another(nodes, strangers, monkeypatch):
     """Requests meant for the old cluster never reach the new one."""
     [address] = strangers.addresses

@@ -12,6 +12,8 @@ from peerdisco.client.jobs.planning import planned
 from peerdisco.functions import csv_reader, json_reader
 from peerdisco.messages import RunOptions
 
+pytestmark = pytest.mark.quick
+
 
 def words(line, params):
     return [(word, 1) for word in line.split()]

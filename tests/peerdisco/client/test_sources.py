@@ -57,6 +57,7 @@ def website():
         listener.close()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "head",
     [f"Content-Length: {len(LINES)}", "Transfer-Encoding: chunked"],

@@ -94,6 +94,7 @@ def test_split_size_sets_the_number_of_tasks(write, size, tasks):
     assert tasks == len({task for _, task in run(write([50] * 20), split_size=size)})
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("size", [-1, 5, "big", True, 1.5])
 def test_a_bad_split_size_is_refused(size):
     with pytest.raises(BadJob, match="split_size must be"):
@@ -130,6 +131,7 @@ def test_the_first_stage_of_a_pipeline_is_split(write):
     assert (list(range(1000)), 3) == ([number for number, _ in found], found[-1][1])
 
 
+@pytest.mark.quick
 def test_splits_keep_the_index_of_pandas_and_the_columns_of_folders(tmp_path):
     pandas, _ = pytest.importorskip("pandas"), pytest.importorskip("pyarrow")
     (tmp_path / "year=2026").mkdir()
@@ -139,6 +141,7 @@ def test_splits_keep_the_index_of_pandas_and_the_columns_of_folders(tmp_path):
     assert frame.reset_index().assign(year=2026).to_dict("records") == [row for row, _ in found]
 
 
+@pytest.mark.quick
 def test_only_the_wanted_columns_are_fetched(store, write):
     store.data = write([500] * 8).read_bytes()
     found = run(map_reader=partial(parquet_reader, columns=["id"]), split_size="1M")
@@ -190,6 +193,7 @@ def test_a_text_may_grow_meanwhile(store):
     assert b"".join(read(changing_to(store, TEXT + b"more\n"))) == TEXT + b"more\n"
 
 
+@pytest.mark.quick
 def test_a_cut_text_is_refused_even_if_its_reader_ignores_the_error(store):
     def reader(file, size, url):
         try:
@@ -207,6 +211,7 @@ def test_a_reader_may_use_the_descriptor_and_the_path(store):
     assert [TEXT] == read(lambda file, size, url: [Path(file.name).read_bytes()])
 
 
+@pytest.mark.quick
 def test_a_reader_may_seek_anywhere_at_a_bounded_cost(store):
     places = random.Random(0).choices(range(len(TEXT) + 9), k=500)
 
@@ -217,6 +222,7 @@ def test_a_reader_may_seek_anywhere_at_a_bounded_cost(store):
     assert sum(store.fetched) < 5 * len(TEXT)
 
 
+@pytest.mark.quick
 def test_errors_and_tasks_name_the_part_and_its_rows(write, cluster):
     def failing(batch, params):
         assert 777 not in batch["id"].to_pylist()

@@ -9,6 +9,8 @@ import pytest
 from peerdisco import BadJob, Job, Stage
 from peerdisco.client.jobs.planning import planned
 
+pytestmark = pytest.mark.quick
+
 
 def process(interface, state, label, records):
     interface.output(label).add(1, 1)

@@ -82,6 +82,7 @@ def test_a_reader_of_the_program_is_told_to_name_columns_with_digits_and_text(sa
         read(sales, reader=own)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("names", "reason"),
     [
@@ -112,6 +113,7 @@ def test_an_unknown_column_is_an_error_outside_a_job(tmp_path, monkeypatch):
         list(parquet_reader(file, url="a", columns=["n", "m"]))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("ids", [range(10, 15), range(9, 0, -2), range(0)], ids=str)
 def test_an_index_that_pandas_stores_as_a_range_is_a_column(tmp_path, ids):
     pd = pytest.importorskip("pandas")

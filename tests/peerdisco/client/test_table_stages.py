@@ -103,6 +103,7 @@ def test_concurrent_stages_in_a_cluster(tmp_path, cluster):
     assert expected == sums(Job("tables", cluster).run(inputs=inputs, pipeline=stages))
 
 
+@pytest.mark.quick
 def test_row_groups_are_split_only_for_the_name_that_reads_them(tmp_path, cluster):
     def count(interface, state, label, entries):
         interface.output(0).add(this_input_name(), sum(map(len, entries)))
@@ -215,6 +216,7 @@ def one_row(keys=()):
     return Columns(pa.table({"n": [1]}), keys)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("write", "message"),
     [

@@ -11,6 +11,8 @@ import zstandard
 from peerdisco import BadInput, Columns, Job
 from peerdisco.dataflow.errors import BadRecord
 
+pytestmark = pytest.mark.quick
+
 pa = pytest.importorskip("pyarrow")
 pd = pytest.importorskip("pandas")
 np = pytest.importorskip("numpy")

@@ -7,6 +7,8 @@ import pytest
 from peerdisco import BadInput, Columns, Job, result_iterator
 from peerdisco.functions import arrow_reader, parquet_reader
 
+pytestmark = pytest.mark.quick
+
 pa = pytest.importorskip("pyarrow")
 parquet = pytest.importorskip("pyarrow.parquet")
 

@@ -9,6 +9,8 @@ import pytest
 
 from peerdisco.client.filesystem import path_of, tag_of
 
+pytestmark = pytest.mark.quick
+
 
 def names():
     """All short names of a few special characters, and random longer ones."""

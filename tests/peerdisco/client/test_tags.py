@@ -35,6 +35,8 @@ from peerdisco.client.tagging.tagnames import (
 )
 from peerdisco_webui.http.wire import JSON_BYTES_MAX
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(
     ("written", "meant"),

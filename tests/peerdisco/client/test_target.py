@@ -5,6 +5,8 @@ import pytest
 from peerdisco.client.target import BadPeer, Target, parse_http, parse_target
 from peerdisco_common.addresses import format_address
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(
     ("text", "addresses"),

@@ -82,6 +82,7 @@ def test_an_upload_resumes_although_its_old_connection_seems_open(address, pin):
     session.close()
 
 
+@pytest.mark.quick
 def test_another_cluster_is_not_trusted(address):
     session = Session(Target((address,), "a" * 24, "good"))
     with pytest.raises(WrongCluster, match="does not belong") as caught:

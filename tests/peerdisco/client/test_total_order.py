@@ -118,6 +118,7 @@ def test_a_small_part_of_a_file_is_mapped_twice(tmp_path, order):
     assert calls["map"] < 1.05 * len(keys)
 
 
+@pytest.mark.quick
 def test_nan_comes_last():
     keys = [(at % 3, math.nan if at % 7 == 0 else float(at)) for at in range(300)]
     found = [key for key, _ in run(cut(keys)).result()]
@@ -165,6 +166,7 @@ def test_a_map_that_needs_every_entry_is_warned_of_and_works(tmp_path, capsys, r
     assert "may be uneven" in capsys.readouterr().err + str([one.message for one in recwarn])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -245,6 +247,7 @@ def test_tables_are_sorted_by_their_keys_also_beyond_memory(kind, reduce, monkey
     assert len(job.wait()) == 4
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("is_sorted", [False, True])
 def test_parquet_files_count_by_their_rows_and_little_is_read_twice(tmp_path, is_sorted):
     np, pa, pq = map(pytest.importorskip, ("numpy", "pyarrow", "pyarrow.parquet"))
@@ -270,6 +273,7 @@ def test_parquet_files_count_by_their_rows_and_little_is_read_twice(tmp_path, is
     assert is_sorted or rows["map"] < 420_000
 
 
+@pytest.mark.quick
 def test_tables_of_a_join_meet_whatever_their_names_and_types():
     pa = pytest.importorskip("pyarrow")
     left = Columns(pa.table({"id": pa.array(range(99, -1, -1), pa.int32())}), "id", "left")
@@ -283,6 +287,7 @@ def test_tables_of_a_join_meet_whatever_their_names_and_types():
     assert [(n, n) for n in range(100)] == list(run([[left], [right]], reduce=join).result())
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("partitions", [None, 3])
 @pytest.mark.filterwarnings("ignore:sampling")
 def test_tables_need_keys(partitions):
@@ -350,6 +355,7 @@ def test_debug_has_the_ranges_of_the_job(cluster):
     assert next(iter(job.debug("map:0")))[0] < 300  # the first partition comes first
 
 
+@pytest.mark.quick
 def test_a_job_that_fails_while_it_samples_shows_these_stages(cluster):
     job = run([[(1, 1), (2, 1)], [(None, 1)]], 3, cluster)
     with pytest.raises(JobError, match="needs comparable keys") as caught:

@@ -124,6 +124,7 @@ async def test_a_long_job_keeps_what_it_reads_although_its_tag_is_replaced(world
     assert await world.tag(kept) is None
 
 
+@pytest.mark.quick
 async def test_a_long_job_holds_the_blobs_that_it_names_only_until_it_ends(world, pack):
     world.config = replace(world.config, keep_inputs_after_s=0.02)
     await world.start("n0")
@@ -402,6 +403,7 @@ async def test_repeating_a_submission_of_a_job_that_has_ended_changes_nothing(wo
     assert not any(world.stored.values())
 
 
+@pytest.mark.quick
 async def test_another_pack_under_the_same_name_is_refused(world, pack):
     await world.start("n0")
     await submit(world, "n0", pack())
@@ -710,6 +712,7 @@ async def test_amid_a_change_of_voters_the_old_ones_may_join_too(world):
     await world.until(world.leader)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("left_out", ["n3", "n1"])
 async def test_who_was_never_left_out_may_join_although_somebody_else_was(world, left_out):
     """A voter was never reached, its stand-in was sent away again, and the leader is gone."""
@@ -725,6 +728,7 @@ async def test_who_was_never_left_out_may_join_although_somebody_else_was(world,
     assert joined == (left_out == "n3"), "who was left out may have forgotten how he voted"
 
 
+@pytest.mark.quick
 async def test_a_leader_that_can_commit_nothing_tells_no_status(world):
     """It may lack what another leader has committed, the end of the job among it."""
     await world.start("n0", "n1", "n2")
@@ -788,6 +792,7 @@ async def test_a_purged_job_stays_purged_although_a_voter_wakes_up_that_has_it(w
     assert not (await world.nodes[other].jobs.list()).jobs
 
 
+@pytest.mark.quick
 async def test_a_fault_in_coordination_costs_one_job_and_no_node(world, pack, monkeypatch):
     await world.start("n0", "n1", "n2")
     bad, replica_set = (await world.blobs.put_bytes(b"bad")).id, Blobs.replica_set
@@ -806,6 +811,7 @@ async def test_a_fault_in_coordination_costs_one_job_and_no_node(world, pack, mo
     assert await world.counts(await world.ended("n1", "job@1")) == ANSWER
 
 
+@pytest.mark.quick
 async def test_a_group_that_never_receives_its_job_ends(world, pack):
     """And whoever goes on submitting it is not told that it was accepted."""
     world.config = replace(world.config, abandoned_s=0.02)

@@ -9,6 +9,8 @@ from peerdisco.host.storage.folder_shelf import FolderShelf
 from peerdisco.spec.call_limits import CallLimits, CallRequest, Claim, Result
 from peerdisco.spec.remembered import KEY_BYTES
 
+pytestmark = pytest.mark.quick
+
 KEY = b"k" * KEY_BYTES
 
 

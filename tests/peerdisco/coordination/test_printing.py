@@ -9,6 +9,8 @@ import pytest
 
 from peerdisco.coordination.state.history import PRINTED_MAX
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 async def mapping(world, pack):

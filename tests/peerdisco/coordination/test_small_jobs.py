@@ -39,6 +39,7 @@ async def test_a_job_that_goes_on_is_committed_before_it_is_acknowledged(world, 
     assert await world.counts(await world.ended("n1", "job@1")) == COUNTS
 
 
+@pytest.mark.quick
 async def test_what_ran_ahead_of_a_lost_commit_does_not_pass_for_other_tasks(world, pack):
     """The next coordinator gives the same tasks to other nodes, in another order."""
     world.config = replace(world.config, run_ahead_s=5.0)
@@ -88,6 +89,7 @@ async def test_every_node_finds_the_pack_until_the_job_is_purged(world, pack, is
     assert not world.blob_ids()
 
 
+@pytest.mark.quick
 async def test_a_job_is_ready_only_when_its_results_are_blobs_and_says_why_not(world, pack):
     await start_with_full_storage(world)
     await world.nodes["n0"].jobs.submit(pack())
@@ -162,6 +164,7 @@ async def test_results_that_were_withheld_get_their_tag(world, pack):
     assert await world.tag("disco:results:job@1") == status.results
 
 
+@pytest.mark.quick
 async def test_a_job_is_not_ready_while_a_commit_may_still_withhold_its_results(
     world, pack, caplog
 ):

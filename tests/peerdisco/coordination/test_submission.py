@@ -11,6 +11,8 @@ from peerdisco.coordination.leader.coordinator import Coordinator
 from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, ResponseCode
 from peerdisco_common.codec import encode
 
+pytestmark = pytest.mark.quick
+
 VOTERS = ("n0", "n1", "n2")
 
 

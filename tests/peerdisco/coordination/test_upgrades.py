@@ -166,6 +166,7 @@ async def test_temporary_results_outlast_an_upgrade(world, pack):
     assert {"word of 2": TASKS} == await temporary_results(world)
 
 
+@pytest.mark.quick
 async def test_temporary_results_that_lose_a_part_after_an_upgrade_are_all_made_anew(world, pack):
     await upgrade_with_temporary_results(world, pack)
     outputs = world.nodes["n0"].outputs
@@ -212,6 +213,7 @@ async def test_temporary_results_keep_their_urls_if_their_node_is_back_in_time(
     assert {"word of 2": TASKS} == await temporary_results(world)
 
 
+@pytest.mark.quick
 async def test_temporary_results_are_made_anew_if_their_node_returns_without_them(world, pack):
     url, _ = await stop_the_last_old_node(world, pack, gives_itself_up=True)
     await return_upgraded(world, {})

@@ -98,6 +98,7 @@ async def test_a_lost_job_that_was_killed_stays_so_when_its_voters_return(world,
     assert [one.status for one in (await jobs.list()).jobs] == [JobPhase.KILLED]
 
 
+@pytest.mark.quick
 async def test_a_lost_job_is_purged_with_its_inputs(world, jobs):
     for tag in (f"disco:input:{JOB}", f"disco:inputs:{JOB}"):
         await world.tags.replace(tag, [["raw://a"]])

@@ -19,6 +19,8 @@ from peerdisco.coordination.voters import VoterUpkeep, choose_voters, plan_voter
 from peerdisco_common.codec import decode, encode
 from tests.peerdisco.coordination.world import RAFT
 
+pytestmark = pytest.mark.quick
+
 ALL = ["n0", "n1", "n2", "n3", "n4"]
 OWN_ZONES = {node: node for node in ALL}
 

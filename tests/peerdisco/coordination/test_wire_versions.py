@@ -97,6 +97,7 @@ async def test_an_old_node_that_joins_later_has_nothing_to_do_with_a_newer_job(w
     assert set() == wires_of(world)["n2"]
 
 
+@pytest.mark.quick
 async def test_a_node_that_goes_back_to_an_old_release_is_replaced_as_a_voter(world, pack):
     """It must not lead: it would hand out tasks by its own rules. Yet it keeps the log."""
     await world.start("n0", "n1", "n2", slots=1)
@@ -139,6 +140,7 @@ async def test_a_node_does_not_join_a_group_whose_wire_it_does_not_speak(world):
     assert not world.stored["n0"]
 
 
+@pytest.mark.quick
 async def test_the_first_node_after_a_power_cut_waits_for_others_to_say_what_they_speak(
     world, pack
 ):

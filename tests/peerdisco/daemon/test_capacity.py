@@ -20,6 +20,8 @@ from peerdisco.status.facts import NodeFacts, facts_of
 from peerdisco_common.codec import encode
 from peerdisco_gossip.limits import METADATA_VALUE_BYTES_MAX
 
+pytestmark = pytest.mark.quick
+
 CONFIG = NodeConfig("ada", ("127.0.0.1", 1))
 CUDA, NVIDIA = "CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES"
 FOUR = [f"dev/nvidia{name}" for name in (0, 1, 2, 3, "ctl", "-uvm", "-modeset")]

@@ -33,6 +33,7 @@ def roster(host):
     return encode_gossip(Roster("a" * 32, (Row("b" * 32, 1, 0, 1, host, 8990),)))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("path", "data", "options", "waits"),
     [

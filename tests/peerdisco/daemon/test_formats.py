@@ -9,6 +9,8 @@ from peerdisco.daemon.formats import FORMAT, OLDEST, STEPS
 from peerdisco.daemon.startup import claimed
 from peerdisco.errors import ConfigurationError
 
+pytestmark = pytest.mark.quick
+
 RECORDED = Path(__file__).parents[2] / "released"
 
 

@@ -8,6 +8,8 @@ from peerdisco.errors import ConfigurationError
 from peerdisco.host.machine import host_machine
 from peerdisco.joining.identity import load_secret
 
+pytestmark = pytest.mark.quick
+
 CLIENT_STRING = f"pdc1.{'a' * 24}.AA@127.0.0.1:1"
 
 

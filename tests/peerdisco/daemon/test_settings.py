@@ -8,6 +8,8 @@ from peerdisco.machine import with_overrides
 from peerdisco.spec.job_options import checked
 from peerdisco_dht import StorageConfig
 
+pytestmark = pytest.mark.quick
+
 
 def test_every_component_has_settings_with_defaults():
     known = known_settings()

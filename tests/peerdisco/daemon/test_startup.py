@@ -27,6 +27,8 @@ from peerdisco.host.free_ports import free_ports
 from peerdisco.host.logs import _is_not_a_second_close, _is_worth_logging
 from peerdisco.host.tls import MutualTls
 
+pytestmark = pytest.mark.quick
+
 
 def test_a_new_directory_is_made_and_claimed_once(tmp_path):
     root = tmp_path / "new" / "data"

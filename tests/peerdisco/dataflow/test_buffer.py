@@ -13,7 +13,7 @@ from peerdisco.dataflow.collect import RunCollector, labeller
 from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.segments import SegmentWriter
 
-pytestmark = pytest.mark.usefixtures("both_loops")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
 
 
 def collect(files, records, *, partitions=0, memory=1 << 30):

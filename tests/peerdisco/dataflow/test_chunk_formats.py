@@ -22,6 +22,8 @@ from peerdisco.dataflow.texts.lines import (
     LinesWriter,
 )
 
+pytestmark = pytest.mark.quick
+
 
 def compressed(*frames):
     file = io.BytesIO()

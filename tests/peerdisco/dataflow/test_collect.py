@@ -24,7 +24,7 @@ from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.segments import HELD_RECORDS, SegmentWriter
 from peerdisco.functions import sum_combiner, sum_reduce
 
-pytestmark = pytest.mark.usefixtures("both_loops")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
 
 RECORDS = [(f"word{number * 7919 % 3001}", number % 5) for number in range(20_000)]
 

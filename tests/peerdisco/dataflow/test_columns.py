@@ -16,6 +16,8 @@ from peerdisco.dataflow.errors import BadRecord, CorruptRecords
 from peerdisco.dataflow.record_stream import _FRAME, TABLE, Frame
 from peerdisco.dataflow.segments import SegmentWriter
 
+pytestmark = pytest.mark.quick
+
 pa = pytest.importorskip("pyarrow")
 collect = pytest.importorskip("peerdisco.dataflow.columns.collect")
 stored = pytest.importorskip("peerdisco.dataflow.columns.stored")

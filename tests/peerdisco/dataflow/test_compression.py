@@ -18,6 +18,8 @@ from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 from peerdisco.dataflow.texts.compression import is_compressed, is_damage, opened
 from peerdisco.dataflow.texts.streams import HEAD_BYTES, rewound
 
+pytestmark = pytest.mark.quick
+
 Compress = Callable[[bytes], bytes]
 
 TEXT = b"".join(b"line %d\n" % number for number in range(50_000))

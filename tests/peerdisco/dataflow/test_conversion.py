@@ -12,6 +12,8 @@ from peerdisco.dataflow.columns.tables import joined  # noqa: E402
 from peerdisco.dataflow.errors import BadRecord  # noqa: E402
 from peerdisco.dataflow.writing.widening import widened  # noqa: E402
 
+pytestmark = pytest.mark.quick
+
 NOON = datetime.fromisoformat("2026-01-05 12:00")
 MONEY, MOMENT = pa.decimal128(9, 2), pa.timestamp("us")
 

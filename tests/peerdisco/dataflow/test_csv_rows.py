@@ -20,6 +20,8 @@ from peerdisco.dataflow.texts.csv_rows import csv_reader
 from peerdisco.dataflow.texts.lines import LinesFile, LinesWriter
 from peerdisco.dataflow.texts.streams import LongLine
 
+pytestmark = pytest.mark.quick
+
 CITIES = [{"id": "1", "city": "Rome"}, {"id": "2", "city": "Oslo, Norway\nin the north"}]
 
 

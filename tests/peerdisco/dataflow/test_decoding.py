@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 from peerdisco.dataflow.texts import decoding
 from peerdisco.dataflow.texts.decoding import lines, utf8
 
+pytestmark = pytest.mark.quick
+
 
 def lines_in(data, encoding=None, *, stored=False):
     return list(lines(io.BytesIO(data), encoding, stored=stored))

@@ -24,6 +24,8 @@ from hypothesis import strategies as st
 from peerdisco.dataflow.values.display import as_json, as_line, as_text
 from peerdisco.dataflow.values.trust import loads_untrusted
 
+pytestmark = pytest.mark.quick
+
 MOMENT = dt.datetime(2026, 7, 1, 14, tzinfo=dt.UTC)
 
 PLAIN = st.recursive(

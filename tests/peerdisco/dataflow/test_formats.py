@@ -27,6 +27,8 @@ from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.streams import reader_of
 from tests.peerdisco.dataflow.conftest import MemoryFiles
 
+pytestmark = pytest.mark.quick
+
 TEXT = b"a\t1\nb\t2\n"
 LINES = ["a\t1\n", "b\t2\n"]
 PAIRS = [("a", "1"), ("b", "2")]

@@ -30,7 +30,7 @@ from hypothesis import strategies as st
 from peerdisco.dataflow import BadRecord, default_partition
 from peerdisco.dataflow.keys import key_bytes, labels_of
 
-pytestmark = pytest.mark.usefixtures("both_loops")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
 
 KEYS: list[Any] = ["word", b"word", 7, -1, 2.5, ("a", 1, None), None, True, frozenset("abc")]
 

@@ -17,7 +17,7 @@ import pytest
 from peerdisco.dataflow import default_partition
 from peerdisco.dataflow.collect import labeller
 
-pytestmark = pytest.mark.usefixtures("both_loops")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
 
 
 @dataclass(frozen=True)

@@ -11,6 +11,8 @@ import pytest
 from peerdisco.dataflow.errors import CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.values.trust import loads_untrusted
 
+pytestmark = pytest.mark.quick
+
 np: Any = pytest.importorskip("numpy")
 
 FIELDS = np.dtype([("n", "i4"), ("f", ">f8"), ("s", "S3"), ("t", "M8[ms]"), ("a", "i2", (2, 2))])

@@ -12,7 +12,7 @@ import pytest
 from peerdisco.dataflow import BadRecord, Batch
 from peerdisco.dataflow.ordering import sorted_records
 
-pytestmark = pytest.mark.usefixtures("both_loops")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
 
 BATCHES = [
     Batch([f"{number * 7919 % 1009:04}" for number in range(500)], list(range(500)), None),

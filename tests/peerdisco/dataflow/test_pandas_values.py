@@ -11,6 +11,8 @@ import pytest
 from peerdisco.dataflow.errors import CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.values.trust import loads_untrusted
 
+pytestmark = pytest.mark.quick
+
 np: Any = pytest.importorskip("numpy")
 pd: Any = pytest.importorskip("pandas")
 

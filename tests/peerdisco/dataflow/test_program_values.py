@@ -17,6 +17,8 @@ import pytest
 from peerdisco.dataflow.errors import CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.values.trust import loads_untrusted
 
+pytestmark = pytest.mark.quick
+
 T = TypeVar("T")
 
 

@@ -8,6 +8,8 @@ import pytest
 from peerdisco.dataflow.reader_kinds import Dialect, splits_of
 from peerdisco.functions import chain_reader, csv_reader, file_reader, json_reader
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(
     ("reader", "expected"),

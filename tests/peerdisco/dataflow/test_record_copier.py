@@ -11,7 +11,7 @@ from peerdisco import Job, result_iterator
 from peerdisco.dataflow.record_copier import RecordCopier
 from peerdisco.dataflow.snapshot_records import take_chunk
 
-pytestmark = pytest.mark.usefixtures("both_loops")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
 
 
 class Node:

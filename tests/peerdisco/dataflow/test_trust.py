@@ -20,6 +20,8 @@ from peerdisco.dataflow.errors import BadRecord, CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.values.constructors import SAFE_CLASSES
 from peerdisco.dataflow.values.trust import loads_trusted, loads_untrusted
 
+pytestmark = pytest.mark.quick
+
 UTC = dt.UTC
 HARMLESS: list[Any] = [
     {"a": [1, 2.5, None, True, b"x", ("t",)]},

@@ -22,6 +22,8 @@ import pytest
 from peerdisco.dataflow.errors import UnsafeRecord
 from peerdisco.dataflow.values.trust import loads_untrusted
 
+pytestmark = pytest.mark.quick
+
 
 def loaded(pickled):
     return loads_untrusted(pickled)

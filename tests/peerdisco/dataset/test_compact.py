@@ -85,6 +85,7 @@ def test_the_reader_gives_the_same_values(path, columns):
     assert usual.to_pylist() == compact.to_pylist()
 
 
+@pytest.mark.quick
 def test_only_what_is_stored_compactly_is_read_so(tmp_path):
     WRITERS["integers"](mixed(), path := tmp_path / "mixed.parquet")
     usual, compact = batches(path).schema, batches(path, compact=True).schema

@@ -59,6 +59,7 @@ def test_a_function_that_filters_changes_no_value(column):
     assert column.to_pylist() == rows(table(value=column).filter(lambda _: True))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("column", UNGUESSED)
 def test_a_schema_gives_types_that_values_do_not_show(column):
     schema = {"value": column.type}
@@ -91,6 +92,7 @@ def test_a_duration_may_be_centuries_of_hours():
     assert [timedelta(200_000)] == rows(table(n=[200_000]).select(value="to_hours(24 * n)"))
 
 
+@pytest.mark.quick
 def test_durations_may_be_within_lists_structs_and_maps():
     nested = [[{"d": timedelta(hours=49)}, None], None]
     assert nested == rows(table(value=nested).filter("true"))

@@ -92,6 +92,7 @@ def test_what_cannot_be_known_is_asked_for(rows, content, problem):
         rows(content)
 
 
+@pytest.mark.quick
 def test_options_answer_those_questions(rows):
     assert ROWS == rows(CLEAN.encode("cp1252"), encoding="cp1252")
     assert [{"a": "x", "b": 1200.0}] == rows(
@@ -189,6 +190,7 @@ def test_a_spelling_from_elsewhere_is_named(rows):
         rows("day\n25/03/2026\n", "day\n03/04/2026\n")
 
 
+@pytest.mark.quick
 def test_a_file_whose_sample_shows_no_spelling_is_watched(rows, monkeypatch):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
     with pytest.warns(UserWarning, match="1.CSV: the column 'kg' can be read in two ways"):
@@ -206,6 +208,7 @@ def test_the_first_moment_of_dotnet_is_read_with_its_offset(tmp_path):
     assert 1 == read(tmp_path / "t.csv").filter("t < '2000-01-01'").count(runner="inline")
 
 
+@pytest.mark.quick
 def test_every_column_gets_a_name(rows):
     names = ["id", "Other", "other_1", "column3", "column4", "x", "column6"]
     assert names == list(rows("id,Other,other,,,x,,\na,b,c,d,e,f,g,\n")[0])
@@ -215,6 +218,7 @@ def test_names_that_differ_in_case_are_one_column(rows):
     assert [{"N": 1.0}, {"N": 2.0}] == rows("N\n1\n", "n\n2\n", schema={"n": float})
 
 
+@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore:.*have changed since read was called")
 def test_a_file_that_comes_after_read_is_not_taken_for_nulls(tmp_path):
     (tmp_path / "a.csv").write_text("id,n\n1,10\n")
@@ -263,6 +267,7 @@ def test_declared_types_read_plain_texts(rows):
     ] == found
 
 
+@pytest.mark.quick
 def test_files_are_matched_by_their_headers(rows):
     expected = [{"a": 1.0, "b": "x", "c": None}, {"a": 0.5, "b": None, "c": True}]
     assert expected == rows("a,b\n1,x\n", "", "a,b\n", "c,a\nTRUE,0.5\n")
@@ -283,6 +288,7 @@ def test_a_function_that_fails_names_the_line_of_its_row(tmp_path):
         read(f"file://{tmp_path}/t.csv").map(lambda row: 1 / row["n"]).collect(runner="inline")
 
 
+@pytest.mark.quick
 def test_arrow_parses_only_what_csv_reader_reads_alike(monkeypatch):
     def by_csv_reader(data, quoting):
         parser, names = opened_table(TableParser, io.BytesIO(data), "t", quoting=quoting)

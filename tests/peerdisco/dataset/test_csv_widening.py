@@ -65,6 +65,7 @@ def test_the_findings_of_all_files_count(table):
     assert [{"total": 3.5}] == list(found.collect(runner="inline"))
 
 
+@pytest.mark.quick
 def test_other_misfits_stay_bad_records(table):
     found = table("1", ["many", "2.5", "007"]).collect(runner="inline", max_bad_records=2)
     assert [1.0] * EARLY + [2.5] == [row["v"] for row in found]
@@ -103,6 +104,7 @@ def test_a_late_seventh_digit_gives_nanoseconds(table):
     assert [0] * EARLY + [123_456_700] == times.cast("int64").to_pylist()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("early", "late"),
     [(2**53 + 1, 1.5), ("0001-01-01 00:00:00", "2026-01-05 00:00:00.1234567")],
@@ -118,6 +120,7 @@ def test_a_misfit_of_a_widened_column_names_what_has_widened_it(table):
         values(table("1", [2**53 + 1, 1.5]))
 
 
+@pytest.mark.quick
 def test_late_digits_that_a_float_lacks_are_named(table):
     with pytest.warns(UserWarning, match="'0.12345678901234567890123' .* more digits"):
         values(table("1.5", ["0.12345678901234567890123"]))

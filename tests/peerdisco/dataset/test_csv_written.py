@@ -80,6 +80,7 @@ def test_a_table_comes_back(again, name):
     )
 
 
+@pytest.mark.quick
 def test_other_types_come_back_with_their_schema(again):
     table = pa.table(DECLARED)
     assert table.equals(again(table, schema=table.schema))
@@ -90,6 +91,7 @@ def test_empty_bytes_come_back(again):
     assert table.equals(again(table, schema={"b": bytes}))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("columns", "warning"),
     [
@@ -103,11 +105,13 @@ def test_write_names_what_a_file_does_not_hold(tmp_path, columns, warning):
         from_items(pa.table(columns)).write(tmp_path / "t.csv", runner="inline")
 
 
+@pytest.mark.quick
 def test_write_names_the_empty_texts_of_a_single_column_in_parts(tmp_path):
     with pytest.warns(UserWarning, match="'x' .* empty texts as nulls"):
         from_items([{"x": ""}]).write(f"file://{tmp_path}/t", "csv", runner="inline")
 
 
+@pytest.mark.quick
 def test_a_mark_that_another_program_may_have_made_is_named(tmp_path):
     (path := tmp_path / "t.csv").write_text('id,"price"\n1,"2.5"\n')
     with pytest.warns(UserWarning, match="'price' is read as text.* have quotes"):
@@ -122,6 +126,7 @@ def test_quotes_around_odd_names_alone_are_no_mark(tmp_path, header):
     assert [[1, 2]] == [list(row.values()) for row in found]
 
 
+@pytest.mark.quick
 def test_texts_beyond_the_sample_stay_texts(again, monkeypatch):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
     table = pa.table({"n": range(30), "a": [None] * 28 + ["1", ""]})

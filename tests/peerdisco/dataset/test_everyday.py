@@ -27,6 +27,7 @@ def names(dataset):
     return dataset.collect(**HERE).schema.names
 
 
+@pytest.mark.quick
 def test_known_columns_run_nothing_and_others_one_job(monkeypatch):
     jobs, init = [], Run.__init__
     monkeypatch.setattr(Run, "__init__", lambda run, *_: jobs.append(init(run, None, HERE)))
@@ -46,6 +47,7 @@ def test_rename_and_drop_keep_the_places_of_columns(rows):
     assert rows.drop("shop", "x").count(**HERE) == 3
 
 
+@pytest.mark.quick
 @KNOWN_OR_LEARNT
 @pytest.mark.parametrize(
     ("step", "problem"),
@@ -69,6 +71,7 @@ def test_a_dropped_key_is_no_longer_what_rows_are_shuffled_by():
     assert [(0, 20), (1, 20)] == sorted(counts.collect(**HERE, partitions=5).rows())
 
 
+@pytest.mark.quick
 def test_unnest_makes_rows_of_lists_and_columns_of_structs():
     at = datetime(2026, 1, 1, tzinfo=UTC)
     orders = from_items(
@@ -92,6 +95,7 @@ def test_aggregates_see_the_column_that_a_key_is_named_after(rows):
     assert [(1, 2), (2, 1)] == unordered(tens)
 
 
+@pytest.mark.quick
 def test_describe_is_exact():
     table = pa.table(
         {
@@ -147,6 +151,7 @@ def test_a_name_of_another_library_shows_our_way(name, way):
         getattr(from_items(SALES), name)
 
 
+@pytest.mark.quick
 def test_habits_with_one_meaning_are_accepted(tmp_path):
     (path := tmp_path / "years.csv").write_text("User ID,2025\n2,5\n1,5\n")
     rows = copy.copy(read(path, header=True))

@@ -64,6 +64,7 @@ def test_a_value_that_converts_without_loss_is_accepted(tmp_path, first, second,
     assert (pa.array(first).type, expected) == (column.type, column[1].as_py())
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("first", "second"),
     [
@@ -122,6 +123,7 @@ def test_a_column_of_nulls_takes_the_type_of_its_first_values(tmp_path, first, s
     assert second * 2 == column.take([2, 4]).to_pylist()
 
 
+@pytest.mark.quick
 def test_an_empty_csv_column_takes_its_type_later_and_can_be_filtered(tmp_path):
     for number, rating in enumerate(["", "10", "", "9"]):
         (tmp_path / "day.csv").write_text(f"id,rating\n{number},{rating}\n")
@@ -130,6 +132,7 @@ def test_an_empty_csv_column_takes_its_type_later_and_can_be_filtered(tmp_path):
     assert [{"id": 1, "rating": 10}] == list(best)
 
 
+@pytest.mark.quick
 def test_the_declared_types_of_a_table_without_rows_stay(tmp_path):
     append(tmp_path, from_items([], schema={"id": int, "x": str}))
     append(tmp_path, [{"id": 1, "x": 10115}])
@@ -154,6 +157,7 @@ def test_a_schema_evolves_and_old_files_stay(tmp_path, is_inferred):
     assert expected == duckdb.sql(query).to_arrow_table().to_pylist()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("first", "second"),
     [

@@ -11,6 +11,8 @@ from pyarrow import parquet
 
 from peerdisco import from_items, read
 
+pytestmark = pytest.mark.quick
+
 
 def sales(folder, *shops):
     for shop in shops:

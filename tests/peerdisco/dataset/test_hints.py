@@ -9,6 +9,8 @@ pytest.importorskip("duckdb")
 
 from peerdisco import BadInput, BadQuery, from_items, read, sql
 
+pytestmark = pytest.mark.quick
+
 ONE_ROW = [{"n": 6, "day": "2026-03-05"}]
 DATES = ["2026-03-05", "2026-12-15", "2026/3/5", "15/12/2026", "12-15-2026", "05.03.2026"]
 DATES += ["3/5/26", "2026-03", "2026-12", "12/2026", "2026-12-15T10:30:00", "9999-12-31"]

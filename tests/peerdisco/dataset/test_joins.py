@@ -74,12 +74,14 @@ def test_a_suffix_holds_whichever_columns_are_used(prepare):
     assert [(2,)] == unordered(joined.filter("v = 2").select("k"))
 
 
+@pytest.mark.quick
 def test_a_column_with_a_suffix_keeps_its_type():
     moments = pa.array([datetime(2026, 1, 1, tzinfo=UTC)], pa.timestamp("ms", "Asia/Tokyo"))
     joined = table(t=[1]).join(table(t=moments), how="cross", suffix="_r")
     assert pa.schema({"t": pa.int64(), "t_r": moments.type}) == joined.collect(**HERE).schema
 
 
+@pytest.mark.quick
 def test_the_key_of_a_right_join_is_that_of_the_right_side():
     joined = table(k=[1.0], a=[1]).join(table(k=[1, 2**60 + 1, None]), "k", "right")
     assert [(1, 1), (2**60 + 1, None), (None, None)] == unordered(joined)
@@ -100,6 +102,7 @@ def test_a_condition_chooses_partners_and_drops_no_row(broadcast):
     }
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("options", "problem"),
     [

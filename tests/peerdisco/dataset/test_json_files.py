@@ -43,6 +43,7 @@ def test_every_layout_has_the_same_rows(tmp_path, name):
     assert ROWS == sorted(parts[0] + parts[1], key=lambda row: row["id"])
 
 
+@pytest.mark.quick
 def test_layouts_and_empty_files_can_be_mixed(tmp_path):
     contents = {"a.json": PRETTY, "b.json": "", "c.json": " [\n] ", "d.jsonl": LINES}
     for name, content in contents.items():
@@ -51,6 +52,7 @@ def test_layouts_and_empty_files_can_be_mixed(tmp_path):
     assert [] == rows(read(tmp_path / "b.json")) == rows(read(tmp_path / "c.json"))
 
 
+@pytest.mark.quick
 def test_an_item_that_does_not_fit_is_one_bad_record(tmp_path):
     (path := tmp_path / "a.json").write_bytes(b'[{"n": 1}, {"n": "x"}, {"n": "\xff"}, {"n": 4}]')
     typed = read(path, schema={"n": int})
@@ -75,6 +77,7 @@ def test_a_damaged_array_fails_even_if_bad_records_are_allowed(tmp_path, content
         rows(read(path), max_bad_records=10)
 
 
+@pytest.mark.quick
 def test_items_are_found_wherever_a_read_ends_and_before_the_file_is_read(monkeypatch):
     values = [-1.5e-30, True, None, "😀" * 9, float("-inf"), 10**40, *ROWS]
     for size in range(1, 60):

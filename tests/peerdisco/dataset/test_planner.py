@@ -46,6 +46,7 @@ def stored(tmp_path):
     return write
 
 
+@pytest.mark.quick
 def test_each_part_of_a_filter_goes_to_its_source_without_showing_its_values(stored, moved):
     left, right = stored("l", k=range(999), a=range(999)), stored("r", k=range(999), b=range(999))
     both = left.join(right, "k", broadcast=False).with_columns(c="a + 1")
@@ -125,6 +126,7 @@ def test_a_side_is_broadcast_by_its_size_after_its_filters(monkeypatch, moved, l
     assert sum(moved) == 0 if limit == 100 else 20 <= sum(moved) < 40
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("how", ["left", "semi", "anti"])
 def test_a_small_left_side_thins_the_right_one(monkeypatch, moved, how):
     monkeypatch.setattr(joins, "BROADCAST_BYTES", 100)
@@ -148,6 +150,7 @@ def test_joins_with_small_tables_write_nothing_but_the_result(moved):
     assert (100, 0) == (len(unordered(rows)), sum(moved))
 
 
+@pytest.mark.quick
 def test_joins_are_reordered_only_for_a_clear_gain_and_without_a_hint(stored):
     many = range(40_000)
     facts, wide = stored("facts", f=many, k=[n % 100 for n in many]), stored("wide", w=many)
@@ -167,6 +170,7 @@ def test_the_sides_of_a_join_may_have_different_encodings(tmp_path):
     assert [("Zoë", 1, 1)] == unordered(left.join(read(tmp_path / "b.csv"), "name"))
 
 
+@pytest.mark.quick
 def test_sources_that_are_read_in_different_stages_each_widen_their_types(tmp_path):
     for name, count in (("a", 40_000), ("b", 12_000)):
         lines = "".join(f"{n},1,\n" for n in range(count))
@@ -178,6 +182,7 @@ def test_sources_that_are_read_in_different_stages_each_widen_their_types(tmp_pa
     assert {"calls": 40_001} == rows.jobs[0].counters()
 
 
+@pytest.mark.quick
 def test_a_bad_row_counts_once_although_its_file_is_used_twice_and_sorted(tmp_path):
     (path := tmp_path / "pay.csv").write_text("shop,amount\na,1\na,lost\na,2\n")
     pay = read(path, schema={"amount": int})
@@ -206,6 +211,7 @@ def test_a_share_of_bad_records_is_of_all_rows_that_the_written_query_reads(stor
     assert 9 == halves.count(max_bad_records=0.005, **HERE)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "lands", [["de", "fr", "it"], [100, 20_000, 3_000_000], [100, 200, 300], [1, 2, 5000]]
 )
@@ -218,6 +224,7 @@ def test_tables_are_not_joined_first_on_a_key_that_may_have_few_values(stored, l
     assert "inner join on land" not in steps(rows, "inner")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("count", "outcome"), [(4, "broadcast"), (8, "shuffled")])
 def test_the_sides_of_many_joins_share_one_limit(monkeypatch, count, outcome):
     monkeypatch.setattr(joins, "BROADCAST_BYTES", 1000)
@@ -228,6 +235,7 @@ def test_the_sides_of_many_joins_share_one_limit(monkeypatch, count, outcome):
     assert (99, outcome) == (len(list(rows)), decided(rows)[0].split()[-1])
 
 
+@pytest.mark.quick
 def test_a_join_may_have_to_wait_for_a_stage_with_other_resources():
     joined = table(k=[1, 2, 3]).join(table(k=[2, 3]), "k")
     made = table(k=[9]).map(dict, schema={"k": int}, memory="700M")

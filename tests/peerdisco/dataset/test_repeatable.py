@@ -37,6 +37,7 @@ def test_each_row_is_in_one_part(step, is_shuffled):
     assert list(range(300)) == sorted(values(train, "k", 2) + values(test, "k", 5))
 
 
+@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore:.*is random")
 def test_a_random_row_of_each_key_is_in_one_part():
     train, test = from_items(ROWS).distinct("k", keep="random()").split(0.5, 0.5)

@@ -147,6 +147,7 @@ def test_a_declared_type_changes_no_value(kind, good, bad):
     assert [{"x": good}] == rows(given, max_bad_records=1)
 
 
+@pytest.mark.quick
 def test_parquet_files_and_unions_are_matched_by_name(tmp_path):
     parquet.write_table(pa.table({"a": [1], "b": ["x"]}), tmp_path / "1.parquet")
     parquet.write_table(pa.table({"c": [True], "a": [0.5]}), tmp_path / "2.parquet")
@@ -156,6 +157,7 @@ def test_parquet_files_and_unions_are_matched_by_name(tmp_path):
     assert expected == unordered(files.union(table(b=["y"])))
 
 
+@pytest.mark.quick
 def test_types_come_through_sql_as_they_went_in():
     moment = datetime(2026, 7, 1, tzinfo=ZoneInfo("Europe/Oslo"))
     given = pa.table({"t": [moment], "d": [timedelta(2, 1)], "m": [Decimal("1.5")], "n": [3]})
@@ -174,6 +176,7 @@ def test_nothing_runs_before_an_action():
             ask(lazy)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
@@ -213,6 +216,7 @@ def test_values_stay_values_and_names_stay_names():
     assert text not in ordered.explain()
 
 
+@pytest.mark.quick
 def test_habits_of_pandas_that_would_give_other_rows_are_refused(tmp_path):
     pytest.importorskip("pandas")
     ordered = table(k=[1], t=[2]).sort("t").filter("t > 0")
@@ -251,6 +255,7 @@ def test_any_object_passes_between_functions_but_only_arrow_is_a_result():
         rows(thirds)
 
 
+@pytest.mark.quick
 def test_a_row_is_as_it_was_when_it_was_yielded():
     @dataclass
     class Seen:
@@ -282,6 +287,7 @@ def test_batches_come_back_unchanged_in_every_format(form):
     assert given == rows(made)
 
 
+@pytest.mark.quick
 def test_a_model_is_built_once_and_its_matrices_are_vectors():
     built = []
 
@@ -312,6 +318,7 @@ def test_take_reads_one_file_then_eight(jsonl):
     assert [0, *range(8)] == seen
 
 
+@pytest.mark.quick
 def test_take_keeps_the_columns_of_folders(tmp_path):
     parquet.write_to_dataset(pa.table({"x": [1, 2], "year": [2025, 2026]}), tmp_path, ["year"])
     assert [{"x": 1, "year": 2025}] == read(tmp_path).take(1, **HERE)
@@ -333,6 +340,7 @@ def test_few_of_a_thousand_rows_are_shuffled(moved, action, expected, count):
     assert count == sum(moved)
 
 
+@pytest.mark.quick
 def test_a_key_that_overflows_its_task_is_named():
     def overflow(group):
         raise MemoryError
@@ -341,6 +349,7 @@ def test_a_key_that_overflows_its_task_is_named():
         rows(table(user=["bot"] * 5000).group_by("user").map_groups(overflow))
 
 
+@pytest.mark.quick
 def test_a_shuffle_is_skipped_only_while_the_keys_are_unchanged():
     given = table(a=[1], b=[2])
     by_a = given.distinct("a")
@@ -376,6 +385,7 @@ def test_only_needed_columns_and_row_groups_are_read(
     assert [(groups, False)] == [(some, "unused" in names) for some, names in asked]
 
 
+@pytest.mark.quick
 def test_bad_rows_are_set_aside_with_their_places(tmp_path):
     def inverse(row):
         yield "begun"
@@ -391,6 +401,7 @@ def test_bad_rows_are_set_aside_with_their_places(tmp_path):
         assert places == [(one.line, one.row) for one in found.jobs[-1].bad_records()]
 
 
+@pytest.mark.quick
 def test_a_failed_batch_loses_only_its_bad_rows():
     def divide(numbers):
         increment_counter("seen", len(numbers))
@@ -415,6 +426,7 @@ def test_a_result_shows_its_first_rows():
     assert 10 == shown._repr_html_().count("<td>&lt;b&gt;</td>")
 
 
+@pytest.mark.quick
 def test_the_longest_chain_runs_and_a_longer_one_is_refused():
     chain = table(n=[0])
     for _ in range(99):

@@ -68,12 +68,14 @@ def test_parts_never_overlap_whatever_the_tasks_and_the_later_steps(tmp_path, so
     assert len(first & second) < 80, "two files get the same draw"
 
 
+@pytest.mark.quick
 def test_a_filter_before_the_draw_changes_no_row_of_it(tmp_path):
     rows = read(stored(tmp_path, "parquet"))
     drawn = [number for number in ids(rows.sample(0.5, seed=2)) if number >= 1450]
     assert drawn == ids(rows.filter("id >= 1450").rename(y="x").sample(0.5, seed=2))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("source", ["function", "join"])
 def test_steps_of_single_rows_change_no_draw_by_values_and_a_sort_lasts(source):
     rows = SOURCES[source](None, 3).with_columns(n="count(*) over (partition by k)")
@@ -105,6 +107,7 @@ def test_the_last_digits_of_floats_decide_nothing():
     assert drawn(0) == drawn(1e-9)
 
 
+@pytest.mark.quick
 def test_each_seed_is_fair_to_each_row():
     rows = from_items(range(50), tasks=1)
     parts = [rows.sample(0.3, seed=seed) for seed in range(60)]
@@ -118,6 +121,7 @@ def test_without_a_seed_each_call_draws_once():
     assert ids(one) == ids(one) != ids(other)
 
 
+@pytest.mark.quick
 def test_a_sample_of_json_has_the_types_of_all_rows(tmp_path):
     (path := tmp_path / "a.jsonl").write_text('{"id": 1}\n' * 999 + '{"id": 1.5, "rare": "x"}\n')
     parts = read(path).split(0.5, 0.5, seed=1)
@@ -127,6 +131,7 @@ def test_a_sample_of_json_has_the_types_of_all_rows(tmp_path):
     assert {1} <= set(parts[0].map(len).collect(**HERE)), "functions get the lines as they are"
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("call", "problem"),
     [

@@ -42,6 +42,7 @@ def jsonl(tmp_path):
     return write
 
 
+@pytest.mark.quick
 def test_a_field_of_several_types_is_taken_apart_but_never_compared(jsonl):
     found = jsonl([{"x": 10}, {"x": False}], [{"x": "n/a"}, {"x": {"a": 9}}])
     assert "[10, False, 'n/a', {'a': 9}]" == repr(rows(found.select(value="x")))
@@ -77,6 +78,7 @@ def test_skipped_values_and_late_keys_of_json_are_judged_like_the_first(jsonl, t
         rows(found.select("n"))
 
 
+@pytest.mark.quick
 def test_declared_decimals_keep_all_digits_of_json(jsonl):
     found = jsonl(['{"value": 12345678901234567890.12}', "5"], schema={"value": "decimal(30, 2)"})
     assert [Decimal("12345678901234567890.12"), 5] == rows(found)
@@ -116,6 +118,7 @@ def test_a_bad_record_is_bad_whichever_columns_are_read(source, jsonl, tmp_path)
         rows(found)
 
 
+@pytest.mark.quick
 def test_misfits_of_json_are_listed_by_their_lines(jsonl):
     found = jsonl([{"x": 1}, {"x": False}, "", "{", [1], {"x": 2}], schema={"x": int})
     result = found.collect(**HERE, max_bad_records=3)
@@ -123,6 +126,7 @@ def test_misfits_of_json_are_listed_by_their_lines(jsonl):
     assert [2, 4, 5] == [one.line for one in result.jobs[-1].bad_records()]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("wrap", [lambda one: one, lambda one: [{"to": one}]])
 def test_times_of_spark_keep_their_years_or_else_their_nanoseconds(tmp_path, wrap):
     write = partial(parquet.write_table, use_deprecated_int96_timestamps=True, store_schema=False)
@@ -146,6 +150,7 @@ def test_names_that_differ_in_case_between_parquet_files_are_one_column(tmp_path
     assert [0, 1, 2] == rows(read(tmp_path, schema={"amount": float}).select(value="amount"))
 
 
+@pytest.mark.quick
 def test_only_sql_that_looks_into_a_hidden_value_is_refused():
     months = pytest.importorskip("pandas").period_range("2026-01", periods=2, freq="M")
     wide = pa.array([-1, 1], pa.decimal256(76, 38))
@@ -159,6 +164,7 @@ def test_only_sql_that_looks_into_a_hidden_value_is_refused():
         given.sort("w")
 
 
+@pytest.mark.quick
 def test_what_sql_makes_and_would_lose_is_refused():
     sized = table(size=["S", "L"]).with_columns(size="size::enum('S', 'L')").distinct()
     assert [{"size": "S"}] == rows(sized.filter("size = 'S'"))
@@ -170,6 +176,7 @@ def test_what_sql_makes_and_would_lose_is_refused():
         sized.select(x="unnest({'a': 1})")
 
 
+@pytest.mark.quick
 def test_a_missing_column_is_never_a_function():
     given = table(names=[["ada"]])
     for wrong in (lambda: given.select(x="current_user"), lambda: given.distinct("user")):
@@ -179,6 +186,7 @@ def test_a_missing_column_is_never_a_function():
     assert [{"user": "ada", "x": "ada", "y": ["ada"]}] == rows(made)
 
 
+@pytest.mark.quick
 def test_lists_of_floats_join_alike_with_and_without_a_broadcast():
     left = table(value=[[2**24 + n] for n in range(9)])
     right = table(value=pa.array([[2.0**24 + 4]], pa.list_(pa.float32())))
@@ -192,6 +200,7 @@ def test_a_random_order_favours_no_task():
     assert 2 == len(rows(both.distinct("value", keep="random()")))
 
 
+@pytest.mark.quick
 def test_a_random_expression_is_drawn_once_for_a_row():
     tens = table(x=[10] * 500)
     assert [10] == rows(tens.group_by().agg(value="avg(x) filter (random() < 0.5)"))
@@ -211,6 +220,7 @@ def test_a_second_draw_warns_unless_the_first_was_persisted():
         drawn.filter("r < 0.8").count(**HERE)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("form", ["numpy", "pandas"])
 def test_nulls_and_nan_stay_apart_in_a_filtered_batch(form):
     pytest.importorskip(form)
@@ -241,6 +251,7 @@ def test_a_filter_that_raises_stop_iteration_fails():
         rows(table(x=[1, 2, 3]).filter(lambda row: next(iter([True] * (row["x"] != 2)))))
 
 
+@pytest.mark.quick
 def test_short_decimals_keep_their_type_if_only_the_nodes_can_open_their_file(
     tmp_path, monkeypatch
 ):

@@ -92,6 +92,7 @@ def test_the_order_lasts_through_stages_that_only_carry_the_rows():
         assert unordered(expected) == unordered(rows_of(found, 2))
 
 
+@pytest.mark.quick
 def test_neighbours_without_any_order_are_refused():
     with pytest.raises(BadQuery, match="rows have no order"):
         shuffled(from_items(TABLE)).with_columns(y="lag(x) over (partition by k)")
@@ -119,6 +120,7 @@ def test_a_sort_that_a_shuffle_has_undone_is_not_relied_on():
     assert judged("SELECT x FROM given ORDER BY x DESC OFFSET 2") == rows_of(rest)
 
 
+@pytest.mark.quick
 def test_equal_rows_stay_in_their_session():
     clicks = shuffled(from_items([{"user": 1, "t": t} for t in (1, 2, 50, 99)]))
     over = "over (partition by user order by t rows unbounded preceding)"
@@ -147,6 +149,7 @@ def test_the_best_of_each_group_begin_before_the_shuffle(moved, rank):
     assert sum(moved) < 50
 
 
+@pytest.mark.quick
 def test_groups_that_are_too_small_to_choose_from_are_shuffled_at_once(moved):
     rows = from_items(TABLE, tasks=1).with_columns(pair="place // 3")
     best = rows.filter("row_number() over (partition by pair order by place) <= 2").select("place")
@@ -154,6 +157,7 @@ def test_groups_that_are_too_small_to_choose_from_are_shuffled_at_once(moved):
     assert sum(moved) == len(TABLE)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "query",
     [
@@ -170,6 +174,7 @@ def test_rows_that_something_else_needs_are_all_shuffled(moved, query):
     assert sum(moved) == len(TABLE)
 
 
+@pytest.mark.quick
 def test_explain_names_a_window_in_one_task_and_no_value():
     rows = from_items(TABLE).with_columns(
         a="sum(x) over ()", b=sql("count(*) over (partition by x > $secret)", secret=777)

@@ -116,6 +116,7 @@ def test_a_table_without_rows_keeps_its_columns_until_it_has_rows(tmp_path):
     assert 1 == len(list(tmp_path.rglob("*.parquet")))
 
 
+@pytest.mark.quick
 def test_a_first_write_without_rows_or_types_fixes_no_columns(tmp_path):
     write(from_items([1]).flat_map(lambda _: []), tmp_path, mode="append")
     write(days((0, 1)), tmp_path, mode="append")
@@ -138,6 +139,7 @@ def test_types_that_parquet_changes_fit_as_written_and_as_read(tmp_path):
     assert [1, 1, 1] == numbers(tmp_path)
 
 
+@pytest.mark.quick
 def test_parts_that_were_copied_into_a_folder_are_not_hidden_by_an_append(tmp_path):
     write(days((0, 1)), tmp_path / "t")
     shutil.copytree(tmp_path / "t/day=2026-01-01", tmp_path / "copy/day=2026-01-01")
@@ -180,6 +182,7 @@ def test_a_write_is_refused_if_the_target_has_got_other_columns_meanwhile(tmp_pa
     assert [0.5] == numbers(tmp_path / "t") == seen_by_others(tmp_path / "t")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("target", "options", "words"),
     [
@@ -224,6 +227,7 @@ def test_too_many_partitions_are_refused(tmp_path, monkeypatch, module, count):
     assert [] == list(tmp_path.rglob("*.parquet"))
 
 
+@pytest.mark.quick
 def test_a_last_sort_orders_each_file_and_an_earlier_one_is_refused(tmp_path):
     rows = from_items(days(*((n % 2, n * 7 % 20) for n in range(20))), tasks=3).sort("n desc")
     write(rows, tmp_path)
@@ -275,6 +279,7 @@ def test_a_partition_can_be_read_or_deleted_by_itself(tmp_path):
     assert [1] == numbers(tmp_path)
 
 
+@pytest.mark.quick
 def test_parts_without_a_commit_are_left_out_and_foreign_files_refused(tmp_path):
     write(days((0, 1)), tmp_path)
     (first,) = tmp_path.glob("_writes/*")
@@ -323,6 +328,7 @@ def test_strings_that_look_like_spellings_of_one_value_are_different_partitions(
     assert rows == list(read(tmp_path).sort("n").collect(**INLINE))
 
 
+@pytest.mark.quick
 def test_date_folders_of_other_programs_are_converted_and_skipped(tmp_path):
     parquet.write_to_dataset(pa.table({"day": DAYS, "n": [0, 1, 2]}), tmp_path, ["day"])
     rows = read(tmp_path, schema={"day": dt.date}).select("day", "n").filter("day(day) = 3")

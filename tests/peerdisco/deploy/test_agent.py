@@ -4,6 +4,8 @@ import pytest
 
 from peerdisco.deploy.agent import HostAgent, StepFailed, parse_variables
 
+pytestmark = pytest.mark.quick
+
 
 def survey(root, file):
     (root / file).parent.mkdir(exist_ok=True)

@@ -26,11 +26,13 @@ def test_an_extra_comes_with_its_programs_and_no_index_is_asked_for_peerdisco(
     assert "packages" in Build(None, tmp_path).extras
 
 
+@pytest.mark.quick
 def test_an_extra_that_is_not_here_is_refused(tmp_path):
     with pytest.raises(PeerdiscoError, match="'arow' is not installed here"):
         Build(["arow"], tmp_path)
 
 
+@pytest.mark.quick
 def test_what_is_fetched_for_a_host_fits_its_python_and_platform(tmp_path, monkeypatch):
     index = Wheels(tmp_path)
     for name, value in index.variables.items():

@@ -6,6 +6,8 @@ from peerdisco.client import resolve
 from peerdisco.deploy.default_cluster import adopt
 from peerdisco.security.tokens import CLIENT_PREFIX, Token
 
+pytestmark = pytest.mark.quick
+
 
 def client(cluster, host="node1"):
     return str(Token(CLIENT_PREFIX, cluster * 24, "A" * 40, ((host, 8989),)))

@@ -9,6 +9,8 @@ from peerdisco.deploy.ssh import Ssh
 from peerdisco.errors import ConfigurationError
 from peerdisco.host.processes.deployer import host_deployer
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize("text", ["node1", "ada@node1.example:2222", "[fd00::4]", "a.b@10.0.0.1"])
 def test_a_host_reads_as_it_was_typed(text):

@@ -5,6 +5,8 @@ import pytest
 from peerdisco.disco.error import DiscoError
 from peerdisco.disco.worker.classic.external import Program
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def program(tmp_path, monkeypatch):

@@ -67,6 +67,7 @@ def test_the_reader_of_a_reduce_gets_what_the_map_wrote(master):
     assert [("aa", 1)] == records(job)
 
 
+@pytest.mark.quick
 def test_streams_without_the_usual_first_one_open_their_inputs_themselves(master):
     def rows(stream, size, url, params):
         return io.StringIO(url.removeprefix("rows://")), size, url
@@ -82,6 +83,7 @@ def test_a_raw_url_is_text_for_every_reader(master):
         assert ["a"] == list(master.result_iterator(["raw://a"], reader=reader))
 
 
+@pytest.mark.quick
 def test_a_job_without_functions_returns_its_inputs(master):
     master.ddfs.tag("some", [["raw://c"]])
     job = Job(master=master).run(input=["raw://a", ["raw://b", "raw://B"], "tag://some"])
@@ -102,6 +104,7 @@ def test_the_pack_of_a_job_is_submitted_again_as_it_is(master):
         master.submit(pack.dumps())
 
 
+@pytest.mark.quick
 def test_an_index_without_a_port_is_asked_of_the_cluster_that_has_its_job(master):
     job = Job(master=master).run(input=["raw://a"], map=once)
     job.wait()
@@ -114,6 +117,7 @@ def test_an_index_without_a_port_is_asked_of_the_cluster_that_has_its_job(master
     assert [("a", 1)] == list(master.result_iterator([index]))
 
 
+@pytest.mark.quick
 def test_a_reserved_attribute_is_not_found(master):
     master.ddfs.tag("some", [["raw://c"]])
     master.ddfs.setattr("some", "own", "1")
@@ -130,6 +134,7 @@ def test_functions_find_the_helpers_for_text_and_errors_without_an_import(master
     assert [("a", "DataError")] == records(job)
 
 
+@pytest.mark.quick
 def test_a_plain_request_returns_its_response_or_raises_with_the_status(master):
     with comm.request("GET", f"{master.master}/disco/version") as response:
         assert (200, b'"0.5.4"') == (response.status, response.read())
@@ -147,6 +152,7 @@ def test_a_plain_request_bypasses_proxies(master, monkeypatch):
             assert 200 == response.status
 
 
+@pytest.mark.quick
 def test_a_request_takes_and_returns_text(master):
     assert '"0.5.4"' == master.request("/disco/version")
     assert b'"0.5.4"' == master.request("/disco/version", as_bytes=True)
@@ -162,6 +168,7 @@ def test_the_file_system_returns_what_disco_s_did(master):
     assert "deleted" == master.ddfs.delattr("shapes", "none") == master.ddfs.delete("shapes")
 
 
+@pytest.mark.quick
 def test_a_job_may_use_the_names_of_peerdisco_s_own_attributes(master):
     class Own(Job):
         status = "nightly"
@@ -179,6 +186,7 @@ def test_a_job_may_use_the_names_of_peerdisco_s_own_attributes(master):
     assert ([], "ready") == (job.oob_list(), job.jobinfo()["active"])
 
 
+@pytest.mark.quick
 def test_a_raw_url_is_not_decoded_and_an_empty_one_has_no_entry(master):
     texts = ["100%25", "a%2Fb"]
     urls = [f"raw://{text}" for text in texts]
@@ -204,6 +212,7 @@ def test_a_stage_needs_no_process(master):
     assert [("a", 1)] == records(job)
 
 
+@pytest.mark.quick
 def test_a_cleaned_job_is_unknown_but_its_results_stay(master):
     job = Job(master=master).run(input=["raw://a"], map=once)
     urls = job.wait(clean=True)
@@ -240,6 +249,7 @@ def test_an_output_stream_needs_no_close(master):
     assert [b"a=1\n"] == list(result_iterator(job.wait(), reader=None))
 
 
+@pytest.mark.quick
 def test_each_loop_of_a_stage_sees_its_whole_input(master, tmp_path):
     def process(interface, state, label, entries):
         first = next(iter(entries))
@@ -256,6 +266,7 @@ class Uninstalled:
         return __import__, ("installed_nowhere",)
 
 
+@pytest.mark.quick
 def test_a_module_that_no_node_has_does_not_use_up_a_hundred_retries(master):
     job = Job(master=master).run(input=["raw://a"], map=once, params=Uninstalled())
     with pytest.raises(DiscoError, match="installed_nowhere"):
@@ -263,6 +274,7 @@ def test_a_module_that_no_node_has_does_not_use_up_a_hundred_retries(master):
     assert job.jobinfo()["pipeline"][0][5] < 10
 
 
+@pytest.mark.quick
 def test_discos_client_gets_a_text_chunk_in_discos_format(master, nodes, tmp_path):
     """It is read here as Disco's `chain_reader` does: by struct, zlib and pickle."""
     lines = [b"line %d \xc3\xa4\n" % number for number in range(30_000)]

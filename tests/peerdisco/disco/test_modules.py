@@ -34,6 +34,8 @@ from peerdisco.disco.worker.pipeline import worker as pipeline
 from peerdisco.disco.worker.stages import overridden, own_items
 from peerdisco.errors import NoCluster
 
+pytestmark = pytest.mark.quick
+
 MODULES = """
 core job util ddfs error func settings compat task test schemes schemes.scheme_http comm worker
 worker.task_io worker.simple worker.classic worker.classic.func worker.classic.worker

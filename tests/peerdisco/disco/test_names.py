@@ -15,6 +15,8 @@ from peerdisco.disco.worker import task_io
 from peerdisco.disco.worker.pipeline.worker import Stage, TaskInfo, input_hook
 from peerdisco.spec.running_task import RUNNING, TaskFacts
 
+pytestmark = pytest.mark.quick
+
 NAMES = """
 disco: JOBPACK_VERSION1 JOBPACK_VERSION2
 disco.core: Job Disco result_iterator client_version

@@ -1,5 +1,7 @@
 """Programs in the style of Disco's examples and tests, changed only where Python 3 demands it."""
 
+import pytest
+
 
 def test_a_program_counts_words_as_in_disco(disco):
     done = disco("words.py", DISCO_EVENTS="1", DISCO_JOB_OWNER="ada@work")
@@ -18,6 +20,7 @@ def test_a_program_counts_words_as_in_disco(disco):
     assert len(set(headings)) == len(headings), "each job is watched once"
 
 
+@pytest.mark.quick
 def test_classes_of_jobs_form_chains(disco):
     assert disco("chains.py").stdout.splitlines() == [
         "[(4, ''), (4, '')]",
@@ -29,6 +32,7 @@ def test_classes_of_jobs_form_chains(disco):
     ]
 
 
+@pytest.mark.quick
 def test_functions_find_in_tasks_what_disco_promised(disco):
     assert disco("insides.py").stdout.splitlines() == [
         "[(b'red:ba1', ''), (b'red:ba2', '')]",
@@ -42,6 +46,7 @@ def test_functions_find_in_tasks_what_disco_promised(disco):
     ]
 
 
+@pytest.mark.quick
 def test_workers_of_ones_own_decide_how_jobs_are_sent_and_run(disco):
     assert disco("tallies.py").stdout.splitlines() == [
         "Tally [('a', 4), ('b', 4), ('red', 'boo')]",

@@ -147,6 +147,7 @@ def test_a_killed_backup_harms_no_other(files, own, backups, three, tmp_path, mo
     assert 2 == backups.verify().tags
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("form", ["memory://{own}/kept", "simplecache::memory://{own}/kept"])
 def test_an_fsspec_url_serves_as_a_folder_does(files, own, form):
     fsspec = pytest.importorskip("fsspec")
@@ -162,6 +163,7 @@ def test_an_fsspec_url_serves_as_a_folder_does(files, own, form):
     fsspec.filesystem("memory").rm(own[:-1], recursive=True)
 
 
+@pytest.mark.quick
 def test_some_tags_are_restored_under_a_prefix_with_their_inner_ones(files, own, backups):
     push(files, own + "inner", b"then")
     files.tag(own + "outer", [f"tag://{own}inner"])
@@ -177,6 +179,7 @@ def test_some_tags_are_restored_under_a_prefix_with_their_inner_ones(files, own,
         backups.restore(["*outer", "typo"], backup=chosen, peer=files.cluster)
 
 
+@pytest.mark.quick
 def test_a_tag_that_differs_is_overwritten_only_when_asked(files, own, backups, peerdisco, three):
     push(files, own + "a", b"then")
     push(files, own + "b", b"gone")
@@ -225,6 +228,7 @@ def test_blobs_that_are_collected_before_their_tag_are_sent_again(files, own, ba
     assert [content] == read(files, "r" + own)
 
 
+@pytest.mark.quick
 def test_protected_tags_are_never_skipped_or_opened_silently(files, own, backups, monkeypatch):
     push(files, own + "open", b"open")
     push(files, own + "shut", b"shut", token="old")
@@ -247,6 +251,7 @@ def test_protected_tags_are_never_skipped_or_opened_silently(files, own, backups
             files.get(f"{prefix}{own}shut")
 
 
+@pytest.mark.quick
 def test_tags_that_change_vanish_or_lose_blobs_meanwhile(files, own, backups, monkeypatch):
     [[replaced, _]] = push(files, own + "changed", b"replaced")
     [[deleted, _]] = push(files, own + "deleted", b"deleted")
@@ -268,6 +273,7 @@ def test_tags_that_change_vanish_or_lose_blobs_meanwhile(files, own, backups, mo
     assert [(own + "changed", [3])] == [(t.name, [*t.blobs.values()]) for t in backups.tags()]
 
 
+@pytest.mark.quick
 def test_data_that_is_not_copied_is_named(files, own, backups):
     files.tag(own + "web", ["https://example.org/a", "file:///etc/hostname"])
     files.tag(own + "kept", ["job://node/name/0/0/0"])
@@ -329,6 +335,7 @@ def test_an_incomplete_or_empty_listing_makes_no_backup(files, own, backups, mon
     assert [] == list(tmp_path.iterdir())
 
 
+@pytest.mark.quick
 def test_damaged_blobs_are_found_and_never_restored(files, own, backups, tmp_path):
     for name in ("good", "flipped", "cut"):
         push(files, own + name, name.encode())
@@ -378,6 +385,7 @@ def test_a_bad_manifest_restores_and_prunes_nothing(files, own, backups, tmp_pat
     assert 1 == len(blob_files(tmp_path))
 
 
+@pytest.mark.quick
 def test_a_prune_spares_the_last_complete_backup_of_each_selection(files, own, backups, tmp_path):
     push(files, own[:-1], b"other")
     made = [backups.create(own[:-1], peer=files.cluster).backup]
@@ -421,6 +429,7 @@ def test_a_prune_beside_a_backup_leaves_it_its_blobs(files, own, backups):
     assert 1 == backups.verify().blobs
 
 
+@pytest.mark.quick
 def test_a_backup_waits_for_a_prune(files, own, backups, tmp_path, monkeypatch):
     monkeypatch.setattr(copying, "PRUNE_POLL_S", 0.01)
     monkeypatch.setattr(copying, "PRUNE_WAIT_S_MAX", 0.05)
@@ -440,6 +449,7 @@ def test_a_missing_disk_is_not_replaced_by_a_folder(files, own, tmp_path):
         Backups(tmp_path / "disk/backups").create(own, peer=files.cluster)
 
 
+@pytest.mark.quick
 def test_a_store_of_an_unknown_kind_gets_no_new_bucket(files, own, monkeypatch):
     from fsspec.implementations.memory import MemoryFileSystem
     from fsspec.registry import _registry
@@ -470,6 +480,7 @@ def test_pull_joins_chunks_and_keeps_equal_names_apart(files, own, tmp_path, for
     assert {"a.log": text[:-10] + b"new\n", "a~2.log": text} == contents(tmp_path)
 
 
+@pytest.mark.quick
 def test_pull_makes_names_harmless(files, own, tmp_path):
     names = ["../up", "/abs", "..", "d", "d/e", "x", "x", "x~2", "a\nb", "é" * 200 + ".txt", ""]
     files.push(own, [(io.BytesIO(b"%d" % n), name) for n, name in enumerate(names)])
@@ -487,6 +498,7 @@ def test_pull_gives_a_partitioned_table_back_without_warnings(files, own, tmp_pa
     assert {"y=1/part-0.parquet": b"x"} == contents(tmp_path)
 
 
+@pytest.mark.quick
 def test_pull_overwrites_nothing_unasked_and_follows_no_link(files, own, tmp_path):
     files.push(own, [(io.BytesIO(b"new"), name) for name in ("a", "b", "d/c")])
     out, outside = tmp_path / "out", tmp_path / "outside"
@@ -509,6 +521,7 @@ def test_pull_overwrites_nothing_unasked_and_follows_no_link(files, own, tmp_pat
         files.download(own, tmp_path / "other")
 
 
+@pytest.mark.quick
 def test_pull_says_what_is_a_part_or_no_text(files, own, tmp_path):
     _, urls = files.chunk(own, [(io.BytesIO(TABLE), "t.csv")], chunk_size=4000)
     files.put(own, urls[1:])

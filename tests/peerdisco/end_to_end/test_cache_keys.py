@@ -100,6 +100,7 @@ print(len(list(result_iterator(job.wait()))))
 """
 
 
+@pytest.mark.quick
 def test_a_program_for_disco_may_use_the_cache(run):
     assert ("1", {"mapped"}) == run(DISCO_PROGRAM, "cache", "a")
     assert ("1", set()) == run(DISCO_PROGRAM, "cache", "a")

@@ -46,6 +46,7 @@ def test_parts_and_split_files_have_their_names(cluster, tmp_path):
     assert stage.done > 1
 
 
+@pytest.mark.quick
 def test_a_url_is_named_without_its_credentials(cluster, tmp_path):
     (tmp_path / "a.json").write_text(json.dumps(ROWS))
     handler = partial(SimpleHTTPRequestHandler, directory=tmp_path)

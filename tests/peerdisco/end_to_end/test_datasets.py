@@ -81,6 +81,7 @@ def test_a_query_resumes_with_a_mended_function_but_not_with_other_keys(cluster)
         sizes("b", "n", resume=job)
 
 
+@pytest.mark.quick
 def test_a_query_does_not_resume_with_other_items(cluster):
     def counted(items, function, **options):
         return from_items(items, tasks=1, peer=cluster).distinct().map(function).collect(**options)

@@ -14,6 +14,7 @@ import yarl
 import peerdisco
 
 
+@pytest.mark.quick
 def test_members_keep_their_aliases_attributes_and_overrides(cluster):
     class Color(str, enum.Enum):  # noqa: UP042 - its metaclass would set another `__str__`
         RED = CRIMSON = "r"
@@ -71,6 +72,7 @@ def test_a_changed_attribute_of_a_member_reaches_calls_and_the_cache(cluster):
             assert planet.EARTH.moons == executor.submit(getattr, planet.EARTH, "moons").result()
 
 
+@pytest.mark.quick
 def test_members_keep_values_and_attributes_that_only_programs_can_send(cluster):
     lock = threading.Lock()
 
@@ -145,6 +147,7 @@ def test_attributes_that_cannot_arrive_fail_only_the_calls_that_use_them(cluster
             list(peerdisco.map(lambda _: Twin.A.text, [0], peer=cluster))
 
 
+@pytest.mark.quick
 def test_attributes_that_nodes_cannot_load_fail_only_where_they_are_used(cluster, monkeypatch):
     library = types.ModuleType("only_on_the_client")
     library.__file__ = f"{sysconfig.get_path('purelib')}/{library.__name__}.py"

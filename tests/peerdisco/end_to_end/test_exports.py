@@ -175,6 +175,7 @@ def test_failed_and_lost_items_are_rows(cluster, web):
     assert [True, False, True, False] == [bool(row["error"]) for row in rows]
 
 
+@pytest.mark.quick
 def test_tables_keep_their_columns(cluster, web):
     pa, np = pytest.importorskip("pyarrow"), pytest.importorskip("numpy")
     tables = pa.table({"city": ["a"], "n": [1]}), pa.table({"n": [None, 2.5], "city": ["b", "c"]})
@@ -206,6 +207,7 @@ def test_a_written_output_is_one_table(cluster, web, form):
     assert f"shown-out.{form}" == web.saved_as
 
 
+@pytest.mark.quick
 def test_chunks_download_as_the_file_that_was_stored(cluster, web, tmp_path):
     text = b"id;note\n" + b"".join(b'%d;"a\nb"\n' % number for number in range(3000))
     (tmp_path / "notes.csv.gz").write_bytes(gzip.compress(text))
@@ -226,6 +228,7 @@ def test_chunks_download_as_the_file_that_was_stored(cluster, web, tmp_path):
         assert files["notes.csv.gz"] in response.read().decode()
 
 
+@pytest.mark.quick
 def test_unnamed_blobs_are_joined_as_the_text_that_a_job_reads(web):
     for data in (b"c\n", gzip.compress(b"a\nb\n")):
         url = f"http://{web.node.http}/api/v1/tags/shown:posted/chunks"
@@ -233,6 +236,7 @@ def test_unnamed_blobs_are_joined_as_the_text_that_a_job_reads(web):
     assert b"a\nb\nc\n" == web.get("tags/shown:posted/download")
 
 
+@pytest.mark.quick
 def test_records_of_a_tag_get_the_columns_of_all(cluster, web, tmp_path):
     (tmp_path / "events.log").write_text('{"a": 1}\n' * 60 + '{"b": "x"}\n')
     read = lambda file, *_: map(json.loads, file)  # noqa: E731
@@ -241,6 +245,7 @@ def test_records_of_a_tag_get_the_columns_of_all(cluster, web, tmp_path):
     assert "events.log.csv" == web.saved_as
 
 
+@pytest.mark.quick
 def test_only_raster_images_are_shown_and_tokens_protect(cluster, web):
     svg = b"<svg><script>alert(1)</script></svg>"
     given = {"a.svg": PNG, "b.png": svg, "c.jsonl.gz": gzip.compress(b'{"a": [true]}\n')}
@@ -272,6 +277,7 @@ def test_a_failure_after_the_first_byte_breaks_the_connection(cluster, web):
             response.read()
 
 
+@pytest.mark.quick
 def test_limits_and_a_lost_result(nodes, peerdisco):
     """Downloads take no slot, end with their clients, and recompute only for writers."""
     limits = ("downloads_max=1", "queue_timeout_s=0.2")

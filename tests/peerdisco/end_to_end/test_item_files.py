@@ -20,6 +20,7 @@ def read(name):
     return Path(name).read_text()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("isolated", [False, True])
 def test_files_that_a_map_leaves_give_one_warning(cluster, capsys, isolated):
     names = [f"{number}.txt" for number in range(6)]
@@ -48,6 +49,7 @@ def test_scratch_and_required_files_give_no_warning(cluster, capsys):
     assert "" == capsys.readouterr().err
 
 
+@pytest.mark.quick
 def test_a_missing_file_is_explained(cluster):
     with pytest.raises(FileNotFoundError) as raised:
         peerdisco.map(read, ["data.txt"], peer=cluster)[0]

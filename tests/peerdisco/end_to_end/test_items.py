@@ -330,6 +330,7 @@ def test_objects_that_the_parts_of_an_item_have_in_common_stay_one(cluster, mapp
     assert mapped(lambda one, other: find(one, other[0]), [rows] * 2, [others] * 2) == [11_999] * 2
 
 
+@pytest.mark.quick
 def test_nothing_is_left_of_a_map_that_is_refused(cluster, mapped, monkeypatch):
     monkeypatch.setattr(blocks, "ITEMS_MAX", 10_000)
     monkeypatch.setattr("peerdisco.client.items.item_job.UNLISTED_BLOBS_MAX", 1)
@@ -346,6 +347,7 @@ def test_nothing_is_left_of_a_map_that_is_refused(cluster, mapped, monkeypatch):
     assert {one.name for one in cluster.jobs().jobs} <= {one.name for one in before[1]}
 
 
+@pytest.mark.quick
 def test_other_readers_get_numbered_records_and_only_safe_values(
     cluster, three, mapped, jobs, peerdisco
 ):
@@ -398,6 +400,7 @@ def read():
 """
 
 
+@pytest.mark.quick
 def test_a_program_with_its_own_package_and_one_that_lacks_its_classes(
     cluster, three, jobs, tmp_path
 ):

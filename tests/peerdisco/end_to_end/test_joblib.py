@@ -91,6 +91,7 @@ def test_an_initializer_runs_before_the_calls(configured):
         assert ["once"] == Parallel()([delayed(lambda: os.environ["SET"])()])
 
 
+@pytest.mark.quick
 def test_a_mistyped_option_is_refused(configured):
     with configured(), pytest.raises(TypeError, match="gpu"):
         Parallel(gpu=1)([delayed(abs)(1)])

@@ -102,6 +102,7 @@ def test_a_file_of_a_plain_server_is_one_task(cluster, table, web, lacks):
     assert tasks_of(run(cluster, web.url)) == 1
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("size", ["10M", 0])
 def test_only_the_wanted_columns_are_fetched_from_the_web(cluster, table, web, size):
     web.data = table.read_bytes()
@@ -109,6 +110,7 @@ def test_only_the_wanted_columns_are_fetched_from_the_web(cluster, table, web, s
     assert web.sent < len(web.data) / 20
 
 
+@pytest.mark.quick
 def test_a_parquet_file_that_changes_after_the_submission_is_refused(cluster, table, web):
     web.data = table.read_bytes()
     web.later, web.changes_at = web.data[:9000] + b"new" + web.data[9003:], 50_000
@@ -139,6 +141,7 @@ def lines(cluster, web):
     return "".join(line for line, _ in job.result()).encode()
 
 
+@pytest.mark.quick
 def test_a_signed_url_is_fetched_at_once(cluster, table, web):
     """It might have expired by the time of a later request."""
     web.url += "?signature=1"

@@ -93,6 +93,7 @@ def test_sessions_are_closed(cluster, server, tmp_path, until):
     until(lambda: {one.read_text() for one in tmp_path.iterdir()} == {"closed"}, "closing")
 
 
+@pytest.mark.quick
 def test_slow_calls_hold_no_others_up_and_show_their_stack(cluster, tmp_path, until, request):
     request.addfinalizer((tmp_path / "go").touch)
 
@@ -175,6 +176,7 @@ def test_a_refusal_pauses_the_job_and_is_retried(cluster, server):
     assert sum(refused_at < at < refused_at + 2 for at, _ in server.calls) < 9
 
 
+@pytest.mark.quick
 def test_a_map_ends_at_its_cap_and_goes_on_with_a_higher_one(cluster, server):
     ask, job = per_process(Asker, server.url, 0.02), None
     for cap in (40, 70):
@@ -272,6 +274,7 @@ def test_results_outlast_a_killed_program_without_a_cluster(server, tmp_path, un
     assert 1 == server.asked[server.calls[0][1]]
 
 
+@pytest.mark.quick
 def test_commands_are_remembered_unless_they_fail(peerdisco, three, name, tmp_path):
     options = ("map", "-k", "--remember", name, "--concurrency", "9", "--rate", "100/s")
     words = (f"echo {{}} >> {tmp_path}/log; echo {{}}; test {{}} != b", ":::", "a", "b", "c")
@@ -410,6 +413,7 @@ class TestDatasets:
             rows.map(lambda row: ask(row["text"]), concurrency=10).count(retries=1)
         assert Counter([*texts(60), "t59"]) == server.asked
 
+    @pytest.mark.quick
     def test_a_call_that_cancels_all_tasks_fails_the_query(self, rows):
         async def tidy_up(row):
             for task in asyncio.all_tasks() - {asyncio.current_task()} if row["n"] == 30 else ():
@@ -418,11 +422,13 @@ class TestDatasets:
         with pytest.raises(Exception, match="has cancelled other tasks"):
             rows.map(tidy_up, concurrency=1).count()
 
+    @pytest.mark.quick
     def test_a_filter_that_is_not_awaited_is_an_error(self, rows):
         with pytest.raises(pd.BadQuery, match="pass concurrency="):
             rows.filter(lambda _: asyncio.sleep(0, False)).count()
         assert 0 == rows.filter(lambda _: asyncio.sleep(0, False), concurrency=9).count()
 
+    @pytest.mark.quick
     def test_only_the_tag_of_remember_is_read_as_results(self, rows, cluster, name, tmp_path):
         answer = dataclasses.make_dataclass("Answer", ["text"])
         list(pd.map(lambda n, text: answer(n * text), [2], ["a"], remember=name, peer=cluster))

@@ -82,6 +82,7 @@ def stranger(node: DaemonProcess, peerdisco: CommandLine) -> Iterator[Cluster]:
         cluster.session.close()
 
 
+@pytest.mark.quick
 @needs_root
 def test_another_user_can_only_check_the_health(node: DaemonProcess) -> None:
     address = address_of(node)

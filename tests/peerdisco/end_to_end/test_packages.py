@@ -88,6 +88,7 @@ def test_what_cannot_be_met_is_refused_before_anything_is_uploaded(cluster, uplo
     assert not uploads
 
 
+@pytest.mark.quick
 def test_functions_whose_library_the_packages_lack_are_refused_before_uploads(cluster, uploads):
     def with_library(*_):
         return pytest.__version__
@@ -158,6 +159,7 @@ def test_a_named_wheel_counts_and_not_the_working_copy(cluster, beside, monkeypa
     assert ("mylib    1.0     0.9\n" in shown, "same" in shown) == (True, False)
 
 
+@pytest.mark.quick
 def test_an_own_module_with_the_name_of_a_package_gives_a_warning(cluster, beside):
     (beside / "mylib.py").write_text("value = 'own'")
     with pytest.warns(UserWarning, match="hides that of the package mylib"):
@@ -211,6 +213,7 @@ def test_debuggers_say_that_they_use_the_libraries_of_the_program(cluster):
         job.debug("map:0")
 
 
+@pytest.mark.quick
 def test_a_private_index_serves_nodes_that_never_learn_its_password(
     node, cluster, wheels, tmp_path, monkeypatch, peerdisco
 ):

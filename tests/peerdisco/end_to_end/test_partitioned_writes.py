@@ -58,6 +58,7 @@ def test_appends_at_once_all_last_also_from_the_cache(cluster, tmp_path, kind):
     assert [1] * 4 + [2] * 4 == numbers(cluster, target)
 
 
+@pytest.mark.quick
 def test_a_tag_that_has_got_other_columns_meanwhile_is_left_alone(cluster, tmp_path, until):
     tag, began, go = "tag://parted:changed", tmp_path / "began", tmp_path / "go"
 

@@ -177,6 +177,7 @@ def test_side_results_and_facts_about_the_task(cluster, text, three):
         job.oob_get("other")
 
 
+@pytest.mark.quick
 def test_a_later_stage_reads_side_results(cluster, text):
     def note(line, params):
         put("last", line.encode())
@@ -238,6 +239,7 @@ def test_what_has_no_effect_is_told(cluster, text):
     assert "WARNING: combiner has no effect: the job has no map function" in events(job)
 
 
+@pytest.mark.quick
 def test_another_job_goes_on_from_the_finished_stages_of_a_dead_one(cluster, text):
     def broken(records, params):
         raise ValueError("a slip of the pen")

@@ -154,6 +154,7 @@ def test_a_query_finishes_without_its_program(cluster, three, tmp_path):
     check(job, read("tag://queries:alone", peer=cluster).collect().rows())
 
 
+@pytest.mark.quick
 def test_processes_go_on_to_other_stages_only_until_they_have_called_a_function(cluster):
     def with_process(table):
         return table.append_column(f"p{table.num_columns}", [[os.getpid()] * len(table)])
@@ -178,6 +179,7 @@ def not_seven(row):
     return True
 
 
+@pytest.mark.quick
 def test_few_failed_inputs_must_not_be_all_of_a_small_side(cluster, facts):
     blocked = table(cluster, 1, k=[7]).filter(not_seven)
     for large in (facts, facts.distinct("k")):

@@ -55,6 +55,7 @@ def test_queries_with_two_names_in_either_order(cluster, tmp_path):
     assert 2 == len(list(tmp_path.glob("call-*")))
 
 
+@pytest.mark.quick
 def test_a_job_does_not_wait_for_its_ancestors(cluster):
     peer = cluster.client_string()
 

@@ -12,6 +12,7 @@ def options(request, cluster):
     return {"remember": request.node.originalname, "peer": cluster}
 
 
+@pytest.mark.quick
 def test_the_refusal_names_what_has_changed(options):
     def asking(prompt):
         return lambda text: prompt + text
@@ -25,6 +26,7 @@ def test_the_refusal_names_what_has_changed(options):
         pd.map(lambda text: text, ["x"], **options)
 
 
+@pytest.mark.quick
 def test_changed_files_are_named(options, tmp_path, capsys):
     prompt, document = tmp_path / "prompt", tmp_path / "document"
     for text in ("old", "old", "new"):
@@ -52,6 +54,7 @@ def test_nothing_is_paid_silently_after_an_upgrade(options, cluster):
     assert [0, 1, 2] == list(pd.map(int, np.arange(3), **options))
 
 
+@pytest.mark.quick
 def test_the_statistics_of_a_retry_decorator_are_no_change():
     def ask():
         pass

@@ -4,6 +4,10 @@ import http.client
 import socket
 import ssl
 
+import pytest
+
+pytestmark = pytest.mark.quick
+
 
 def test_malformed_traffic_changes_nothing_and_fills_no_log(three, cluster):
     node = three[1]

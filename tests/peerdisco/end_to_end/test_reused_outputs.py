@@ -66,6 +66,7 @@ def test_the_parts_that_a_failed_job_has_left_in_a_folder_are_taken_over(cluster
     assert not (tmp_path / "_temporary").exists()
 
 
+@pytest.mark.quick
 def test_a_purge_removes_the_parts_in_a_folder_once_no_job_can_resume_them(cluster, tmp_path):
     pytest.importorskip("fsspec")
     options = {"output": tmp_path.as_uri(), "output_format": "csv"}
@@ -83,6 +84,7 @@ def test_a_purge_removes_the_parts_in_a_folder_once_no_job_can_resume_them(clust
     assert ROWS == csv_rows(one.read_text() for one in sorted(tmp_path.glob("part-*")))
 
 
+@pytest.mark.quick
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
 def test_a_full_folder_is_cleared_of_failed_jobs_but_the_resumed_ones(cluster, tmp_path):
     pytest.importorskip("fsspec")

@@ -62,6 +62,7 @@ def table(request, cluster, tmp_path):
     return Orders(cluster, new_tag() if request.param == "tag" else (tmp_path / "a b").as_uri())
 
 
+@pytest.mark.quick
 def test_a_rewrite_removes_pruned_parts_and_keeps_a_concurrent_append(table):
     with before_commit(lambda: table.append((3, 1, 30))):
         table.rewrite(table.read().filter("day = 2").select("amount", "day", "id"))
@@ -164,6 +165,7 @@ def test_keys_of_every_type_find_their_rows(cluster, keys):
     assert [0, 3, 4] == sorted(found["n"].to_pylist())
 
 
+@pytest.mark.quick
 def test_mistakes_change_nothing(tag, tmp_path):
     version, one = tag.tag().version, tag.new((1, 1, 1))
     mistakes = [
@@ -237,6 +239,7 @@ def test_a_merge_that_is_resumed_twice_applies_once(tag, tmp_path, options):
         tag.append((1, 1, 12), mode="replace_partitions")
 
 
+@pytest.mark.quick
 def test_a_forgotten_mode_prints_the_command_that_undoes_it(tag, peerdisco, three):
     with pytest.warns(UserWarning, match="built by appends") as caught:
         tag.new((9, 9, 90)).write(tag.target)
@@ -289,6 +292,7 @@ def test_a_delete_treats_null_and_nan_as_sql_does(cluster, condition, left):
     assert left == sorted(row["id"] for row in read(target, peer=cluster).collect(**INLINE))
 
 
+@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore:.*does not exist")
 def test_a_daily_load_may_begin_with_days_without_rows(cluster, tmp_path):
     target, file = new_tag(), tmp_path / "day.jsonl"
@@ -312,6 +316,7 @@ def test_two_runs_that_derive_the_same_new_partition_do_not_add_up(table):
     assert [(1, 1, 10), (2, 2, 20), (2, 3, 20)] == table.rows()
 
 
+@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore:.*'id'")
 def test_csv_keys_that_look_like_numbers_keep_their_text(cluster, tmp_path):
     target, file = new_tag(), tmp_path / "day.csv"
@@ -334,6 +339,7 @@ def test_a_forgotten_mode_is_noticed_after_daily_loads_and_a_compaction(tag):
         tag.new((2, 2, 20)).write(tag.target, **BY_DAY)
 
 
+@pytest.mark.quick
 def test_a_tag_with_a_read_token_can_be_rewritten(tag, cluster, monkeypatch):
     DDFS(cluster).setattr(tag.name, "ddfs:read-token", "word")
     monkeypatch.setenv("DDFS_READ_TOKEN", "word")

@@ -47,6 +47,7 @@ def test_every_kind_of_job_receives_them_and_no_other_job_does(cluster, peerdisc
     assert [str([(None, 0)])] == list(rows.collect())
 
 
+@pytest.mark.quick
 def test_a_missing_secret_is_refused_at_submission(cluster, peerdisco, three):
     cluster.secrets.set("GONE", "value")
     assert "GONE" in [one["name"] for one in peerdisco.json("secret", "list", peer=three[1].http)]
@@ -75,6 +76,7 @@ def test_env_counts_for_cache_and_remember_and_the_value_of_a_secret_does_not(cl
         remembered(**changed)
 
 
+@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore:weak")
 def test_a_value_is_in_no_file_backup_or_response(nodes, connect_to, peerdisco, tmp_path):
     node, key = nodes("only"), f"sk-{uuid.uuid4().hex}"
@@ -120,6 +122,7 @@ def fetch(url):
         return response.read()
 
 
+@pytest.mark.quick
 def test_an_inline_job_takes_secrets_from_the_program_and_restores_its_environment(monkeypatch):
     options = {"input": ["raw://a"], "map": settings, "runner": "inline", **BOTH}
     with pytest.raises(BadJob, match="set API_KEY there"):

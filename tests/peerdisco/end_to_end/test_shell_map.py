@@ -59,6 +59,7 @@ def test_outputs_come_as_commands_end_and_are_not_mixed(run):
     assert [f"{one}{n}" for one in "21" for n in range(1, 30001)] == done.stdout.split()
 
 
+@pytest.mark.quick
 def test_json_tells_how_each_command_ended_also_one_that_prints_too_much(run):
     line = "test {} = b && yes; printf '\\377'; cat; exit {#}"
     done = run("-k", "--json", "--max-output", "1M", line, ":::", "a", "b")
@@ -110,6 +111,7 @@ def test_output_that_cannot_be_written_is_not_lost(run, three):
     assert "a\n" == run("--attach", done.stderr.split("--attach ")[1].split("`")[0]).stdout
 
 
+@pytest.mark.quick
 def test_the_value_of_a_variable_is_in_no_status_or_event(run, three, monkeypatch):
     monkeypatch.setenv("TOKEN", "sesame")
     line = "test $TOKEN && kill -9 $PPID; :"
@@ -123,6 +125,7 @@ def test_the_value_of_a_variable_is_in_no_status_or_event(run, three, monkeypatc
     assert not any("sesame" in one.stdout + one.stderr for one in [done, *shown])
 
 
+@pytest.mark.quick
 def test_files_and_variables_reach_the_commands_only_if_named(run, tmp_path, monkeypatch):
     (tmp_path / "greet").write_text('#!/bin/sh\necho "$GREETING $1$OTHER" *\n')
     (tmp_path / "other").touch()
@@ -132,6 +135,7 @@ def test_files_and_variables_reach_the_commands_only_if_named(run, tmp_path, mon
     assert (0, "hello ada greet\n") == (done.exit_code, done.stdout)
 
 
+@pytest.mark.quick
 def test_a_directory_that_nodes_lack_is_one_error(run):
     done = run("--workdir", "absent", "echo", ":::", *"abcdef")
     assert (255, "") == (done.exit_code, done.stdout)
@@ -143,6 +147,7 @@ def test_nothing_runs_if_a_later_argument_is_refused(run, tmp_path):
     assert (255, []) == (done.exit_code, os.listdir(tmp_path))
 
 
+@pytest.mark.quick
 def test_a_detached_map_is_found_by_its_name(run):
     name = run("--detach", "-n", "later", "echo {}; exit {}", ":::", "0", "7").stdout.strip()
     assert name.startswith("later@")
@@ -186,6 +191,7 @@ def test_without_a_cluster_commands_run_here_with_this_environment(
     assert f"hello {os.environ['HOME']}\n" == (tmp_path / "a").read_text()
 
 
+@pytest.mark.quick
 def test_a_plain_name_is_enough_to_read_a_job_but_not_to_change_it(run, three):
     def job(*words):
         return command("job", *words, "plain", "--peer", three[0].http)

@@ -78,6 +78,7 @@ def test_stages_without_any_task_are_passed(run):
     assert ([0, 0, 0, 0, 2], 2) == (done(job), len(list(job.result())))
 
 
+@pytest.mark.quick
 def test_an_input_keeps_its_reader_and_its_encoding(run, tmp_path):
     (tmp_path / "a.txt").write_bytes("ä\n".encode())
     (tmp_path / "b.csv").write_bytes("x\nö\n".encode("latin-1"))
@@ -145,6 +146,7 @@ def test_failed_inputs_are_a_share_of_all_inputs(cluster):
         run(0.2).wait()
 
 
+@pytest.mark.quick
 def test_only_the_stage_with_findings_runs_again(run):
     def widen(interface, state, label, records):
         increment_counter(Task.stage)
@@ -257,6 +259,7 @@ def test_the_key_of_a_scan_task_ignores_the_outputs_of_the_stage_before(cluster)
     assert [(3, [0, 0]), (3, [0, 2])] == [run("x"), run("y")]
 
 
+@pytest.mark.quick
 def test_a_reader_is_in_the_recipe_of_the_stage_that_uses_it(cluster):
     def run(reader):
         first = Stage("one", process=trace, input_chain={"b": [reader], "a": None})
@@ -291,6 +294,7 @@ def test_the_command_line_shows_decisions(cluster, three, peerdisco):
     assert "build made 1 record\n" in shown.stderr
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("second", "message"),
     [

@@ -53,6 +53,7 @@ def part(number, folders, **columns):
     return file, f"./{folders}/part-{number:05}-{number:08}-{number:016}-{number:08}.parquet"
 
 
+@pytest.mark.quick
 def test_parts_of_several_schemas_and_spellings_are_united(cluster, web):
     old = "city=Z%C3%BCrich/at=2026-03-05%2010%3A00%3A00.000000"
     new = "city=Zürich/at=2026-03-05 10%3A00%3A00"

@@ -165,6 +165,7 @@ def test_a_map_is_placed_and_refused_like_any_job(node):
         cluster.session.close()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("options", "count"),
     [({"gpus": 1}, 2), ({"gpus": 2}, 1), ({"memory": "3G"}, 2), ({"memory": "9G"}, 1), ({}, 4)],

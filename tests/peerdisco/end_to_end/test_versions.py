@@ -171,6 +171,7 @@ def test_temporary_results_that_cannot_be_made_again_say_why(three, cluster, tmp
     assert ("dead", []) == job.results()
 
 
+@pytest.mark.quick
 def test_readers_learn_that_temporary_results_were_killed_or_purged(cluster, until):
     job = Job("kept", cluster).run(input=INPUTS, map=spread, temporary=True)
     urls = job.wait(timeout=WAIT_S)
@@ -223,6 +224,7 @@ def test_many_readers_of_one_damaged_output_all_get_it(three, cluster):
     job.purge()
 
 
+@pytest.mark.quick
 def test_discos_urls_name_one_version_and_are_checked_in_every_range(three, cluster):
     def get(url, **headers):
         with cluster.session.stream("GET", urlsplit(url).path, headers=headers) as response:

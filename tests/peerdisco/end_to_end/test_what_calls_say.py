@@ -78,6 +78,7 @@ def test_a_terminal_gets_lines_while_a_call_runs_and_before_its_result(
     assert "unwanted" not in terminal.getvalue()
 
 
+@pytest.mark.quick
 def test_lines_have_a_limit_and_omitted_ones_are_told(cluster, monkeypatch):
     monkeypatch.setattr(sys, "stderr", terminal := Terminal())
     monkeypatch.setattr(echo, "LINES_MAX", 5)
@@ -93,6 +94,7 @@ def test_lines_have_a_limit_and_omitted_ones_are_told(cluster, monkeypatch):
     assert terminal.getvalue().count("line\n") > 90
 
 
+@pytest.mark.quick
 def test_calls_that_warn_of_ever_new_things_leave_room_for_other_warnings(cluster, capsys):
     def warn(number):
         for one in range(25):

@@ -85,6 +85,7 @@ def test_the_parts_in_a_tag_have_one_schema(cluster, three):
     assert ["0", "1", "2"] == list(frame["key"])
 
 
+@pytest.mark.quick
 def test_the_page_of_a_tag_has_its_rows_types_and_job(cluster):
     pytest.importorskip("pyarrow")
 
@@ -105,6 +106,7 @@ def test_the_page_of_a_tag_has_its_rows_types_and_job(cluster):
     assert "Written by" not in get("/data/paged@parquet")
 
 
+@pytest.mark.quick
 def test_a_tag_with_other_data_is_not_replaced(cluster, tmp_path):
     ddfs = DDFS(cluster)
     (tmp_path / "mine.txt").write_text("1\n")
@@ -116,6 +118,7 @@ def test_a_tag_with_other_data_is_not_replaced(cluster, tmp_path):
     assert b"1\n" == as_one_file(ddfs, "written:mine")
 
 
+@pytest.mark.quick
 def test_commands_write_an_output(cluster, three, peerdisco):
     options = ("--map", "tr a b", "--output", "tag://written:stream@txt")
     peerdisco("job", "stream", *options, "raw://a", peer=three[0].http)

@@ -10,6 +10,8 @@ from peerdisco.execution.spool import Spool
 from peerdisco.worker.messages import ExtentWanted
 from peerdisco_common.background import background
 
+pytestmark = pytest.mark.quick
+
 DATA = random.Random(1).randbytes(50_000)
 WINDOW = 1000
 

@@ -10,6 +10,8 @@ from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.http import NoDocument, fetch_http
 from peerdisco.execution.spool import SpoolFile
 
+pytestmark = pytest.mark.quick
+
 TEXT = b"".join(b"visit %d\n" % number**3 for number in range(5000))
 BODIES = {
     "identity": TEXT,

@@ -14,6 +14,8 @@ from tests.peerdisco.execution.conftest import (
     files_of,
 )
 
+pytestmark = pytest.mark.quick
+
 A, B, C, D = (letter * 1000 for letter in (b"a", b"b", b"c", b"d"))
 
 

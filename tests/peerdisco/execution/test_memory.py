@@ -88,6 +88,7 @@ def test_what_is_reserved_is_no_limit(node):
     assert "ready" == node.end()[0]
 
 
+@pytest.mark.quick
 def test_a_task_within_its_reservation_is_spared(node):
     node.submit(2040, 2030)
     node.scene.until(lambda: len(node.began) == 3)
@@ -133,6 +134,7 @@ def test_a_new_coordinator_knows_what_a_stage_reserves(node):
     assert {4080} == {reserved for reserved, _ in others[0].began[before:]}
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("inputs", "machine", "options"),
     [

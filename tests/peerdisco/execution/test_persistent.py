@@ -19,6 +19,8 @@ from tests.peerdisco.execution.conftest import (
 )
 from tests.peerdisco.execution.test_pool import request_of
 
+pytestmark = pytest.mark.quick
+
 
 class Model:
     def __call__(self, line, params):

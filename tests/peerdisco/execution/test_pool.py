@@ -28,6 +28,8 @@ from tests.peerdisco.execution.conftest import (
     until,
 )
 
+pytestmark = pytest.mark.quick
+
 
 def obey(line, params):
     if line == "stall":

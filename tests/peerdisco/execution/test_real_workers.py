@@ -82,6 +82,7 @@ async def test_a_file_url_is_a_file_of_the_nodes_own_disk(jobs, tmp_path):
     assert (ErrorKind.INPUT, bad.urls[0]) == (error.kind, error.input)
 
 
+@pytest.mark.quick
 async def test_a_side_result_that_a_task_has_got_must_be_the_same(jobs):
     def getting(line, params):
         with suppress(Exception):  # it is missing

@@ -23,6 +23,8 @@ from peerdisco.messages import (
 from peerdisco.spec.input_versions import InputVersions
 from tests.peerdisco.execution.conftest import bytes_of, new_machine
 
+pytestmark = pytest.mark.quick
+
 TEXT = Input(("raw://" + "%20".join(f"w{number % 70}" for number in range(200)),))
 
 

@@ -32,6 +32,8 @@ from tests.peerdisco.execution.conftest import (
     until,
 )
 
+pytestmark = pytest.mark.quick
+
 TEXT = "".join(f"the quick {number % 7} fox\n" for number in range(500))
 ABSENT = "b3-" + "0" * 64
 

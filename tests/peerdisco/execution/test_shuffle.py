@@ -139,6 +139,7 @@ async def test_tiny_outputs_are_read_from_a_merged_file(world, shuffle, monkeypa
         assert job.expected(first) == await world.results(await job.reduce(first))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("node", [0, 1])
 @pytest.mark.parametrize("place", [0, -1])
 async def test_a_damaged_merged_file_costs_no_map(world, shuffle, node, place):
@@ -164,6 +165,7 @@ DAMAGE = {
 }
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("is_listed", [False, True])
 @pytest.mark.parametrize("maps", [(2, 4), (3, 5)])
 @pytest.mark.parametrize("name", ["data", "index"])
@@ -188,6 +190,7 @@ async def test_a_download_continues_where_it_broke(world, shuffle):
     assert [] == world.cuts
 
 
+@pytest.mark.quick
 async def test_a_node_that_does_not_respond_is_named_by_its_bundle(world, shuffle):
     job = await shuffle()
     await world.stop(job.nodes[1])
@@ -204,6 +207,7 @@ async def test_a_node_sums_its_outputs_by_label(shuffle):
         assert (sum(one.size for one in some), len(some)) == sums.between(label, label)
 
 
+@pytest.mark.quick
 async def test_a_check_of_a_bundle_that_cannot_be_found_does_not_make_it_empty(world, shuffle):
     job = await shuffle()
     job.nodes[1].find_bundle = nothing

@@ -17,6 +17,8 @@ from tests.peerdisco.execution.conftest import (
     bytes_of,
 )
 
+pytestmark = pytest.mark.quick
+
 SEGMENT = "segments/job@1/3.0/7"
 
 

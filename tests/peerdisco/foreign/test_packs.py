@@ -7,6 +7,8 @@ import pytest
 from peerdisco.foreign.packs import ITEMS_MAX, BadDiscoPack, PackInput, parse_disco
 from tests.peerdisco.foreign.packs import MAPREDUCE, PIPELINE, disco_pack
 
+pytestmark = pytest.mark.quick
+
 
 def stages(jobdict, version=1):
     parsed = parse_disco(disco_pack(jobdict, version=version))

@@ -12,6 +12,8 @@ from peerdisco.foreign.protocol import (
 )
 from peerdisco.worker.failure import MESSAGE_CHARACTERS_MAX
 
+pytestmark = pytest.mark.quick
+
 TASK = {
     "taskid": 0,
     "master": "http://n1:8989",

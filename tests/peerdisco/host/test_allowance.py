@@ -7,6 +7,8 @@ import pytest
 from peerdisco.host.hardware import allowance
 from peerdisco.host.hardware.allowance import allowed_cores, allowed_memory
 
+pytestmark = pytest.mark.quick
+
 MIB = 1 << 20
 
 

@@ -15,6 +15,8 @@ import pytest
 from peerdisco.daemon.startup import claimed
 from peerdisco.host.storage.disk import HostDisk, sync_directory
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def disk(tmp_path):

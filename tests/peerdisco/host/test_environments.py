@@ -208,6 +208,7 @@ async def test_wheels_that_come_as_blobs_need_no_index(node, wheels, tiny, silen
     assert "1.0" == prepared.versions["tiny"]
 
 
+@pytest.mark.quick
 async def test_a_failed_build_says_why_and_is_tried_again_later(node, wheels, tmp_path):
     file = wheels.add("mine", "1.0")
     environment = wheels.environment("mine==1.0")
@@ -242,6 +243,7 @@ async def test_builds_wait_their_turn_give_way_and_have_a_time_limit(node, silen
         assert 2 == node.builds
 
 
+@pytest.mark.quick
 async def test_credentials_of_the_index_appear_nowhere(node, silent_index, monkeypatch):
     silent_index.close()
     monkeypatch.setenv("UV_HTTP_RETRIES", "0")
@@ -276,6 +278,7 @@ async def test_without_uv_the_extra_is_named(node, monkeypatch):
     assert ".[packages]" in uv.MISSING
 
 
+@pytest.mark.quick
 async def test_only_a_python_with_the_gil_is_found(tmp_path, monkeypatch):
     """The interpreters are this one, which is told to be another."""
     for folder, flags in (("free", "t"), ("usual", "")):
@@ -320,6 +323,7 @@ def test_the_least_recently_used_go_first_but_none_in_use(tmp_path):
     assert ["c", "a"] == folders.surplus([], 4500 << 10).names
 
 
+@pytest.mark.quick
 async def test_a_node_that_starts_deletes_what_is_unfinished_and_distrusts_the_cache(node):
     folders = folders_with(node.root, "3.12-whole", "3.13-half")
     (folders.of("3.13-half") / "finished").unlink()

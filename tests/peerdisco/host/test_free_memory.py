@@ -10,6 +10,8 @@ from peerdisco.host.hardware.free_memory import memory_levels, memory_of_tree
 from peerdisco.machine import MemoryLevel
 from tests.peerdisco.host.test_allowance import MIB, machine
 
+pytestmark = pytest.mark.quick
+
 MEMINFO = "MemTotal:  8 kB\nMemFree:  1 kB\nMemAvailable:  5 kB\nSwapFree:  2 kB\n"
 V2 = {
     "pod/memory.max": "1000",

@@ -33,6 +33,7 @@ def test_a_token_is_there_for_its_user_while_the_node_runs(home):
     assert "" == token_for(NODE)
 
 
+@pytest.mark.quick
 def test_programs_get_in_by_it_without_settings(home, monkeypatch):
     """As on macOS: nothing is known of any connection."""
 

@@ -9,6 +9,8 @@ import pytest
 
 from peerdisco.host.logs import RECENT_CHARACTERS_MAX, RECENT_LINES_MAX, HostLog
 
+pytestmark = pytest.mark.quick
+
 NODE = "fgpuyx6w" * 4
 
 

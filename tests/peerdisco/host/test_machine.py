@@ -8,6 +8,8 @@ import pytest
 from peerdisco.host.machine import host_machine
 from peerdisco.worker.local_files import LocalFiles
 
+pytestmark = pytest.mark.quick
+
 
 def modes(directory):
     return {one.name: stat.S_IMODE(one.stat().st_mode) for one in directory.iterdir()}

@@ -141,6 +141,7 @@ async def test_nothing_of_a_damaged_chunk_is_written(start, real):
     assert FILES[MERGED][:9] == await here.copy(there, [(MERGED, 0, 9)])
 
 
+@pytest.mark.quick
 @both_kinds
 async def test_a_mover_stops_at_a_file_that_is_missing_short_or_not_served(start, real):
     here, there = await start(real), await start(real)
@@ -198,6 +199,7 @@ async def test_a_web_document_is_right_whatever_the_movers_request_gets(start, f
     assert asked == [("/d?sig=%2F", "Basic bWU6cGFzcw==")] * (5 if fault == "short" else 4)
 
 
+@pytest.mark.quick
 async def test_a_copy_goes_on_after_its_mover_although_the_first_response_was_dropped(
     start, monkeypatch
 ):
@@ -224,6 +226,7 @@ async def test_a_copy_goes_on_after_its_mover_although_the_first_response_was_dr
     assert data == await node.disk.read(whole.path)
 
 
+@pytest.mark.quick
 async def test_a_mover_merges_what_its_daemon_would(start):
     node, members, indexes, draws = await start(), [], [], random.Random(1)
     for task in range(9):

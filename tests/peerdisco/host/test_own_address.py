@@ -11,6 +11,8 @@ from peerdisco.host.hardware.own_address import advertised_address
 from peerdisco_sim.real.namespaces import PREFIX, Switch, run_inside
 from peerdisco_sim.real.shell import ToolFailed, call
 
+pytestmark = pytest.mark.quick
+
 
 def test_the_advertised_address_is_the_told_one_or_the_listening_one():
     assert ("192.0.2.9", 8990) == advertised_address("192.0.2.9", None, 8990)

@@ -1,6 +1,10 @@
 """A build is named by its code, and by nothing else."""
 
+import pytest
+
 from peerdisco.host import own_build as module
+
+pytestmark = pytest.mark.quick
 
 
 def test_only_a_change_of_the_code_makes_another_build(tmp_path, monkeypatch):

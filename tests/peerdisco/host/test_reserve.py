@@ -13,6 +13,8 @@ from peerdisco.host.storage.disk import HostDisk
 from peerdisco.host.storage.reserve import STEP_BYTES_MIN, Reserve
 from peerdisco.spec.disk_space import reserve_of
 
+pytestmark = pytest.mark.quick
+
 SIZE_BYTES = 32 << 20
 
 

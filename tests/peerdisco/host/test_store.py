@@ -80,6 +80,7 @@ async def test_a_failed_commit_poisons_the_store(tmp_path):
     await store.close()
 
 
+@pytest.mark.quick
 async def test_a_store_that_cannot_be_read_is_poisoned_too(tmp_path):
     path = tmp_path / "a.sqlite"
     store = SqliteStore(path)
@@ -99,6 +100,7 @@ async def test_a_store_that_cannot_be_read_is_poisoned_too(tmp_path):
     await store.close()
 
 
+@pytest.mark.quick
 async def test_a_closed_store_has_finished_what_it_accepted(tmp_path):
     store = SqliteStore(tmp_path / "a.sqlite")
     async with asyncio.TaskGroup() as tasks:
@@ -207,6 +209,7 @@ async def test_commits_do_not_wait_for_somebody_who_reads_the_file_for_long(tmp_
     await store.close()
 
 
+@pytest.mark.quick
 @pytest.mark.usefixtures("checkpoints")
 async def test_a_log_that_cannot_be_emptied_is_told_and_commits_go_on_as_before(
     tmp_path, monkeypatch, caplog
@@ -296,6 +299,7 @@ def is_cached(file):
             return False
 
 
+@pytest.mark.quick
 async def test_a_quiet_store_gives_the_space_of_its_log_back(tmp_path, monkeypatch):
     monkeypatch.setattr(store_module, "QUIET_S", 0.01)
     store, log = SqliteStore(tmp_path / "index.sqlite"), tmp_path / "index.sqlite-wal"

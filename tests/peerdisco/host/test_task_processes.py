@@ -151,6 +151,7 @@ async def test_all_processes_end_with_a_node_that_is_killed(tasks):
     await until(lambda: is_gone(pid))
 
 
+@pytest.mark.quick
 async def test_a_parent_that_cannot_start_says_why(tasks, monkeypatch):
     monkeypatch.setattr(
         "peerdisco.host.processes.task_processes.WORKER", "peerdisco.no_such_module"
@@ -162,6 +163,7 @@ async def test_a_parent_that_cannot_start_says_why(tasks, monkeypatch):
         await tasks.start("pack")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("groups", "file", "text"),
     [

@@ -24,6 +24,8 @@ from peerdisco.worker.items.loading import VALUES_MAX
 from peerdisco.worker.messages import RunTask
 from peerdisco.worker.service import Service
 
+pytestmark = pytest.mark.quick
+
 
 class Store(dict):
     """Blobs, and the files of a worker."""

@@ -79,6 +79,7 @@ def test_a_large_value_is_sent_once(wrap, kind, copies):
     assert stored(wrap(items)) < (copies + 0.1) * 1_500_000
 
 
+@pytest.mark.quick
 def test_a_large_value_is_sent_once_although_a_closure_in_it_comes_first():
     closures = [returning([number]) for number in range(5)]
     value = [*(os.urandom(1000) for _ in range(1500)), *closures]
@@ -118,6 +119,7 @@ def test_an_executor_sends_a_large_value_once_and_what_it_has_taken_cannot_chang
     assert [blob.count(b"\2\0\0\0" + bytes(99)) for blob in store.values()] == [0, 1]
 
 
+@pytest.mark.quick
 def test_slow_comparing_and_copying_are_told_once(monkeypatch):
     for module, name in ((values, "COMPARING"), (item_loading, "COPYING")):
         monkeypatch.setattr(module, f"{name}_S_MIN", 0)
@@ -143,6 +145,7 @@ def test_a_shared_value_is_one_snapshot_that_a_process_loads_once(call, change):
     assert call(isinstance, handle, Counted)
 
 
+@pytest.mark.quick
 def test_shared_objects_of_different_classes_stay_different():
     kinds = [type(name, (), {}) for name in "AB"]
     handles = [peerdisco.shared(kind()) for kind in kinds]
@@ -204,6 +207,7 @@ def test_what_calls_have_cached_goes_when_a_global_that_they_read_changes(call, 
         assert {"a": rate} == call(lambda: PRICES)
 
 
+@pytest.mark.quick
 def test_a_redefinition_does_not_let_the_initializer_undo_a_later_change(whole_node, change):
     def initialize():
         global THRESHOLD
@@ -300,6 +304,7 @@ def test_a_function_with_state_is_a_copy_unless_the_call_has_it_as_a_global(call
     assert [2, 3] == [call(lambda one: one is decorated and one(), decorated) for _ in range(2)]
 
 
+@pytest.mark.quick
 def test_a_function_with_state_is_as_it_was_yielded(map_on_node, monkeypatch):
     def items():
         for name in "ab":
@@ -353,6 +358,7 @@ def test_a_name_that_a_call_has_assigned_stays_until_the_program_changes_it(call
     assert call(lambda: MADE) == 4  # noqa: F821
 
 
+@pytest.mark.quick
 def test_what_the_program_has_deleted_is_gone(call, monkeypatch):
     class Options:
         fast = True
@@ -487,6 +493,7 @@ def test_the_nodes_of_a_cyclic_graph_are_not_pickled_for_each_item(count):
     assert [1] * 8 == [one.count(True) for one in places]
 
 
+@pytest.mark.quick
 def test_a_link_that_is_not_pickled_does_not_bring_the_graph_along():
     class Child:
         parent = None
@@ -650,6 +657,7 @@ def test_a_global_within_a_large_default_stays_that_global(call):
         assert call(lambda get: (get(), UNSET is None), getter) == (True, False)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("size", [3, 200_000])
 def test_a_cell_of_a_table_is_the_argument_beside_it(size):
     pandas = pytest.importorskip("pandas")

@@ -51,6 +51,7 @@ async def test_a_new_directory_joins_at_once(machine):
     assert await machine.disk.size(INTENT_PATH) is None
 
 
+@pytest.mark.quick
 async def test_an_empty_cluster_is_left_with_its_layout_group(machine):
     await save_secret(machine.disk, OURS)
     await machine.disk.write(ROSTER_PATH, b"old friends")

@@ -230,6 +230,7 @@ def test_a_node_is_not_idle_while_a_job_needs_its_outputs(scene):
     scene.until(lambda: not scene.runs("x"), 10.0)
 
 
+@pytest.mark.quick
 def test_temporary_results_keep_a_node_until_they_are_purged(scene):
     scene.start("a")
     scene.start("x", place=EPHEMERAL, exit_when_idle_s=5.0)
@@ -241,6 +242,7 @@ def test_temporary_results_keep_a_node_until_they_are_purged(scene):
     scene.until(lambda: not scene.runs("x"), 10.0)
 
 
+@pytest.mark.quick
 def test_a_node_takes_no_tasks_shortly_before_its_time_is_up(scene):
     scene.start("a")
     scene.start("x", place=EPHEMERAL, exit_after_s=50.0)
@@ -255,6 +257,7 @@ def test_a_node_takes_no_tasks_shortly_before_its_time_is_up(scene):
     scene.until(lambda: not scene.runs("x"), 5.0)
 
 
+@pytest.mark.quick
 def test_storms_take_all_ephemeral_nodes_at_once():
     faults = tuple(Fault(at, "reclaim", params={"back_s": 1.0}) for at in (1.0, 4.0))
     outcome = execute(
@@ -294,6 +297,7 @@ def drain(scene):
     return api, LayoutRequest(action=LayoutAction.REMOVE, node="d")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("is_graceful", [True, False])
 def test_a_drained_node_leaves_when_it_is_stopped(scene, is_graceful):
     api, removal = drain(scene)

@@ -8,6 +8,8 @@ from peerdisco.errors import ConfigurationError
 from peerdisco.host.storage.disk import HostDisk
 from peerdisco.joining.identity import GENERATION_PATH, KEY_PATH, load_identity, load_secret
 
+pytestmark = pytest.mark.quick
+
 
 async def test_a_restarted_node_has_the_next_generation(tmp_path):
     disk = HostDisk(tmp_path)

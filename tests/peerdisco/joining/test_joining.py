@@ -56,12 +56,14 @@ async def test_an_expired_token_is_refused_with_a_reason():
     assert "this machine's clock" not in str(caught.value)
 
 
+@pytest.mark.quick
 async def test_another_cluster_at_the_address_learns_nothing():
     async with cluster(ClusterSecret(bytes(32))) as address:
         with pytest.raises(JoinRefused, match=r"another cluster than the token .*not sent"):
             await redeem_token(parse_token(token_for(address), "pd1"), lambda: NOW)
 
 
+@pytest.mark.quick
 async def test_an_unresponsive_address_is_named_with_its_protocol():
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
@@ -85,6 +87,7 @@ async def test_a_refusal_includes_the_difference_of_the_clocks():
             await redeem_token(token, lambda: NOW - 7500)
 
 
+@pytest.mark.quick
 async def test_a_node_with_a_wrong_clock_joins_with_a_warning(caplog):
     async with cluster() as address:
         token = parse_token(token_for(address), "pd1")
@@ -98,6 +101,7 @@ async def test_an_impostor_at_the_first_address_does_not_prevent_joining():
         assert SECRET == await redeem_token(parse_token(token, "pd1"), lambda: NOW)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("is_tls", [True, False])
 async def test_a_client_port_is_not_taken_for_another_cluster(is_tls):
     context = MutualTls(SECRET.raw, KEY).browser_context(["127.0.0.1"]) if is_tls else None

@@ -232,6 +232,7 @@ def test_a_small_cluster_recovers_from_a_damaged_log_of_the_layout():
         assert not world.failures
 
 
+@pytest.mark.quick
 def test_the_layout_group_is_recovered_when_all_voters_are_lost():
     """If the voters return, they follow."""
     with World(31) as world:
@@ -280,6 +281,7 @@ def test_a_recovered_group_has_three_voters_again():
         assert [len(spread.group(name).voters) for name in names] == [3, 3, 3]
 
 
+@pytest.mark.quick
 def test_a_change_with_unknown_outcome_is_not_reported_as_refused(monkeypatch):
     async def lose_touch(*_, timeout):
         raise Unknown(f"no majority for {timeout:.0f} s")
@@ -362,6 +364,7 @@ def test_an_unreachable_node_gets_no_data(monkeypatch, caplog):
         spread.until_all_hold_data(NAMES)
 
 
+@pytest.mark.quick
 def test_an_unreachable_node_does_not_prevent_another_from_voting(monkeypatch):
     """Its zone would make it the preferred voter."""
     with World(30) as world:

@@ -22,6 +22,8 @@ from peerdisco_dht import Layout, NodeState, StorageNode
 from peerdisco_gossip import GossipConfig, Membership, MemberState
 from peerdisco_gossip.messages import Entry, Roster, Row
 
+pytestmark = pytest.mark.quick
+
 ME, A, B, C = "m" * 32, "a" * 32, "b" * 32, "c" * 32
 
 

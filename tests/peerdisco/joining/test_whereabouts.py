@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import aiohttp
+import pytest
 
 from peerdisco.joining.identity import GENERATION_PATH, KEY_PATH
 from peerdisco_gossip import MemberState
@@ -75,6 +76,7 @@ class Story:
         return member.address, member.state
 
 
+@pytest.mark.quick
 def test_a_clone_stops_and_names_the_address_of_the_original():
     """Both would vote under one id, and get each other's requests."""
     with World(32) as world:

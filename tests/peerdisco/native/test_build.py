@@ -61,6 +61,7 @@ def test_without_a_compiler_the_installation_succeeds_and_says_why(checkout):
     assert name.endswith("-py3-none-any.whl")
 
 
+@pytest.mark.quick
 def test_a_failure_leaves_what_another_python_has_compiled_in_the_same_checkout(
     tmp_path, monkeypatch
 ):

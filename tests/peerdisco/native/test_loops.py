@@ -30,7 +30,7 @@ from peerdisco.dataflow.segments import SegmentWriter
 from peerdisco.dataflow.snapshot_records import take_chunk
 from tests.peerdisco.dataflow.conftest import MemoryFiles
 
-pytestmark = pytest.mark.skipif(native.loops is None, reason=native.missing)
+pytestmark = [pytest.mark.quick, pytest.mark.skipif(native.loops is None, reason=native.missing)]
 
 
 class Text(str):

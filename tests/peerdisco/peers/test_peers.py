@@ -504,6 +504,7 @@ async def test_a_refused_connection_is_told_in_the_systems_words():
         assert str(refused.value) == f"127.0.0.1:{pair.ports[1]}: {os.strerror(errno.ECONNREFUSED)}"
 
 
+@pytest.mark.quick
 async def test_a_node_that_took_over_an_address_gets_nothing_meant_for_another():
     """Not even over a connection that was made to whoever is there. The words name the cause."""
     taken: list[bytes] = []

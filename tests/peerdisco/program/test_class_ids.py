@@ -4,10 +4,13 @@ import dataclasses
 import enum
 import sys
 
+import pytest
 from cloudpickle import cloudpickle
 
 from peerdisco.program.class_ids import loads
 from peerdisco.program.pickling import Contents, dumps
+
+pytestmark = pytest.mark.quick
 
 
 def of_another_run(value, *, claims=False):

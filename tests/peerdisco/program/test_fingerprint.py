@@ -79,6 +79,7 @@ def test_generated_values_have_equal_fingerprints_only_if_they_look_the_same():
     assert len(known) > 800
 
 
+@pytest.mark.quick
 def test_values_that_compare_equal_but_behave_differently_differ():
     one, utc = [], dt.UTC
     values = [

@@ -132,11 +132,13 @@ def test_imports_inside_functions_are_found_without_importing_them(site):
     ) == libraries(map=mapper, required_modules=("imaging", "helper"))
 
 
+@pytest.mark.quick
 def test_a_library_that_may_come_another_way_is_not_needed(site):
     thing = importlib.import_module("imaging").Thing
     assert (IMAGING(),) == libraries(params=thing, required_files={"lib/imaging.py": b""})
 
 
+@pytest.mark.quick
 def test_a_disco_job_may_find_its_libraries_on_its_own_pythonpath(site):
     thing, default = importlib.import_module("imaging").Thing, Worker().jobenvs(None)
     assert (IMAGING(Need.LOAD),) == libraries(surroundings=ProcessSetup((), default), params=thing)
@@ -144,6 +146,7 @@ def test_a_disco_job_may_find_its_libraries_on_its_own_pythonpath(site):
     assert (IMAGING(),) == libraries(surroundings=setup, params=thing)
 
 
+@pytest.mark.quick
 def test_an_environment_lacks_a_library_only_if_no_package_may_have_it(site):
     def lacks(*names, need=Need.LOAD):
         return bool(lacking_in("".join(f"{one}==1\n" for one in names), [IMAGING(need)]))
@@ -217,6 +220,7 @@ def test_requirements_are_followed_but_not_extras(site):
     assert {"debian": "6.0", "old": "0.5", "pillow-like": "9.0"} == versions
 
 
+@pytest.mark.quick
 async def test_a_node_sees_what_new_workers_would(tmp_path, monkeypatch):
     folder = tmp_path / "not-yet-there"
     monkeypatch.setenv("PYTHONPATH", str(folder))

@@ -10,6 +10,8 @@ from peerdisco.client.jobs.planning import planned
 from peerdisco.program.per_process import OBJECTS_MAX, Objects, built
 from peerdisco.program.pickling import dumps
 
+pytestmark = pytest.mark.quick
+
 
 class Scaled:
     def __init__(self, factor):

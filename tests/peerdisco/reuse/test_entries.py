@@ -125,6 +125,7 @@ async def test_a_daily_job_over_a_rolling_window_does_not_grow(cluster):
     assert (await cache.storage.tags.get(cache.tag)).entries == 4
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_runs_only_append_until_their_notes_outweigh_the_entries(cluster):
     cache = await Cache(cluster).opened()
@@ -164,6 +165,7 @@ async def test_nodes_add_at_once_while_entries_are_removed(cluster):
     assert await cache.numbers() == list(range(300))
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_missing_blobs_and_damaged_rows_harm_no_other_entry(cluster):
     cache = await Cache(cluster).opened()
@@ -211,6 +213,7 @@ async def test_removing_frees_only_what_nobody_else_has(cluster):
     assert await cache.entries.names() == ([], True)
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_over_a_quota_nothing_is_cached_and_all_tasks_say_the_same(cluster):
     cache = await Cache(cluster).opened()
@@ -259,6 +262,7 @@ async def test_what_a_failed_job_keeps_is_replaced_and_expires(cluster):
     assert await cache.entries.names() == ([], True)
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_the_changed_parts_are_named_for_each_name_and_owner(cluster):
     entries = Cache(cluster).entries
@@ -275,6 +279,7 @@ async def test_the_changed_parts_are_named_for_each_name_and_owner(cluster):
     assert await entries.open(replace(same, name="a@6"), 0) == ""
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_only_nodes_can_read_the_cache_of_protected_inputs(cluster):
     cache = await Cache(cluster, replace(spec_of(), protected_tags=("secret",))).opened()

@@ -1,9 +1,13 @@
 """The stored output of a run."""
 
+import pytest
+
 from peerdisco.client.runs import output
 from peerdisco.client.runs.output import OutputWriter
 from peerdisco.spec.run_logs import OutputChunk
 from peerdisco_common.codec import decode
+
+pytestmark = pytest.mark.quick
 
 
 class MemoryLog:

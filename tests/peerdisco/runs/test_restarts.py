@@ -3,6 +3,7 @@
 import pytest
 
 
+@pytest.mark.quick
 def test_a_restarted_program_appends_once_and_sees_what_it_saw_before(start, finish, cluster):
     run = finish(
         start("""

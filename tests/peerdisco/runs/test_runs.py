@@ -30,6 +30,7 @@ def job_names(cluster):
     return [job.name for job in cluster.all_jobs()]
 
 
+@pytest.mark.quick
 def test_the_command_streams_the_output_and_exits_with_the_status(cli, tmp_path):
     (tmp_path / "tools").mkdir()
     (tmp_path / "tools/greeting.py").write_text("import names\nTEXT = f'hello {names.NAME}'")
@@ -69,6 +70,7 @@ def test_an_exception_fails_the_run_without_a_restart(start, finish):
         started.wait()
 
 
+@pytest.mark.quick
 def test_killing_a_run_kills_its_jobs_and_applies_the_purges_that_waited(start, cluster, nodes):
     run = start("""
         submit().wait()
@@ -108,6 +110,7 @@ def test_a_replaced_attempt_can_change_nothing(start, cluster, nodes, tmp_path, 
     assert not run.done()
 
 
+@pytest.mark.quick
 def test_only_the_newest_attempt_can_extend_a_log(nodes, monkeypatch):
     monkeypatch.setenv("PEERDISCO", nodes[0].address)
     first = Attempt("run", 1, "", "", "", "", (), 0.0, 0.0, "")
@@ -153,6 +156,7 @@ def test_a_rerun_starts_afresh_with_a_later_time(start, finish, cluster):
     assert cluster.tag("t").entries == 2
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("source", "error"), [(None, "cannot read"), ("def (", "not a valid")])
 def test_a_missing_or_invalid_program_is_refused(tmp_path, source, error):
     if source:
@@ -161,6 +165,7 @@ def test_a_missing_or_invalid_program_is_refused(tmp_path, source, error):
         Bundle(tmp_path / "a.py", (), ())
 
 
+@pytest.mark.quick
 def test_a_bundle_contains_only_what_the_program_imports(tmp_path):
     for name in ("used.py", "unused.py", ".env"):
         (tmp_path / name).touch()

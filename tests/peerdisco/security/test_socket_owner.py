@@ -16,9 +16,13 @@ from peerdisco.security.socket_owner import SocketOwners, kernel_reports_users
 from peerdisco_common.addresses import Address
 from tests.peerdisco.users import NOBODY, as_user, needs_root
 
-pytestmark = pytest.mark.skipif(
-    sys.platform != "linux", reason="the kernel of this machine does not say whose a connection is"
-)
+pytestmark = [
+    pytest.mark.quick,
+    pytest.mark.skipif(
+        sys.platform != "linux",
+        reason="the kernel of this machine does not say whose a connection is",
+    ),
+]
 HOST = "127.0.0.1"
 
 

@@ -7,6 +7,8 @@ from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import BadToken, check_grant, make_grant, parse_address, parse_token
 from peerdisco_common.addresses import format_address
 
+pytestmark = pytest.mark.quick
+
 SECRET = ClusterSecret(bytes(range(32)))
 NONCE = bytes(8)
 

@@ -2,8 +2,12 @@
 
 from functools import reduce
 
+import pytest
+
 from peerdisco.spec.error_groups import GROUPS_MAX, Example, Failing, placed, single, with_group
 from peerdisco_common.codec import encode
+
+pytestmark = pytest.mark.quick
 
 
 def error(number, message, line=0, node="ada"):

@@ -4,6 +4,8 @@ import pytest
 
 from peerdisco.spec.input_versions import version_of_document
 
+pytestmark = pytest.mark.quick
+
 
 def version(query):
     return version_of_document(f"http://files.test/get?{query}", {"ETag": '"1"'}.get, 10)

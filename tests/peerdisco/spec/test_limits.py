@@ -98,6 +98,7 @@ async def test_a_job_in_json_is_refused(web):
         assert (400, True) == (response.status, "partitions must be" in await response.text())
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [

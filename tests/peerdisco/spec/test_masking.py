@@ -9,6 +9,8 @@ import pytest
 
 from peerdisco.spec.masking import Mask
 
+pytestmark = pytest.mark.quick
+
 KEY = "sk-QQQQ/ZZZZ+üXXXX'\"YYYYWWWWVVVVJJJJ"
 
 

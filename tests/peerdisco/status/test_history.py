@@ -20,6 +20,8 @@ from peerdisco_dht import Layout, NodeState, StorageNode
 from peerdisco_gossip import Member, MemberChanged, MemberState
 from tests.virtual_time import VirtualLoop
 
+pytestmark = pytest.mark.quick
+
 EPOCH = 1_800_000_000
 
 

@@ -11,6 +11,8 @@ from peerdisco.status.slots import Slots
 from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 
+pytestmark = pytest.mark.quick
+
 
 class Cluster:
     """Nodes with files that survive restarts, calls, gossip without delay, and a calendar."""

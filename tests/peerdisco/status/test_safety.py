@@ -17,6 +17,8 @@ from peerdisco_common.codec import encode
 from peerdisco_dht import Condition, Layout, RepairProgress, StorageNode
 from peerdisco_gossip import Member, MemberState
 
+pytestmark = pytest.mark.quick
+
 NAMES = ("ada", "bob", "eve")
 SINCE = 7
 LAYOUT = Layout(epoch=9, nodes=tuple(map(StorageNode, NAMES)), since=SINCE)

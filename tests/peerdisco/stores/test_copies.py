@@ -8,6 +8,8 @@ import pytest
 from peerdisco import Job
 from peerdisco.stores.urls import open_store
 
+pytestmark = pytest.mark.quick
+
 
 class Late(fsspec.AbstractFileSystem):
     """Makes a copy only after its target was asked for twice, and if its source still exists."""

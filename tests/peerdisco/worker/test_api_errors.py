@@ -43,6 +43,7 @@ class Holder:
     held: object
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "wrap",
     [

@@ -130,6 +130,7 @@ def test_nodes_that_would_take_an_append_for_a_replacement_do_not_get_it():
     assert 5 <= new_spec("append", (), options).wire
 
 
+@pytest.mark.quick
 def test_two_writes_and_their_backups_leave_what_one_order_of_them_would(tmp_path, turns):
     turns, draws = turns
     outcomes = Counter()
@@ -179,6 +180,7 @@ def test_of_two_first_appends_with_other_columns_one_at_most_lasts(tmp_path, tur
         assert rows == table_in(Store(LocalFileSystem(), str(tmp_path / str(seed))).paths())
 
 
+@pytest.mark.quick
 def test_no_attempt_commits_after_one_was_refused_nor_is_refused_after_one_might(tmp_path, turns):
     turns, _ = turns
     outcomes = set()
@@ -201,6 +203,7 @@ def test_no_attempt_commits_after_one_was_refused_nor_is_refused_after_one_might
     assert {False, True} == outcomes
 
 
+@pytest.mark.quick
 def test_a_claim_outlasts_an_error_of_the_store(tmp_path, monkeypatch):
     ours, rival = (Commit(tmp_path, name, REPLACE_PARTITIONS, [0]) for name in "ab")
     with monkeypatch.context() as patch:
@@ -212,6 +215,7 @@ def test_a_claim_outlasts_an_error_of_the_store(tmp_path, monkeypatch):
     assert ours.rows == table_in(ledger_of(tmp_path).parts)
 
 
+@pytest.mark.quick
 def test_an_append_that_dies_at_any_request_and_is_resumed_is_there_once(tmp_path, turns):
     turns, _ = turns
     for life in range(999):

@@ -12,6 +12,8 @@ from peerdisco.dataflow.texts.csv_rows import csv_reader
 from peerdisco.dataflow.texts.lines import LinesWriter
 from peerdisco.functions import json_reader
 
+pytestmark = pytest.mark.quick
+
 
 def read_table(file, size, url):
     return csv.DictReader(io.TextIOWrapper(file))

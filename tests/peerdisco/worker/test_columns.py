@@ -179,6 +179,7 @@ def test_small_parts_have_each_row_once_and_none_is_empty(bench, monkeypatch, me
         )
 
 
+@pytest.mark.quick
 def test_pairs_can_be_read_as_a_table(reduced):
     def lengths(line, params):
         for word in line.split():
@@ -210,6 +211,7 @@ def test_tables_and_pairs_of_one_stage_do_not_part_equal_keys(bench, sort):
     assert "some tasks of the previous stage yielded Columns" in outcome.error.message
 
 
+@pytest.mark.quick
 def test_rows_are_counted_not_tables(bench):
     outcome = bench.map({"map": orders}, bench.text("0 500\n"), partitions=1)
     assert (1, 500) == (outcome.records_in, outcome.records_out)
@@ -238,6 +240,7 @@ def failure(bench, function, **functions):
     return outcome.error.message
 
 
+@pytest.mark.quick
 def test_errors_say_what_to_do(bench):
     table = pa.table({"a": [1, 2]})
 
@@ -262,6 +265,7 @@ def test_errors_say_what_to_do(bench):
         assert f"a map that yields Columns cannot have a {name} function" in message
 
 
+@pytest.mark.quick
 def test_tables_that_do_not_fit_together_fail_the_reduce(bench):
     def shaped(line, params):
         yield Columns(pa.table({"a": [1], line.strip(): [1]}), "a")

@@ -15,6 +15,8 @@ from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.process.subprocesses import pipe
 
+pytestmark = pytest.mark.quick
+
 WORDS = Command('grep -o "[a-z]*"', ok_exit=(0, 1))
 TEXT = "the cat and\nthe dog\n"
 

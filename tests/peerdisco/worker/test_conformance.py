@@ -22,6 +22,7 @@ def verdicts(tmp_path, script, *cases, timeout_s=20, **files):
     return [verdict.problem for verdict in found]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("script", "case", "problem"),
     [
@@ -57,6 +58,7 @@ def test_a_worker_that_hangs_is_ended(tmp_path):
     )
 
 
+@pytest.mark.quick
 def test_a_worker_finds_what_it_would_on_a_node(tmp_path):
     script = """[ "$HOME" = "$PWD" ] && [ -s jobfile ] && ./helper && say DONE '""'"""
     assert [""] == verdicts(tmp_path, script, CASES[0], helper=b"#!/bin/sh\n")

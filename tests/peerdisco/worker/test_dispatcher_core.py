@@ -13,6 +13,8 @@ from peerdisco.worker.calls.core import DispatcherCore, State
 from peerdisco.worker.calls.hosts import hosts_in
 from peerdisco.worker.calls.retries import RetryPolicy
 
+pytestmark = pytest.mark.quick
+
 STEP_S = 0.1
 SKIPPING = RetryPolicy(retries=2, skips_bad_records=True)
 

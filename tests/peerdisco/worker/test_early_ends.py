@@ -9,6 +9,8 @@ import pytest
 
 from peerdisco import Job, csv_reader
 
+pytestmark = pytest.mark.quick
+
 
 def kept(key, value=1):
     return next(letter for letter in "ac" if letter == key), value

@@ -23,6 +23,8 @@ from peerdisco.dataflow.texts.csv_rows import csv_reader
 from peerdisco.dataflow.texts.lines import LinesWriter
 from peerdisco.messages import ErrorKind
 
+pytestmark = pytest.mark.quick
+
 Store = Callable[[bytes], bytes]
 
 TEXT = b"load 10%\rload 99%\rdone\r\ncaf\xe9\ncaf\xe8\n"

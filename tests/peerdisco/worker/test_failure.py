@@ -18,6 +18,8 @@ from peerdisco.spec import disk_space
 from peerdisco.worker.failure import as_data, explain
 from peerdisco.worker.messages import InputKind, LocalInput
 
+pytestmark = pytest.mark.quick
+
 
 def entries(entry, params):
     yield entry, 1

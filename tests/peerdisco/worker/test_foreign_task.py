@@ -225,6 +225,7 @@ say("DONE")
     assert [(0, b"one"), (1, b"two"), (2, b"three")] == workers.written(script)
 
 
+@pytest.mark.quick
 def test_the_server_of_inputs_sends_ranges_and_only_inputs(bench, workers):
     script = (
         SPEAKER
@@ -270,6 +271,7 @@ say("DONE")
     assert seen.endswith(b" 5"), "three standard streams, the directory, and the file"
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("script", "kind", "message"),
     [
@@ -326,6 +328,7 @@ def test_copies_for_a_worker_leave_the_nodes_part_of_the_disk_free(
     assert (error.kind, "No space left" in error.message) == (ErrorKind.NODE, True)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("damage", "message"),
     [
@@ -349,6 +352,7 @@ def test_files_of_a_job_that_cannot_be_unpacked_are_the_jobs_fault(tmp_path, dam
         foreign_task.unpack(bytes(packed), tmp_path / "home", "job")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("first_line", "cause"),
     [
@@ -430,6 +434,7 @@ say("DONE")
         assert f"cannot read {url}: 6 bytes are missing" in outcome.error.message
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("location", ["http://127.0.0.1:1/gone", "x" * 5000])
 def test_an_output_that_cannot_be_read_is_the_workers_fault_not_the_nodes(workers, location):
     script = f"""{SPEAKER}

@@ -10,6 +10,8 @@ import pytest
 from peerdisco.worker.foreign.input_server import serving
 from tests.peerdisco.users import NOBODY, connecting_as, needs_root
 
+pytestmark = pytest.mark.quick
+
 SIZE = 64 << 20
 
 

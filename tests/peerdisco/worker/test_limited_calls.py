@@ -19,6 +19,8 @@ from peerdisco.worker.calls.classification import Cause, classify
 from peerdisco.worker.calls.keys import key_of
 from tests.provider import provider
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(
     ("rate", "per_s"),

@@ -8,6 +8,8 @@ from msgspec.structs import replace
 
 from peerdisco.functions import csv_reader, json_reader, parquet_reader
 
+pytestmark = pytest.mark.quick
+
 
 def parquet_file(bench, rows):
     pa, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")

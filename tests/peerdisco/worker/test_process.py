@@ -334,6 +334,7 @@ async def test_what_a_task_started_ends_with_it_also_in_sessions_of_its_own(task
     await until(lambda: all(map(is_gone, (own, *others))))
 
 
+@pytest.mark.quick
 @LINUX
 async def test_imports_that_start_threads_make_tasks_fresh_interpreters(tasks, tmp_path):
     """The locks of threads would stay taken in a fork for ever."""
@@ -382,6 +383,7 @@ def start_thread():
     return "started"
 
 
+@pytest.mark.quick
 async def test_files_in_the_data_directory_are_never_imported(tasks):
     (tasks.root / "planted_module.py").write_text("")
 

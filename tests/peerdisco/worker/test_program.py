@@ -18,6 +18,8 @@ from peerdisco.program import files as program_files
 from peerdisco.worker.loading import CLASSES
 from peerdisco.worker.program.definitions import Definitions
 
+pytestmark = pytest.mark.quick
+
 WITH_TASKS = pytest.mark.asyncio(loop_scope="module")
 SPEC = JobSpec("job", "ada", (StageSpec("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
 

@@ -11,6 +11,8 @@ from peerdisco import BadJob, Columns, Job, Stage
 from peerdisco.functions import Params
 from peerdisco.worker.loading import BadFunctions
 
+pytestmark = pytest.mark.quick
+
 RECORDS = [("a", 1), ("b", 1)]
 
 

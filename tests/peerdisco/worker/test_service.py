@@ -10,6 +10,8 @@ from peerdisco.messages import ErrorKind, Failed
 from peerdisco.worker.loading import PACKS_MAX
 from peerdisco.worker.messages import Completed, InputKind, LocalInput, decode_response
 
+pytestmark = pytest.mark.quick
+
 
 def entries(entry, params):
     yield entry, 1

@@ -11,6 +11,8 @@ from peerdisco.functions import this_inputs
 from peerdisco.messages import Input
 from peerdisco.worker.messages import InputsArrived
 
+pytestmark = pytest.mark.quick
+
 TEXT = "the cat and the dog\nand the bird\n"
 
 

@@ -18,6 +18,8 @@ from peerdisco.messages import ErrorKind
 from peerdisco.util import kvgroup
 from peerdisco.worker.messages import InputKind, LocalInput
 
+pytestmark = pytest.mark.quick
+
 TEXT = "".join(f"the quick {number % 7} fox {number}\n" for number in range(3000))
 
 

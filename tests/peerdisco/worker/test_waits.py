@@ -1,6 +1,10 @@
 """What a task's process tells its node about the jobs that it waits for."""
 
+import pytest
+
 from peerdisco.worker.process.waits import Waits
+
+pytestmark = pytest.mark.quick
 
 
 def test_only_waits_for_own_jobs_are_told_and_only_during_a_task():

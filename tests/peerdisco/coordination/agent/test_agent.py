@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import replace
 
 import msgspec
+import pytest
 
 from peerdisco.coordination.agent.agent import Agent
 from peerdisco.coordination.scheduling.config import Policy
@@ -30,6 +31,8 @@ from peerdisco.messages import (
     ItemBatch,
 )
 from peerdisco_common.codec import decode, encode
+
+pytestmark = pytest.mark.quick
 
 
 class Play:

@@ -130,6 +130,7 @@ async def test_a_borrower_leaves_the_free_slots_to_others(site):
     await site.ready("other")
 
 
+@pytest.mark.quick
 async def test_a_wide_task_adds_free_slots_to_a_lent_one(site):
     await site.start("n0", 2, gpus=1)
     site.inner = {"outer": {"inner": {"cpus": 2, "gpus": GPU}}}
@@ -137,6 +138,7 @@ async def test_a_wide_task_adds_free_slots_to_a_lent_one(site):
     await site.ready("outer")
 
 
+@pytest.mark.quick
 async def test_memory_and_gpus_are_not_lent_and_the_job_says_so_after_a_minute(site, capsys):
     await site.start("n0", 1, gpus=1, memory_bytes=4 * GB)
     await site.hold("outer", 1, gpus=GPU, memory_bytes=3 * GB)
@@ -157,6 +159,7 @@ async def test_memory_and_gpus_are_not_lent_and_the_job_says_so_after_a_minute(s
         assert not urgent_in(printed, is_active=False)
 
 
+@pytest.mark.quick
 async def test_a_job_says_what_holds_the_slots_from_a_minute_on_until_it_gets_one(site):
     await site.start("n0", 2)
     await site.hold("long", 2)

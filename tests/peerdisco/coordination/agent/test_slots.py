@@ -2,12 +2,15 @@
 
 import random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.coordination.agent.slots import Shares, SlotClaim
 from peerdisco.coordination.scheduling.config import Policy
 from peerdisco.messages import Capacity
+
+pytestmark = pytest.mark.quick
 
 
 def claims(shares, count):

@@ -56,6 +56,7 @@ def test_names_are_ordered_by_the_numbers_in_their_stamps(jobs):
     assert expected == sorted(stamps, key=newest_first)
 
 
+@pytest.mark.quick
 async def test_a_list_is_incomplete_while_it_is_unknown_whether_a_tag_is_a_job(world):
     await world.start_storage()
     archive = await archive_on(world, "n0")
@@ -92,6 +93,7 @@ async def test_many_results_are_given_up_a_few_at_a_time(world):
     deleting.cancel()
 
 
+@pytest.mark.quick
 async def test_a_failure_to_give_up_a_result_is_told_as_it_is(world):
     await world.start_storage()
     archive = await archive_on(world, "n0")

@@ -5,6 +5,8 @@ import pytest
 from peerdisco.coordination.catalog.job_records import JobRecords
 from peerdisco.coordination.state.messages import JobRecord, RecordState
 
+pytestmark = pytest.mark.quick
+
 OURS = JobRecord(RecordState.ACTIVE, ("n0", "n1", "n2"), b"digest")
 
 

@@ -3,6 +3,8 @@
 import asyncio
 from dataclasses import replace
 
+import pytest
+
 from peerdisco.coordination import calls
 from peerdisco.coordination.catalog import known_names, listing
 from peerdisco.coordination.state.messages import JobSummaries
@@ -101,6 +103,7 @@ async def test_a_list_does_not_wait_for_ended_jobs_that_nobody_can_read(world, p
     assert [["job@1:1:0"], False] == [[job.name for job in found.jobs], found.whole]
 
 
+@pytest.mark.quick
 async def test_a_search_that_ends_early_goes_on_without_a_gap(world, pack):
     """Also on a node that remembers few jobs; one that cannot be read is skipped, and said."""
     world.config = replace(world.config, summaries_cached_max=3)
@@ -133,6 +136,7 @@ async def test_a_purged_job_is_not_listed_though_a_node_still_reports_it(world, 
     assert [] == (await jobs.list()).jobs
 
 
+@pytest.mark.quick
 async def test_a_periodic_list_follows_other_nodes_without_listing_names(world, pack, monkeypatch):
     monkeypatch.setattr(listing, "SHARED_S", 0)
     await world.start("n0", "n1", "n2", "n3")
@@ -152,6 +156,7 @@ async def test_a_periodic_list_follows_other_nodes_without_listing_names(world, 
     assert [names[::-2], names[:1]] == await shown()
 
 
+@pytest.mark.quick
 async def test_periodic_lists_ask_quiet_nodes_again_once_they_have_a_job(world, pack, monkeypatch):
     monkeypatch.setattr(listing, "NODES_MIN", 2)
     monkeypatch.setattr(listing, "SHARED_S", 0.0)
@@ -172,6 +177,7 @@ async def test_periodic_lists_ask_quiet_nodes_again_once_they_have_a_job(world, 
     assert ["job@1"] == [job.name for job in (await watcher.page(is_periodic=True)).jobs]
 
 
+@pytest.mark.quick
 def test_names_are_listed_anew_when_a_change_may_have_been_missed():
     def follows(*times, live=(), changes=()):
         known = known_names.KnownNames()

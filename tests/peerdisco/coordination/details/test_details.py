@@ -115,6 +115,7 @@ async def test_the_task_that_ended_its_job_has_failed():
     assert (2, 1) == (stage.pending, stage.failed_tasks)
 
 
+@pytest.mark.quick
 async def test_tasks_are_found_by_what_became_of_them():
     job = Job(4)
     job.finish(job.begin(0, "n1", 0.0), 3.0)
@@ -142,6 +143,7 @@ async def test_a_reduce_task_names_its_partition():
     assert ("partition 0 of map", 2, TaskState.WAITING) == (task.input, task.inputs, task.state)
 
 
+@pytest.mark.quick
 async def test_a_survey_tells_who_ran_what_and_who_coordinated():
     job = Job(2)
     job.fail(job.begin(0, "n1", 1.0), 2.0)
@@ -213,6 +215,7 @@ async def test_a_stage_has_quantiles_and_names_the_tasks_that_read_too_much():
     assert ((), (SlowTask(0, 7, "n1", 107.0, bytes_in=10**9),)) == (stage.slow, stage.large)
 
 
+@pytest.mark.quick
 async def test_following_a_job_gives_what_one_look_at_its_end_gives():
     job, details = Job(1200), LiveDetails()
     for task in range(1200):
@@ -236,6 +239,7 @@ async def test_a_second_survey_looks_only_at_what_has_changed():
     assert [] == list(surveyor.survey(job.state, 5001.0))
 
 
+@pytest.mark.quick
 async def test_what_is_too_much_to_see_is_joined_but_no_failure_is_lost(monkeypatch):
     monkeypatch.setattr("peerdisco.coordination.details.lanes.SPANS_MAX", 100)
     job = Job(400)
@@ -252,6 +256,7 @@ async def test_what_is_too_much_to_see_is_joined_but_no_failure_is_lost(monkeypa
         assert one.node != other.node or one.until <= other.since
 
 
+@pytest.mark.quick
 async def test_attempts_of_thousands_of_slots_are_joined_although_they_overlap():
     job = Job(6000)
     for task in range(6000):

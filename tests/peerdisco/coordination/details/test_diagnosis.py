@@ -17,6 +17,8 @@ from peerdisco.spec.library_notes import PREPARING
 from peerdisco.spec.timing import MICROSECONDS, Timing
 from tests.peerdisco.coordination.details.test_details import Job
 
+pytestmark = pytest.mark.quick
+
 NODES = ("n0", "n1", "n2")
 
 

@@ -19,6 +19,8 @@ from peerdisco.messages import Input
 from peerdisco_common.rest.file_names import Part, chunk_url, file_url
 from peerdisco_dht import Unavailable
 
+pytestmark = pytest.mark.quick
+
 
 class Tags:
     def __init__(self, **urls):

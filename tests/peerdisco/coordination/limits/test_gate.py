@@ -11,6 +11,8 @@ from peerdisco.spec.call_limits import ASK_S, CallCounts, CallLimits, CallReques
 from peerdisco.worker.calls.permits import Permits
 from tests.provider import most_within
 
+pytestmark = pytest.mark.quick
+
 STEP_S = 0.01
 
 

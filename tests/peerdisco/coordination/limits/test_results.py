@@ -9,6 +9,8 @@ from peerdisco.coordination.limits.results import RememberedResults, Unusable
 from peerdisco.host.storage.folder_shelf import FolderShelf
 from peerdisco.spec.call_limits import CallLimits, CallRequest, Claim, Result
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def opened(tmp_path, monkeypatch):

@@ -58,6 +58,7 @@ async def test_the_heaviest_keys_are_named(world, pack):
     assert "'the' (50 million, 50%), None (10 million, 10%)." in warning
 
 
+@pytest.mark.quick
 async def test_the_heaviest_keys_of_a_later_stage_are_named(world, pack):
     def finished(node, task):
         output, keys = Output(0, f"segment://{node}/x", 1000, 10**8), (("'bot'", 10**8),)
@@ -82,6 +83,7 @@ async def test_the_log_of_an_earlier_release_gets_no_forecast(world, pack):
     assert not await first_maps(world, pack, SINGLE, 1 << 30, 1_000_000)
 
 
+@pytest.mark.quick
 async def test_a_new_coordinator_repeats_no_warning(world, pack):
     leave_space(world, 1 << 30)
     before = await first_maps(world, pack, SINGLE, 100 << 20, 1_000_000, (("1", 900_000),))

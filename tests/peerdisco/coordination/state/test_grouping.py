@@ -9,6 +9,8 @@ from hypothesis import strategies as st
 from peerdisco.coordination.state.grouping import InputGroup, TaskOutput, group
 from peerdisco.messages import Grouping
 
+pytestmark = pytest.mark.quick
+
 PARTS = st.lists(
     st.builds(
         TaskOutput,

@@ -1,5 +1,7 @@
 """What a job tells: each kind of event has room of its own, and what was left out is counted."""
 
+import pytest
+
 from peerdisco.coordination import JobPhase, JobStatus
 from peerdisco.coordination.state.history import (
     EVENTS_MAX,
@@ -11,6 +13,8 @@ from peerdisco.coordination.state.history import (
 )
 from peerdisco.coordination.state.messages import Event
 from peerdisco.spec.column_orders import order_of
+
+pytestmark = pytest.mark.quick
 
 
 def test_a_print_loop_pushes_out_neither_events_nor_warnings():

@@ -11,6 +11,8 @@ from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import Finished, Grouping, Input, JobSpec, SideResults, StageSpec
 from peerdisco_common.codec import encode
 
+pytestmark = pytest.mark.quick
+
 STAGES = (StageSpec("map", Grouping.SPLIT),)
 INPUTS = [Input((f"raw://{number}",)) for number in range(7)]
 

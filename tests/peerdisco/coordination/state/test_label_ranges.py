@@ -1,11 +1,14 @@
 """How `tasks_min` and `divides` cut a stage's labels into tasks."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.coordination.state.partitions import SHARES_MAX, TASK_RECORDS, label_ranges
 from peerdisco.messages import Grouping, StageSpec
 from peerdisco.spec.bundle_messages import Sums
+
+pytestmark = pytest.mark.quick
 
 
 def cut(records, **fields):

@@ -24,6 +24,8 @@ from peerdisco.messages import (
 )
 from peerdisco_common.codec import BadMessage, decode, encode
 
+pytestmark = pytest.mark.quick
+
 SPEC = JobSpec("j@1", "me@here", (StageSpec("map", Grouping.SPLIT),), (("tag://t",),), 2, "3.11")
 ERROR = TaskError(ErrorKind.USER, "boom", "trace", "raw://x", 7, "n0")
 DONE = Finished((Output(0, "segment://n0/x", 10, 2),), 3, 2, 0.5)

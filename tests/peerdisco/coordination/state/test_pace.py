@@ -5,6 +5,8 @@ import pytest
 from peerdisco.coordination.state.pace import estimate
 from tests.peerdisco.coordination.details.test_details import Job
 
+pytestmark = pytest.mark.quick
+
 
 def waves(job, tasks, slots, took_s, start=0.0):
     """Run tasks, so many at once; yields when a wave has ended and the next has begun."""

@@ -373,6 +373,7 @@ def test_results_stay_in_the_order_of_their_labels_when_labels_are_new_or_gone()
     assert [[0], [1, 2, 4, 5], [3]] == results
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("is_same", [True, False])
 def test_side_results_are_those_of_the_attempt_whose_outputs_were_read(is_same):
     stages = (MAP_REDUCE[0], StageSpec("each", Grouping.SPLIT))
@@ -386,6 +387,7 @@ def test_side_results_are_those_of_the_attempt_whose_outputs_were_read(is_same):
     assert is_same == ((1, 1) not in ran)  # it may have read the first side result
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_an_attempt_that_may_have_missed_a_side_result_does_not_count(is_lost):
     stages = [StageSpec(name, Grouping.SPLIT) for name in "abc"]
@@ -428,6 +430,7 @@ def test_temporary_results_do_not_shrink_when_an_input_fails_the_second_time():
     assert "the file is gone" == job.state.fatal_error.message
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("restarts", [False, True])
 def test_maps_that_run_again_still_count_when_a_slow_reduce_ends_the_job(restarts):
     job = half_reduced(lambda attempt, record: record % 2)
@@ -510,6 +513,7 @@ def scanned(job):
 scanning = st.sampled_from((Grouping.SPLIT, Grouping.GROUP_LABEL))
 
 
+@pytest.mark.quick
 @given(st.integers(0, 2**32), scanning, scanning, st.booleans(), st.booleans(), st.booleans())
 def test_each_input_is_read_once_however_decisions_flip(
     seed, first, second, auto, finds, temporary
@@ -555,6 +559,7 @@ def test_a_flipped_decision_stops_later_attempts_and_moves_the_scan():
     assert_exact(job.records())
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("width", [0, LABELS])
 def test_a_scan_task_needs_no_outputs_of_the_stage_before(width):
     job = Job(deciding(), lambda attempt, record: 0, width=width, wire=5)
@@ -567,6 +572,7 @@ def test_a_scan_task_needs_no_outputs_of_the_stage_before(width):
     assert [(1, 1)] == job.ready()
 
 
+@pytest.mark.quick
 def test_a_skipped_input_counts_once_when_its_scan_moves():
     job = Job(deciding(), lambda attempt, record: attempt, wire=5, max_failed_inputs=0.4)
     contributing(job, lambda attempt: attempt).run((0, 0))
@@ -593,6 +599,7 @@ def test_a_task_is_told_the_total_of_its_own_stage_so_far_which_is_not_in_its_ke
     assert ("blob:same",) * 3 == look_up(job.state, 1, "+size")
 
 
+@pytest.mark.quick
 def test_the_shares_of_a_label_have_keys_of_their_own_and_one_place_in_bundles():
     stages = deciding(tasks_min=4, divides=True)
     job = Job(stages, lambda attempt, record: 0, auto=True, wire=5)

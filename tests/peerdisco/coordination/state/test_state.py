@@ -47,6 +47,8 @@ from peerdisco.messages import (
 )
 from peerdisco_common.codec import decode, encode
 
+pytestmark = pytest.mark.quick
+
 NODES = ["n0", "n1", "n2"]
 WORDS = ["a b a", "b c", "a", "c c d"]
 MAP_REDUCE = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))

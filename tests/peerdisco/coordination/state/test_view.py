@@ -1,5 +1,7 @@
 """A job as people see it."""
 
+import pytest
+
 from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -24,6 +26,8 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
+
+pytestmark = pytest.mark.quick
 
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_ALL))
 

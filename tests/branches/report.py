@@ -1,0 +1,97 @@
+"""Report the branch coverage of the quick suite and of the whole suite; see `make coverage`.
+
+A branch is one direction of a conditional jump in the bytecode, so the operands of `and` and `or`
+count separately. The arguments are passed on to pytest.
+"""
+
+import shutil
+import subprocess
+import sys
+import sysconfig
+from collections import Counter
+from contextlib import contextmanager
+from pathlib import Path
+from types import CodeType
+
+ROOT = Path(__file__).parents[2]
+PACKAGES = ("peerdisco", "common", "gossip", "dht_storage", "election", "webui", "simulations")
+QUICK = "quick and not slow"
+QUICK_FRACTION_MIN = 0.9
+LOG = ROOT / "build/branches.log"
+FILES_SHOWN = 10
+
+
+@contextmanager
+def recording():
+    """Make every interpreter of this virtual environment record its branches in `LOG`."""
+    site_packages = Path(sysconfig.get_path("purelib"))
+    recorder = site_packages / "branch_recorder.py"
+    hook = site_packages / "branch_recorder.pth"
+    folders = tuple(f"{ROOT / package}/" for package in PACKAGES)
+    LOG.parent.mkdir(exist_ok=True)
+    LOG.write_text("")
+    shutil.copy(Path(__file__).with_name("recorder.py"), recorder)
+    hook.write_text(f"import branch_recorder; branch_recorder.start({folders}, {str(LOG)!r})\n")
+    try:
+        yield
+    finally:
+        hook.unlink()
+        recorder.unlink()
+        LOG.unlink()
+
+
+def run_tests(selection):
+    """Run some tests. Return whether they passed, and all branches that have been taken so far."""
+    command = [sys.executable, "-m", "pytest", "-m", selection, *sys.argv[1:]]
+    has_passed = subprocess.run(command, check=False).returncode == 0
+    with LOG.open(encoding="utf-8") as log:
+        return has_passed, set(log)
+
+
+def count_branches(code):
+    nested = (constant for constant in code.co_consts if isinstance(constant, CodeType))
+    return 2 * len(list(code.co_branches())) + sum(map(count_branches, nested))
+
+
+def count_by_file(branches):
+    counts = Counter(branch.partition("\t")[0] for branch in branches)
+    return Counter({Path(name).relative_to(ROOT): count for name, count in counts.items()})
+
+
+def print_report(quick, whole):
+    files = (path for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
+    existing = {
+        path.relative_to(ROOT): count_branches(compile(path.read_bytes(), path, "exec"))
+        for path in files
+    }
+    columns = (existing, count_by_file(quick), count_by_file(whole))
+    print(f"\n{'':12} {'branches':>9} {'make test':>10} {'all tests':>10}")
+    for package in (*PACKAGES, ""):
+        total, by_quick, by_whole = (
+            sum(count for path, count in column.items() if path.is_relative_to(package))
+            for column in columns
+        )
+        print(
+            f"{package or 'total':12} {total:9} {by_quick / total:10.1%} {by_whole / total:10.1%}"
+        )
+    print("\nThese files have the most branches that only the other tests reach:")
+    for path, count in count_by_file(whole - quick).most_common(FILES_SHOWN):
+        print(f"{count:6} {path}")
+    print(
+        f"\nmake test reaches {len(quick) / len(whole):.1%} of the branches that all tests reach."
+    )
+
+
+def main():
+    with recording():
+        has_quick_passed, quick = run_tests(QUICK)
+        has_rest_passed, whole = run_tests(f"not ({QUICK})")
+    print_report(quick, whole)
+    if not (has_quick_passed and has_rest_passed):
+        sys.exit("Some tests have failed, so these figures may be too low.")
+    if len(quick) < QUICK_FRACTION_MIN * len(whole):
+        sys.exit(f"That is less than {QUICK_FRACTION_MIN:.0%}. Mark more tests as quick.")
+
+
+if __name__ == "__main__":
+    main()
