@@ -103,7 +103,7 @@ class EventLoop:
         found = Counter(
             "".join(reversed(list(_frames(one)))) for one in asyncio.all_tasks(self._loop)
         )
-        calls = [(stack, count) for stack, count in found.most_common() if " in _value\n" in stack]
+        calls = [(stack, count) for stack, count in found.most_common() if " in _invoke\n" in stack]
         return "".join(f"Calls {count}:\n{stack}\n" for stack, count in calls[:STACKS_MAX])
 
 
