@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 
+import pytest
 from click.testing import CliRunner
 
 from peerdisco_sim.campaign.execute import check, execute
@@ -35,6 +36,9 @@ ASKED_FOR = (
     "greedy-purge",
     "shallow-purge",
     "summed-gpus",
+    "missed-times-skipped",
+    "change-during-run-lost",
+    "successor-runs-again",
     "two-promised-early",
     "moments-given-twice",
     "spent-calls-forgotten",
@@ -61,6 +65,7 @@ def test_every_bug_fits_the_product_as_it_is_and_plays_a_valid_schedule():
             assert bug.schedule(seed) == bug.schedule(seed)
 
 
+@pytest.mark.quick
 def test_only_expected_rules_count_as_found():
     bug = BUGS["no-fencing"]
     assert bug.is_found_by(["N1 logged an error", "F1 not assigned"])
@@ -74,6 +79,7 @@ def test_a_downgrade_frees_no_kept_version_but_still_collects_garbage():
     assert outcome.marks["blob.removed"]
 
 
+@pytest.mark.quick
 def test_the_canary_dies(monkeypatch):
     monkeypatch.setattr("peerdisco_sim.planted.command.CANARY_SEEDS", 1)
     result = CliRunner().invoke(canary, ["--json"])

@@ -15,6 +15,7 @@ def schedule(name, seed, nodes=None):
     return job.schedule
 
 
+@pytest.mark.quick
 def test_an_output_is_written_once_although_its_coordinator_is_killed():
     plain = schedule("mapreduce", 1, 3)
     kill = replace(plain.faults[0], params={"after_s": 0.3, "back_s": 3.0})
@@ -25,6 +26,7 @@ def test_an_output_is_written_once_although_its_coordinator_is_killed():
     assert outcome.operations
 
 
+@pytest.mark.quick
 def test_two_writers_append_once_although_coordinators_die_amid_their_commits():
     work = WorkloadSpec("appends", {"jobs_max": 4, "pause_s": 0.01})
     kills = [Fault(at, "kill", "coordinator:committing", {"back_s": 0.3}) for at in (0.1, 1.0)]
@@ -34,6 +36,22 @@ def test_two_writers_append_once_although_coordinators_die_amid_their_commits():
     assert outcome.operations
 
 
+def test_schedules_survive_clock_jumps_a_partition_and_a_power_cut():
+    faults = (
+        Fault(1.0, "clock_jump", "n1", {"by_s": 1e6}),
+        Fault(3.0, "partition", "coordinator", {"for_s": 4.0}),
+        Fault(9.0, "clock_jump", "n1", {"by_s": -2e6}),
+        Fault(11.0, "power_cut", "all", {"back_s": 1.0}),
+    )
+    work = (WorkloadSpec("schedules", {"period_s": 2}),)
+    plain = schedule("mapreduce", 1, 3)
+    outcome = execute(replace(plain, workloads=work, faults=faults, duration_s=16.0))
+    assert () == outcome.failures
+    assert {"clock_jump", "partition", "power_cut"} == set(outcome.fired)
+    assert outcome.operations > 4
+
+
+@pytest.mark.quick
 def test_tags_survive_a_kill_a_power_cut_a_partition_and_a_pause():
     outcome = execute(schedule("echo", 1))
     assert () == outcome.failures
@@ -53,6 +71,7 @@ def test_all_members_notice_a_crash_and_suspect_no_other():
     assert (59, 1) == (outcome.operations, outcome.fired["power cut"])
 
 
+@pytest.mark.quick
 def test_a_wrong_view_of_the_members_is_noticed(monkeypatch):
     monkeypatch.setattr(Detector, "_fail", lambda *_: None)
     outcome = execute(schedule("swim", 1, 10))
@@ -64,6 +83,7 @@ def test_a_seed_is_the_same_run_again_and_another_seed_is_not():
     assert first == again != other
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("name", "nodes"),
     [

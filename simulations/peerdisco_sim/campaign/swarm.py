@@ -74,11 +74,15 @@ CALM_FAULTS_EVERY = 5
 """Such a run keeps one in this many faults: forgetting needs all nodes."""
 UPGRADED_SHARE = 0.1
 """The share of the seeds left after that whose work is replaced by jobs amid a quick upgrade."""
+SCHEDULES_SHARE = 0.12
+"""The share of the seeds left after that whose work is replaced by `schedules`."""
+SCHEDULER_HIT_EVERY_S = 6.0
+"""The mean interval of their extra clock jumps, partitions and power cuts."""
 DOWNGRADED_SHARE = 0.5
 """The share of the seeds with the workload `versions` in which a node returns to release 0.5.0."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
-    *("appends", "limited", "tombstones", "versions"),
+    *("appends", "limited", "tombstones", "versions", "schedules"),
     *ITEM_JOBS,
 )
 """Workloads that are never drawn, and only replace others."""
@@ -317,7 +321,33 @@ def _permanent(
     if forgets and "tombstones" in workloads:
         return with_tombstones(schedule)
     upgrades = stream(seed, "swarm", "upgraded").random() < UPGRADED_SHARE
-    return _with_upgrade(schedule) if upgrades and "upgrade" in workloads else schedule
+    if upgrades and "upgrade" in workloads:
+        return _with_upgrade(schedule)
+    is_scheduled = stream(seed, "swarm", "schedules").random() < SCHEDULES_SHARE
+    return with_schedules(schedule) if is_scheduled and "schedules" in workloads else schedule
+
+
+def with_schedules(schedule: Schedule) -> Schedule:
+    """Replace the work by `schedules`, and add clock jumps, partitions and power cuts.
+
+    Only one clock jumps far back, because runs may repeat if most clocks do that.
+    """
+
+    def fault(at: float, draws: Stream) -> Fault:
+        far_s = draws.choice((-1e6, -7200.0, 7200.0, 1e6)) if schedule.nodes >= 3 else 1e6
+        target = draws.choice(("any", "coordinator", "all"))
+        faults = (
+            Fault(at, "clock_jump", "n1", {"by_s": far_s}),
+            Fault(at, "clock_jump", "all", {"by_s": draws.choice((-5.0, 300.0))}),
+            Fault(at, "partition", "coordinator", {"for_s": _seconds(draws, 0.5, 15.0)}),
+            Fault(at, "power_cut", target, {"back_s": _seconds(draws, 0.2, 8.0)}),
+        )
+        return draws.choice(faults)
+
+    schedule = _with_first(schedule, ("schedules",))
+    kept = tuple(drawn for drawn in schedule.faults[::2] if drawn.kind != "clock_jump")
+    schedule = replace(schedule, workloads=schedule.workloads[:1], faults=kept)
+    return _with_recurring(schedule, "scheduler hits", SCHEDULER_HIT_EVERY_S, fault)
 
 
 def _versions(seed: int, workloads: Mapping[str, object]) -> list[WorkloadSpec]:

@@ -17,6 +17,7 @@ from peerdisco_sim.planted import (
     raft,
     registers,
     reuse,
+    schedules,
     versions,
     writes,
 )
@@ -24,7 +25,7 @@ from peerdisco_sim.planted.bug import Bug
 
 BUGS: Mapping[str, Bug] = {
     bug.name: bug
-    for module in (blobs, registers, raft, jobs, items, calls, reuse, writes, versions)
+    for module in (blobs, registers, raft, jobs, items, calls, reuse, writes, versions, schedules)
     for bug in vars(module).values()
     if isinstance(bug, Bug) and bug is not registers.canary
 }

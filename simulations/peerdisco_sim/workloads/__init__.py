@@ -10,6 +10,7 @@ pipeline     jobs of four stages that overlap; their functions fail, and some re
 scatter      pipelines whose tasks write something else in each attempt
 written      such pipelines, whose tasks write a tag; some are killed
 appends      two writers that append to one partitioned tag, and replace partitions
+schedules    runs that are started by the clock, and by the changes of a tag
 total_order  sorts by sampled ranges
 reuse        pipelines that are cached or resumed, while their inputs and their code change
 dirty        jobs with counters and bad records, also cached and resumed
@@ -53,6 +54,7 @@ from peerdisco_sim.workloads.resources import ResourcesWork
 from peerdisco_sim.workloads.reuse import ReuseWork
 from peerdisco_sim.workloads.scans import ScansWork
 from peerdisco_sim.workloads.scattering import scattered
+from peerdisco_sim.workloads.schedules import SchedulesWork
 from peerdisco_sim.workloads.tags import TagsWork
 from peerdisco_sim.workloads.tombstones import TombstonesWork
 from peerdisco_sim.workloads.total_order import total_order
@@ -75,6 +77,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "total_order": partial(PipelineWork, "total_order", total_order),
     "written": WrittenWork,
     "appends": AppendsWork,
+    "schedules": SchedulesWork,
     "resources": ResourcesWork,
     "reuse": ReuseWork,
     "dirty": DirtyWork,

@@ -1,0 +1,72 @@
+"""Planted bugs that lose or double the runs of schedules."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from peerdisco.messages import WIRE
+from peerdisco.schedules import core
+from peerdisco.schedules.scheduler import Scheduler
+from peerdisco.schedules.watched_tags import WatchedTags
+from peerdisco_common.rest.schedules import RunState
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put
+from peerdisco_sim.run.schedule import Fault, Schedule
+
+DURATION_S = 12.0
+
+
+def _calm(seed: int, *faults: Fault) -> Schedule:
+    return focused(
+        seed,
+        work={"schedules": {"period_s": 1}},
+        kinds=NO_FAULTS,
+        faults=faults,
+        knobs={"coordination.wire": WIRE},
+        network={},
+        nodes=3,
+        duration_s=DURATION_S,
+    )
+
+
+def _with_power_cut(seed: int) -> Schedule:
+    return _calm(seed, Fault(4.0, "power_cut", "all", {"back_s": 2.0}))
+
+
+@bug("C1", schedule=_with_power_cut)
+def missed_times_skipped() -> None:
+    """A run covers only its own period, and not the times that were missed before it."""
+    original = core.succeeded_until
+
+    def succeeded_until(schedule: core.Schedule, now: core.Now) -> float:
+        since = original(schedule, now)
+        return now.earliest - 1 if since and now.earliest - since > 5 else since
+
+    put(core, "succeeded_until", succeeded_until)
+
+
+@bug("C1", schedule=_calm)
+def change_during_run_lost() -> None:
+    """Every change of the watched tag during a run counts as that run's own change."""
+
+    async def find_authors(*_: Any) -> core.Authors:
+        return core.Authors(has_others=False)
+
+    put(WatchedTags, "find_authors", find_authors)
+
+
+@bug("C2", "C3", schedule=_with_power_cut)
+def successor_runs_again() -> None:
+    """A scheduler starts a new run instead of following the run that its predecessor submitted."""
+    original = Scheduler._follow_run
+
+    async def follow_run(
+        self: Scheduler, name: str, schedule: core.Schedule, now: core.Now
+    ) -> core.Schedule:
+        run, own = schedule.runs[0], vars(self).setdefault("own_runs", [])
+        if run.state is RunState.STARTING:
+            own.append(run.name)
+        if run.name not in own:
+            return core.withdraw_run(schedule)
+        return await original(self, name, schedule, now)
+
+    put(Scheduler, "_follow_run", follow_run)

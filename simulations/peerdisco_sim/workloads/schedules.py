@@ -1,0 +1,153 @@
+"""Two schedules run a small job: one by the clock, and one whenever a client changes a tag.
+
+The runs are observed in the Raft logs of their jobs, not in the scheduler's own records.
+
+C1  no run is lost: the intervals have no gap, and a run follows the tag's last change
+C2  no run is doubled: the intervals of successful runs are disjoint, and each run has a cause
+C3  a run is accepted only after all earlier runs of its schedule have ended
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from peerdisco.coordination.replica import JobReplica
+from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.coordination.state.state import JobState
+from peerdisco.jobpack import PYTHON, build
+from peerdisco.messages import WIRE, Grouping, JobSpec, RunInfo, StageSpec
+from peerdisco.node import Node
+from peerdisco_common.rest.messages import Append
+from peerdisco_common.rest.schedules import NewSchedule
+from peerdisco_sim.checkers import taps
+from peerdisco_sim.run.client import Client, ClientError, Refused
+from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.workloads.programs import count_words
+from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
+
+DEFAULTS: Mapping[str, Value] = {"period_s": 4, "pause_s": 4.0}
+TAG = "sim:watched"
+BY_CLOCK, BY_TAG = "clock", "tag"
+POLL_S = 0.05
+REQUEST_S_MAX = 300.0
+
+
+@dataclass(slots=True)
+class _Run:
+    info: RunInfo
+    accepted_at: float
+    phase: JobPhase = JobPhase.ACTIVE
+
+
+class SchedulesWork(Work):
+    """Adds the schedules, changes the tag, and checks each run that the cluster accepts."""
+
+    def __init__(self, params: Mapping[str, Value]) -> None:
+        super().__init__("schedules", params, DEFAULTS)
+        self._runs: dict[str, dict[str, _Run]] = {BY_CLOCK: {}, BY_TAG: {}}
+        self._changes = 0
+
+    async def work(self) -> None:
+        self.arena.observe(self._observe)
+        for name in self.arena.up:
+            if (node := self.arena.node(name)) is not None:
+                self._observe(name, node)
+        try:
+            await self._use_schedules(self.client())
+        except ClientError as error:
+            self.timed_out("using the schedules", error)
+
+    async def _use_schedules(self, client: Client) -> None:
+        await self._add(client, BY_CLOCK, cron=f"*/{self.number('period_s')} * * * * *")
+        await self._add(client, BY_TAG, when=TAG)
+        draws = self.draws()
+        while not self.stopping:
+            await self._change_tag(client)
+            await self.pause(draws, self.seconds("pause_s"))
+        await self.recovered()
+        machines = [self.arena.cluster.node(name) for name in self.arena.cluster.names]
+        skew_s = max(machine.wall_skew_s for machine in machines)
+        for machine in machines:
+            machine.wall_skew_s = skew_s
+        await self._expect_run(BY_CLOCK, self.now)
+        await _call(client, "POST", f"schedules/{BY_CLOCK}/pause")
+        for _ in range(2):  # The second change arrives during the run of the first change.
+            began = self.now
+            await self._change_tag(client)
+            await self._expect_run(BY_TAG, began)
+        await _call(client, "POST", f"schedules/{BY_TAG}/pause")
+
+    async def _add(self, client: Client, name: str, cron: str = "", when: str = "") -> None:
+        stages = (StageSpec("map", Grouping.SPLIT),)
+        inputs = (("raw://word",),)
+        spec = JobSpec(name, "simulation", stages, inputs, 1, PYTHON, wire=WIRE, run=RunInfo("sim"))
+        pack = build(spec, {"map": count_words})
+        while True:
+            blob = await _call(client, "POST", "blobs", body=pack)
+            request = NewSchedule(pack=str(blob["id"]), cron=cron, when=when)
+            try:
+                await _call(client, "PUT", f"schedules/{name}", request)
+            except Refused:  # The upload may have expired, or its nodes may be unreachable.
+                await asyncio.sleep(1.0)
+            else:
+                return
+
+    async def _change_tag(self, client: Client) -> None:
+        self._changes += 1
+        change = Append(urls=((f"raw://{self._changes}",),), unique=True)
+        await _call(client, "POST", f"tags/{TAG}", change)
+
+    async def _expect_run(self, schedule: str, after: float) -> None:
+        deadline = self.now + RECOVERY_TIMEOUT_S
+        while not any(run.accepted_at > after for run in self._runs[schedule].values()):
+            if self.now > deadline:
+                self.wrong("C1 lost run", f"the schedule {schedule} has not run since {after:.1f}")
+                return
+            await asyncio.sleep(POLL_S)
+
+    def _observe(self, _name: str, node: Node) -> None:
+        def admitted(_group: str, _recovered: object, machine: object) -> None:
+            if isinstance(machine, JobReplica):
+                taps.after(machine, "apply", lambda *_: self._note(machine.state))
+
+        taps.before(node.groups, "_admit", admitted)
+
+    def _note(self, state: JobState) -> None:
+        if state.spec is None or state.spec.run is None:
+            return
+        name, info = state.spec.name, state.spec.run
+        runs = self._runs[info.schedule]
+        if name not in runs:
+            self._judge(name, info, list(runs.values()))
+            runs[name] = _Run(info, self.now)
+            self.operations += 1
+        if state.phase is not JobPhase.ACTIVE:
+            runs[name].phase = state.phase
+
+    def _judge(self, name: str, info: RunInfo, earlier: list[_Run]) -> None:
+        if any(run.phase is JobPhase.ACTIVE for run in earlier):
+            self.wrong("C3 overlapping runs", f"{name} began while another run was active")
+        done = max((run.info.time for run in earlier if run.phase is JobPhase.READY), default=0.0)
+        if info.since != done:
+            rule = "C1 lost run" if info.since > done else "C2 doubled run"
+            self.wrong(rule, f"the interval of {name} begins at {info.since}, not at {done}")
+        if info.schedule == BY_TAG and len(earlier) >= self._changes:
+            self.wrong("C2 doubled run", f"{name} follows no change of the tag")
+        if info.schedule == BY_CLOCK and earlier and info.time <= earlier[-1].info.time:
+            self.wrong("C2 doubled run", f"{name} repeats the time {info.time}")
+
+
+async def _call(
+    client: Client, method: str, path: str, value: object = None, body: bytes = b""
+) -> dict[str, object]:
+    return await client.call(
+        method,
+        f"{API}/{path}",
+        dict[str, object],
+        value=value,
+        body=body,
+        retry_for_s=REQUEST_S_MAX,
+        repeatable=True,
+    )
