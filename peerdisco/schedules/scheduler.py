@@ -268,7 +268,8 @@ class Scheduler:
             return end(RunState.DONE, "")
         if job.status is JobPhase.KILLED or job.error is None:
             return end(RunState.KILLED, "the run was killed")
-        return end(RunState.FAILED, job.error.message or "the run failed")
+        message = job.error.message.split("ProgramFailed: ", 1)[-1]
+        return end(RunState.FAILED, message or "the run failed")
 
     async def _clean_up(self, name: str, schedule: Schedule) -> None:
         """Delete old runs and programs, and finally a schedule that was removed."""
