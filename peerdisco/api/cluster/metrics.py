@@ -105,7 +105,7 @@ def _cluster(facts: ClusterFacts, members: Sequence[MemberView]) -> Iterator[Met
     yield _one("can_lose_nodes", "Nodes that may fail without a loss.", verdict.can_lose)
     yield _one("fewest_copies", "Copies of the rarest file on responding nodes.", verdict.copies)
     yield _one("raft_groups_unavailable", "Groups known to lack a majority.", len(facts.stuck))
-    zones = sorted({*(member.zone for member in members), *facts.lost_zones} - {""})
+    zones = sorted({*(member.zone for member in members), *facts.lost_zones})
     yield _by(
         "zone",
         "zone_lost",

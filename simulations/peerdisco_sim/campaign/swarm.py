@@ -317,6 +317,12 @@ def _permanent(
                 "appends": with_hit_commits,
             }.get(name)
             return with_faults(schedule) if with_faults else schedule
+    return _draw_special_work(schedule, workloads)
+
+
+def _draw_special_work(schedule: Schedule, workloads: Mapping[str, object]) -> Schedule:
+    """For some seeds, replace all work by a workload that needs its own faults or settings."""
+    seed = schedule.seed
     forgets = stream(seed, "swarm", "tombstones").random() < TOMBSTONES_SHARE
     if forgets and "tombstones" in workloads:
         return with_tombstones(schedule)

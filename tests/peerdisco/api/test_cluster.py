@@ -104,3 +104,12 @@ async def test_a_node_without_a_layout_says_why_it_is_not_ready():
     assert (await ask(epoch=1)).status == 200
     with pytest.raises(Unavailable, match="has not received the storage layout"):
         await ask(epoch=0)
+
+
+def test_outdated_reports_of_lost_majorities_are_no_danger_after_a_split(whole_node, monkeypatch):
+    api = whole_node.node.api.cluster
+    monkeypatch.setattr("peerdisco.api.cluster.cluster.unavailable_groups", lambda *_: ("job/a",))
+    assert api.status().stuck == ("job/a",)
+    monkeypatch.setattr(api, "_returned_at", float("inf"))
+    assert api.status().stuck == ()
+    assert "recovering: job/a" in api.status().lacking[0].what
