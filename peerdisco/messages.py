@@ -425,7 +425,7 @@ class RunInfo(Message, frozen=True, array_like=True):
     Attributes:
         command: The program and its arguments, for display.
         time: The result of `run_time()`, or 0 for the time of submission.
-        since: The `time` of the schedule's previous run, or 0 if there is no such run.
+        since: The `time` of the schedule's last successful run, or 0 if there is no such run.
         timezone: The IANA name of the zone in which the program sees these times; empty for UTC.
         schedule: The name of the schedule that has started the run, if any.
     """

@@ -8,6 +8,7 @@ never do (the reason says so) may be left out.
 
 import asyncio
 import gc
+import inspect
 import os
 import shutil
 import sys
@@ -16,7 +17,7 @@ import time
 from collections import deque
 from contextlib import ExitStack
 from pathlib import Path
-from types import SimpleNamespace
+from types import FunctionType, ModuleType, SimpleNamespace
 
 import hypothesis
 import pytest
@@ -45,6 +46,7 @@ THREADS_END_S = 20.0
 LASTING_THREADS = ("MainThread", "fsspecIO", "asyncio_", "peerdisco-relay", "pytest_timeout")
 """The names of threads that serve a whole process begin so; fsspec's loop keeps a pool."""
 _leaked = set()
+_running = SimpleNamespace(module=None)
 
 if _worker := os.environ.get("PYTEST_XDIST_WORKER"):
     # Else one process may take a port that another has chosen, but not bound yet.
@@ -68,15 +70,27 @@ def _own_garbage():
 def _own_modules_found_once():
     """Look for the program's modules only when something has changed that decides about them.
 
-    Each job does so several times, and this process has loaded thousands of modules.
+    Each job does so several times, and this process has loaded thousands of modules. Hundreds
+    of them are other files of tests, which a job needs only if some module imports from them.
     """
+    of_tests = [module for name, module in sys.modules.items() if name.startswith("tests.")]
+    unused = {
+        module for module in of_tests if module.__name__.rpartition(".")[2].startswith("test_")
+    }
+    for module in of_tests:
+        for value in vars(module).values():
+            is_code = isinstance(value, FunctionType | type | ModuleType)
+            if (home := inspect.getmodule(value if is_code else type(value))) is not module:
+                unused.discard(home)
     find, last = modules.find_own_modules, SimpleNamespace(facts=None, found=[])
 
     def find_once():
         facts = (sys.modules.copy(), modules._library_directories(), set(modules._provided.get()))
         if facts != last.facts:
             last.found, last.facts = find(), facts
-        return list(last.found)
+        return [
+            module for module in last.found if module not in unused or module is _running.module
+        ]
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(modules, "find_own_modules", find_once)
@@ -206,6 +220,7 @@ def pytest_collection_finish():
 
 
 def pytest_runtest_setup(item):
+    _running.module = item.module
     for marker in item.iter_markers("needs_extra"):
         for program in marker.args:
             if shutil.which(program) is None:

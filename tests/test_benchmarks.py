@@ -43,6 +43,7 @@ def has_commit(commit):
             ("sweep_x_local",),
         ),
         ("calls", "--size 0.002 --rounds 1", ("async_x_loop", "rate_used", "lookup_growth")),
+        ("programs", "--size 0.05 --rounds 1", ("restart_s",)),
         ("reuse", "--size 0.0002 --rounds 1", ("first_x_plain", "resumed_x_first")),
         (
             "pages",

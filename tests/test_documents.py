@@ -22,6 +22,8 @@ from tests.test_architecture import PACKAGES, ROOT
 pytestmark = pytest.mark.quick
 
 COMPUTED = {
+    "peerdisco.cli.run": [],
+    "peerdisco.client.runs.main": [],
     "peerdisco.client.storage.relay": ["no_proxy"],
     "peerdisco.cli.settings": [resolve.VARIABLE],
     "peerdisco.cli.map": SET_FOR_TASKS,

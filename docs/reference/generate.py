@@ -139,7 +139,8 @@ def python() -> Blocks:
     names.insert(names.index("Map"), "map")
     names.insert(names.index("per_process"), "shared")
     names.insert(names.index("Executor"), "Remembered")
-    public = {name: getattr(peerdisco, name) for name in names}
+    names += ["run_program", "Run", "run_time", "run_interval"]
+    public = {name: getattr(peerdisco, name) for name in names} | {"Schedules": Schedules}
     errors = {
         name: value
         for name, value in public.items()

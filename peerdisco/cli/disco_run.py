@@ -44,28 +44,43 @@ class RunOrSubmit(click.Command):
             source = _Source(Path(program))
         except (OSError, SyntaxError, ValueError):
             return False
-        has_inputs = isinstance(values.get("inputs"), tuple) and bool(values["inputs"])
-        if has_inputs and "--" not in args:
-            return source.defines_job or source.may_import_job
         if not source.is_script:
             return source.defines_job or source.may_import_job
-        return source.defines_job and "--" not in args and (source.has_input or _has_stdin())
+        if "--" in args or not source.defines_job:
+            return False
+        has_inputs = isinstance(values.get("inputs"), tuple) and bool(values["inputs"])
+        if not (has_inputs or source.has_input or _has_stdin()):
+            return False
+        click.echo(
+            f"peerdisco: submitting only the job that {program} defines. To run the whole program "
+            f"instead, use: peerdisco run {program} -- ARGUMENTS",
+            err=True,
+        )
+        return True
 
 
 class _Source:
     """What a Python file defines, as far as that is visible without importing it."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, follows_imports: bool = True) -> None:
         tree = ast.parse(path.read_bytes())
         module = symtable.symtable(ast.unparse(tree), str(path), "exec")
         names = _bound_names(module)
+        imports = [node for node in tree.body if isinstance(node, ast.ImportFrom)]
+        if any(node.module == "functools" and "reduce" in ast.unparse(node) for node in imports):
+            names.discard("reduce")
         subclasses = [node for node in tree.body if isinstance(node, ast.ClassDef) and node.bases]
         for scope in module.get_children():
             if scope.get_name() in {node.name for node in subclasses}:
                 names |= _bound_names(scope)
         bases = " ".join(ast.unparse(base) for node in subclasses for base in node.bases)
         aliases = {node.name for node in ast.walk(tree) if isinstance(node, ast.alias)}
-        self.defines_job = bool(names & JOB_NAMES) or "Job" in bases
+        self.defines_job: bool = bool(names & JOB_NAMES) or "Job" in bases
+        for node in imports if follows_imports else ():
+            is_inherited = any(alias.name in ("*", *bases.split()) for alias in node.names)
+            other = path.parent / f"{str(node.module).replace('.', '/')}.py"
+            if is_inherited and other.is_file():
+                self.defines_job |= _Source(other, follows_imports=False).defines_job
         self.may_import_job = bool(subclasses) or "*" in aliases
         self.has_input = bool(names & INPUT_NAMES)
         self.is_script = any(map(_is_action, tree.body))

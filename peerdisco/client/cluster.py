@@ -316,8 +316,8 @@ class Cluster:
                 timeout_s=wait_s + 10,
                 total_timeout_s=patience_s,
             )
-        if job.state.is_final and not job.items:
-            Steps.current.note_ended(name)
+        if job.state.is_final:
+            Steps.current.note_ended(name, is_visible=not job.items)
         return job
 
     def events(self, name: str, *, after: int = 0, limit: int = 1000) -> tuple[EventView, ...]:

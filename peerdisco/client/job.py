@@ -253,7 +253,7 @@ class Job(Future):
         )
         self._run_arguments = arguments
         self._has_shown_messages, self._shown_forecasts = False, ()
-        WAITS.submitted(name)
+        WAITS.submitted(self.name)
         return self
 
     def wait(
@@ -278,6 +278,11 @@ class Job(Future):
         """
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         outages = Outages(self.name, is_known=self._is_submitted_here)
+        if timeout is not None and self._is_submitted_here and current_run():
+            # A restarted run must time out again, although the job has ended by then.
+            action = f"wait for the job {self.name}"
+            if not Steps.current.read(action, dict, lambda: self._ends_by(deadline)):
+                raise StillRunning(f"job {self.name} is still running after {timeout} s")
         with self._noting_interrupts(), display(show, self._job_host) as shown:
             is_shown = shown is not None
             for job in follow(self._job_host, outages, is_shown, deadline, poll_interval):
@@ -295,6 +300,12 @@ class Job(Future):
                 if is_shown:
                     time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
             return self._finish(job, is_shown=is_shown)
+
+    def _ends_by(self, deadline: float) -> bool:
+        for job in follow(self._job_host, Outages(self.name, is_known=True), False, deadline):
+            if time.monotonic() >= deadline:
+                return job.state.is_final
+        return True
 
     def status(self) -> JobView:
         """Return the job's current status, or raise NotFound if the job does not exist."""

@@ -13,6 +13,7 @@ from urllib.parse import quote
 from peerdisco.client.earlier_nodes import newer_route
 from peerdisco.client.errors import BadInput, NotFound, PeerdiscoError
 from peerdisco.client.names import owner
+from peerdisco.client.runs.current import read_recorded
 from peerdisco.client.transport.session import Session
 from peerdisco.client.warnings import warn
 from peerdisco_common.rest.messages import USER_HEADER
@@ -125,8 +126,14 @@ class Schedules:
             name: The name of the schedule.
             wait: Whether to wait for the run's end, and raise PeerdiscoError unless it succeeds.
         """
-        view = call_schedule(self._session, "POST", name, f"/trigger?id={secrets.token_hex(8)}")
-        return self._wait_for_triggered(view) if wait else view
+        # A restarted run replays these steps, so it does not trigger the schedule again.
+        path = read_recorded("name a trigger", name, lambda: f"/trigger?id={secrets.token_hex(8)}")
+
+        def send() -> ScheduleView:
+            view = call_schedule(self._session, "POST", name, path)
+            return self._wait_for_triggered(view) if wait else view
+
+        return read_recorded("trigger a schedule", name, send)
 
     def remove(self, name: str) -> ScheduleView:
         """Remove a schedule. Its runs remain as ordinary jobs, and an active run continues."""

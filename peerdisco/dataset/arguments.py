@@ -7,14 +7,16 @@ import math
 import operator
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from itertools import accumulate, pairwise
 from numbers import Number, Real
 from typing import Any, Literal
 
 import numpy as np
 
-from peerdisco.client.runs.current import Steps
+from peerdisco.client.runs.current import Parts, Steps
 from peerdisco.dataset.plan.join_step import Join
+from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import DRAW_BITS, Draw
 from peerdisco.dataset.sql.expressions import Sql, column, expression
 from peerdisco.dataset.tables.batches import FORMATS
@@ -87,7 +89,15 @@ def check_format(name: str) -> str:
     return name
 
 
-def build_samples(fractions: Sequence[float], seed: int | None) -> list[Draw]:
+def _describe_query(rows: Node) -> Parts:
+    from peerdisco.client.runs.job_requests import describe_values  # only runs load it
+
+    nodes = walk(rows)
+    sources = [node.source.name for node in nodes if node.source and node.source.is_stored]
+    return describe_values({"steps": [node.step for node in nodes], "sources": sources})
+
+
+def build_samples(rows: Node, fractions: Sequence[float], seed: int | None) -> list[Draw]:
     """Return one sample definition per fraction, such that no two samples share a row.
 
     Raises ValueError if a fraction is not between 0 and 1.
@@ -99,7 +109,9 @@ def build_samples(fractions: Sequence[float], seed: int | None) -> list[Draw]:
                 'use sort("random()").limit(n)'
             )
     if seed is None:
-        seed = Steps.current.read("choose a random seed", dict, lambda: secrets.randbits(64))
+        # The query tells apart the seeds that a restarted run requests in several threads.
+        describe = partial(_describe_query, rows)
+        seed = Steps.current.read("choose a random seed", describe, lambda: secrets.randbits(64))
     seed_string = str(operator.index(seed))
     sums = accumulate(map(float, fractions), initial=0.0)
     ends = (int((1 << DRAW_BITS) * (1 if math.isclose(end, 1) else end)) for end in sums)

@@ -461,7 +461,7 @@ class Dataset:
         Raises:
             ValueError: If `fraction` is not between 0 and 1.
         """
-        (draw,) = build_samples([fraction], seed)
+        (draw,) = build_samples(self._node, [fraction], seed)
         return self._apply_sample(draw)
 
     @with_argument_hints
@@ -488,7 +488,7 @@ class Dataset:
         total = float(sum(fractions))
         if not math.isclose(total, 1):
             raise ValueError(f"the shares must add up to 1, as in split(0.8, 0.2); got {total:g}")
-        return tuple(map(self._apply_sample, build_samples(fractions, seed)))
+        return tuple(map(self._apply_sample, build_samples(self._node, fractions, seed)))
 
     def map(
         self, function: Callable[[Any], Any], *, schema: Columns | None = None, **resources: Any

@@ -25,6 +25,8 @@ FUTURE_S_MAX = 3600.0
 """A recorded time that is further in the future comes from a wrong clock, and is ignored."""
 UNCERTAIN_RUNS_MAX = 2
 """The limit on consecutive runs for changes that the schedule has probably made itself."""
+CHAIN_MAX = 20
+"""The limit on runs that trigger each other in a row. A longer chain is taken for a cycle."""
 
 
 class Now(NamedTuple):
@@ -94,6 +96,7 @@ class Schedule(Message, frozen=True, array_like=True):
         uncertain_runs: See `UNCERTAIN_RUNS_MAX`.
         old_runs, old_tags: The jobs and the program tags that remain to be deleted.
         is_removed: Whether the schedule only waits for its last run and its cleanup.
+        chain: How many scheduled runs have triggered each other in a row to cause the newest run.
     """
 
     definition: Definition
@@ -115,6 +118,7 @@ class Schedule(Message, frozen=True, array_like=True):
     old_runs: tuple[str, ...] = ()
     old_tags: tuple[str, ...] = ()
     is_removed: bool = False
+    chain: int = 0
 
 
 # Times.

@@ -209,7 +209,29 @@ class Scheduler:
         for token in await self._tokens.entries() if schedule.token else ():
             if token.revoked and token.id == schedule.token:
                 return core.revoke(schedule, token.id)
+        is_only_tag = core.next_time(replace(schedule, owed=None), now) > now.earliest
+        chain = await self._measure_chain(name, schedule.definition.when) if is_only_tag else 0
+        schedule = replace(schedule, chain=chain)
         return core.begin_run(schedule, job_name(name, now.earliest, self._entropy), now, contents)
+
+    async def _measure_chain(self, name: str, tag: str) -> int:
+        """Count the runs that have led to a tag's latest change. Raises ValueError for a cycle."""
+        schedules = await self.store.read()
+        owners = {run.name: owner for owner, entry in schedules.items() for run in entry.runs}
+        for source in await self.watched.list_sources(tag) if tag else ():
+            record = await self._records.read(source) if source else None
+            upstream = owners.get(record.needed_by_run or source) if record else None
+            if upstream is None:
+                break
+            if upstream == name:
+                continue
+            if schedules[upstream].chain >= core.CHAIN_MAX:
+                raise ValueError(
+                    f"schedules have triggered each other {core.CHAIN_MAX} times in a row, most "
+                    f"recently {upstream}. Remove the cycle, and then trigger this schedule"
+                )
+            return schedules[upstream].chain + 1
+        return 0
 
     async def _follow_run(self, name: str, schedule: Schedule, now: Now) -> Schedule:
         run = schedule.runs[0]

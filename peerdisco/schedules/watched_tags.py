@@ -61,6 +61,14 @@ class WatchedTags:
             is_complete=len(events) < HISTORY_MAX or events[-1].version <= old.version + 1,
         )
 
+    async def list_sources(self, tag: str) -> list[str]:
+        """Return the job or the run behind each recent change, newest first, or "" for a user."""
+        try:
+            events = (await self._tags.history(tag)).events
+        except NoSuchTag:
+            return []
+        return [event.detail for event in events if _changes_entries(event)]
+
 
 def _changes_entries(event: Event) -> bool:
     return bool(event.entries or event.removed) or event.what in ("revert", "undelete")

@@ -259,8 +259,16 @@ def computed(space, loops, way, peer):
     return [one for some in results for one in some]
 
 
-@pytest.mark.quick
-@pytest.mark.parametrize("entrance", ["map", "map of lists", "Executor.map", "submit", "joblib"])
+@pytest.mark.parametrize(
+    "entrance",
+    [
+        "map",
+        "map of lists",
+        "Executor.map",
+        pytest.param("submit", marks=pytest.mark.quick),
+        "joblib",
+    ],
+)
 @differential(4, size=st.sampled_from(SIZES), loops=st.lists(loops(), min_size=1, max_size=3))
 @example(
     size=1_100_000,

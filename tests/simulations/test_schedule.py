@@ -6,6 +6,8 @@ import pytest
 from peerdisco_sim.campaign.execute import check
 from peerdisco_sim.run.schedule import BadSchedule, Fault, Schedule, WorkloadSpec, decode_schedule
 
+pytestmark = pytest.mark.quick
+
 
 def schedule(**changes):
     usual = Schedule(faults=(Fault(1.0, "kill", "n1"),))

@@ -188,8 +188,8 @@ def _complete_timing(wanted: NewSchedule, old: Schedule | None, now: Now) -> New
     cron, timezone, when = " ".join(wanted.cron.split()), wanted.timezone, tag_name(url)
     if wanted.replace and old is not None and not old.is_removed:
         timezone = timezone or old.definition.timezone
-        if not (cron or when):
-            cron, when = old.definition.cron, old.definition.when
+        cron = cron or old.definition.cron
+        when = when or old.definition.when
     timezone = timezone or "UTC"
     if not (cron or when):
         raise BadRequest("a schedule needs a cron expression (--cron) or a tag to watch (--when)")

@@ -37,6 +37,7 @@ from peerdisco.client.jobs.links import linked
 from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.jobs.progress import Show, is_interactive, new_display
 from peerdisco.client.resolve import Peer, connect
+from peerdisco.client.runs.current import Steps
 from peerdisco.items.blocks import ITEMS_MAX
 from peerdisco.spec.asynchrony import is_async
 from peerdisco_common.plural import plural
@@ -318,7 +319,10 @@ class Map(Generic[T]):
 
     def done(self) -> bool:
         """Return True if all items have finished or the job has ended."""
-        return self._has_ended or not self._missing or self.job.done()
+        is_done = self._has_ended or not self._missing or self.job.done()
+        if is_done:
+            Steps.current.note_ended(self.name)
+        return is_done
 
     def cancel(self) -> bool:
         """Stop the job and return True, or return False if it has already succeeded or failed.

@@ -28,6 +28,7 @@ from peerdisco.client.jobs.progress import Show
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.opening import Reader
 from peerdisco.client.results import ResultUrls, result_iterator
+from peerdisco.client.runs.current import read_recorded
 from peerdisco.client.transport.forking import at_exit, renew_in_children
 from peerdisco_common.rest.bad_records import BadRecordList
 from peerdisco_common.rest.jobs import EventView, JobState, JobView
@@ -339,20 +340,29 @@ def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]
     Raises:
         TimedOut: Some jobs are still running after `timeout` seconds.
     """
-    ended: SimpleQueue[J] = SimpleQueue()
-    waiting = list(jobs)
-    for job in waiting:
-        _Completion(job).add_callback(partial(ended.put, job))
+    ended: SimpleQueue[int] = SimpleQueue()
+    waiting = dict(enumerate(jobs))
+    total = len(waiting)
+    for index, job in waiting.items():
+        _Completion(job).add_callback(partial(ended.put, index))
     deadline = None if timeout is None else time.monotonic() + timeout
-    for number in range(len(waiting)):
-        try:
+
+    def wait_for_next() -> int:
+        while True:
             left = None if deadline is None else max(0.0, deadline - time.monotonic())
-            yield ended.get(timeout=left)
-        except Empty:
-            running = len(waiting) - number
-            raise StillRunning(
-                f"{running} of {len(waiting)} jobs are still running after {timeout} s"
-            ) from None
+            try:
+                index = ended.get(timeout=left)
+            except Empty:
+                raise StillRunning(
+                    f"{len(waiting)} of {total} jobs are still running after {timeout} s"
+                ) from None
+            if index in waiting:
+                return index
+
+    while waiting:
+        # A restarted run receives the jobs in their original order.
+        oldest = next(iter(waiting.values())).name
+        yield waiting.pop(read_recorded("wait for the next job", oldest, wait_for_next))
 
 
 def _without_node(url: str) -> str:

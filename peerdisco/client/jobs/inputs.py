@@ -11,7 +11,9 @@ import os
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from glob import glob
+from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -20,7 +22,7 @@ from msgspec.structs import replace
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.indexes import over_http, read_index
-from peerdisco.client.jobs.output import check_ended, only_committed, written_table
+from peerdisco.client.jobs.output import check_ended, is_external, only_committed, written_table
 from peerdisco.client.jobs.remote_files import remote_files
 from peerdisco.client.results import Replicas
 from peerdisco.client.runs.current import current_run, read_recorded
@@ -111,23 +113,22 @@ def find_inputs(
     `schemes` are those that functions of the job open.
     """
     listed = _as_list(inputs)
-    if not (current_run() and listed and all(map(is_external, listed))):
+    if not current_run():
         return _locate(cluster, listed, schemes, protected, in_table)
 
-    def list_files() -> tuple[list[Location], list[str]]:
+    def list_files(group: list[Input]) -> tuple[list[Location], list[str]]:
         table_files: list[str] = []
-        return _locate(cluster, listed, schemes, protected, table_files.append), table_files
+        return _locate(cluster, group, schemes, protected, table_files.append), table_files
 
-    found, table_files = read_recorded("list input files", listed, list_files)
-    for name in table_files:
-        in_table(name)
+    found: list[Location] = []
+    for is_recorded, members in groupby(listed, is_external):
+        group = list(members)
+        perform = partial(list_files, group)
+        places, names = read_recorded("list files", group, perform) if is_recorded else perform()
+        found += places
+        for name in names:
+            in_table(name)
     return found
-
-
-def is_external(entry: object) -> bool:
-    """Return True for a URL in an object store or a shared folder, whose files may change."""
-    url = entry[0] if isinstance(entry, list | tuple) and entry else entry
-    return isinstance(url, str) and (url.startswith(FILE) or is_foreign(url))
 
 
 def _locate(

@@ -17,7 +17,7 @@ from urllib.parse import quote, unquote
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, TokenNeeded
-from peerdisco.client.runs.current import read_recorded
+from peerdisco.client.runs.current import current_attempt, read_recorded
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.folders import table_files
@@ -158,6 +158,12 @@ def parts_in(cluster: Cluster, output: str) -> dict[str, Sequence[str]]:
     if is_tag(output):
         entries = _entries(cluster, tag_name(output))[1]
         return {file.name: one for one in entries if (file := file_name(one))}
+    return read_recorded(
+        f"list the parts of {shown(output)}", output, lambda: _parts_in_folder(output)
+    )
+
+
+def _parts_in_folder(output: str) -> dict[str, Sequence[str]]:
     ledger = _ledger(output)
     is_copy = ledger.uncommitted and TEMPORARY not in _files(f"{output.rstrip('/')}/")[0]
     if is_copy and not _ledger(output).records:  # as the commit would find, after all the work
@@ -165,9 +171,24 @@ def parts_in(cluster: Cluster, output: str) -> dict[str, Sequence[str]]:
     return {path: (_within(output, path),) for path in ledger.parts}
 
 
+def is_external(entry: object) -> bool:
+    """Return True if this is a run, and it must record what it finds at a place outside DDFS.
+
+    Such places are object stores, `file://` URLs, and the tables that jobs have written to folders.
+    """
+    attempt = current_attempt()
+    if attempt is None:
+        return False
+    place = str(entry[0] if isinstance(entry, list | tuple) and entry else entry)
+    if not os.path.isabs(place) or place.startswith(attempt.folder):
+        return place.startswith(FILE) or is_foreign(place)
+    is_table = any(os.path.exists(f"{place}/{marker}") for marker in (WRITES, SUCCESS))
+    return is_table or parsed(os.path.basename(place)) is not None
+
+
 def committed_parts(folder: str) -> list[str]:
     """Return the paths of the parts that form the table in a folder. Raises BadInput."""
-    if not has_scheme(folder):
+    if not is_external(folder):
         return _ledger(folder).parts
     return read_recorded(f"list {shown(folder)}", folder, lambda: _ledger(folder).parts)
 

@@ -32,7 +32,7 @@ class Attempt(msgspec.Struct, frozen=True):
         pack: The path of the run's job pack.
         folder: The temporary directory that contains the program.
         secrets: The names of the environment variables that contain secrets.
-        time, since, timezone: See `RunInfo`.
+        time, since, timezone, schedule: See `RunInfo`.
     """
 
     run: str
@@ -45,6 +45,7 @@ class Attempt(msgspec.Struct, frozen=True):
     time: float
     since: float
     timezone: str
+    schedule: str = ""
 
 
 def current_attempt() -> Attempt | None:
@@ -99,8 +100,8 @@ class Steps:
         del pack
         return send()
 
-    def note_ended(self, job: str) -> None:
-        """Note that the program has seen the end of a job."""
+    def note_ended(self, job: str, *, is_visible: bool = True) -> None:
+        """Note that a job has ended. `is_visible` is False if only a progress display may know."""
 
 
 Steps.current = Steps()
@@ -143,8 +144,8 @@ def run_time() -> datetime:
 def run_interval() -> tuple[datetime | None, datetime]:
     """Return the start and the end of the interval that this run covers.
 
-    The end is `run_time()`. The start is the end of the interval of the schedule's previous run, so
-    the interval includes any times that were missed. The start is None if there is no previous run.
+    The end is `run_time()`. The start is the time of the schedule's last successful run, so the
+    interval includes any runs that were missed or failed. Without such a run, the start is None.
     """
     from zoneinfo import ZoneInfo
 

@@ -21,6 +21,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.items.item_keys import ItemKeys
 from peerdisco.client.jobs.inputs import Location, find_inputs
+from peerdisco.client.jobs.output import is_external
 from peerdisco.client.jobs.packing import PICKLING
 from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.client.jobs.recipes import find_spare_attributes
@@ -37,6 +38,7 @@ from peerdisco_common.urls import blob_id
 
 PREVIEW_ITEMS_MAX = 8
 PREVIEW_DEPTH_MAX = 3
+FIELDS_MAX = 50
 _COMPARED_SEPARATELY = frozenset({"input", "inputs", "pipeline"})
 _SCALARS = (type(None), int, float, str, dt.date, dt.time, dt.timedelta)
 
@@ -54,7 +56,7 @@ def describe_job(cluster: Cluster, plan: JobPlan) -> Parts:
     values["pipeline"] = [
         repr(replace(stage, description="", subject="", decisions=())) for stage in plan.stages
     ]
-    parts = _describe_values(values, find_spare_attributes(plan))
+    parts = describe_values(values, find_spare_attributes(plan))
     for name, input_plan in (plan.by_input or {"": plan}).items():
         given: Any = input_plan.values.get("input")
         if isinstance(given, Iterator):
@@ -81,10 +83,11 @@ def describe_map(
         # If an item has no key, only identical pickles prove that it is unchanged.
         digest.update(data if None in keys else b"".join(filter(None, keys)))
     items = summarize(plural(maker.count, "item"), digest.digest())
-    return {**_describe_values(values, Spare()), "items": items}
+    return {**describe_values(values), "items": items}
 
 
-def _describe_values(values: Mapping[str, Any], spare: Spare) -> dict[str, str]:
+def describe_values(values: Mapping[str, Any], spare: Spare | None = None) -> dict[str, str]:
+    """Return a part for each value, and for its simple fields and globals. Raises BadJob."""
     parts = {}
     with PICKLING, own_modules_by_value():
         for name, value in values.items():
@@ -97,8 +100,13 @@ def _describe_values(values: Mapping[str, Any], spare: Spare) -> dict[str, str]:
                     f"cannot pickle the job's {name}: {error}. Create such an object inside the "
                     "function"
                 ) from error.__cause__
-            parts[name] = summarize(_preview(value), fingerprint.digest)
-            # The fingerprint covers the globals, but an error should name the one that differs.
+            parts[name] = summarize("" if name == "env" else _preview(value), fingerprint.digest)
+            # The fingerprint covers fields and globals too. They are separate parts so that an
+            # error shows only those that differ, because the others may be confidential.
+            fields = vars(value) if type(value).__name__ == "Params" else value
+            if name == "params" and isinstance(fields, dict):
+                for key, field in islice(fields.items(), FIELDS_MAX):
+                    parts[f"params[{summarize(_preview(key))}]"] = summarize(_preview(field))
             for variable, content in fingerprint.globals.items():
                 if isinstance(content, _SCALARS):
                     parts[f"the global {variable}"] = summarize(_preview(content))
@@ -135,18 +143,14 @@ def _preview(value: Any, depth: int = PREVIEW_DEPTH_MAX) -> str:
     if depth and isinstance(value, list | tuple):
         items = (_preview(item, depth - 1) for item in value[:PREVIEW_ITEMS_MAX])
         return f"[{', '.join(items)}]"
-    if depth and isinstance(value, dict):
-        pairs = islice(value.items(), PREVIEW_ITEMS_MAX)
-        items = (f"{_preview(key, 0)}: {_preview(item, depth - 1)}" for key, item in pairs)
-        return f"{{{', '.join(items)}}}"
-    if type(value).__name__ == "Params":
-        return _preview(vars(value), depth)
     return str(getattr(value, "__qualname__", type(value).__qualname__))
 
 
 def _identify_input(location: Location) -> str:
     if not isinstance(location, Path):
         return identify_entry(location)
+    if is_external(location):
+        return str(location)  # A table's part never changes, but the run may have removed it.
     if not location.is_file():
         raise BadJob(f"a run cannot compare {location} after a restart. Save it to a file first")
     with location.open("rb") as file:

@@ -17,35 +17,41 @@ alive, but it cannot announce another change (`fenced_log.py`).
 from __future__ import annotations
 
 import hashlib
+import inspect
 import itertools
 import os
 import pickle
 import signal
+import sys
 import threading
 import time
 import traceback
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from types import FrameType
 from typing import Any, NoReturn, TypeVar, cast
 
 from msgspec.structs import replace
 
 from peerdisco import jobpack
 from peerdisco.client.errors import BadJob, NoCluster, NotFound, Refused, Unavailable
-from peerdisco.client.jobs.future import Outages
+from peerdisco.client.jobs.future import Outages, follow
 from peerdisco.client.runs.current import Attempt, Parts, Steps, current_attempt
 from peerdisco.client.runs.fenced_log import OUTAGE_S_MAX, FencedLog, Interrupted
 from peerdisco.client.runs.replay import OTHER_THREAD, Replay, Request, Step
 from peerdisco.errors import PeerdiscoError
 from peerdisco.spec import run_logs
 from peerdisco_common.codec import decode, encode
+from peerdisco_common.rest.jobs import Outcome
 
 T = TypeVar("T")
 
 STEPS_MAX = 100_000
 THREADS_WAIT_S = 300.0
 """How long a new request waits for another thread to repeat a recorded step."""
+THREADS_NOTICE_S = 10.0
 THREADS_POLL_S = 0.2
 RETRY_IS_SAFE_S = 3000.0
 """For at least this long, a tag recognizes the operation ID of a change that it has applied."""
@@ -53,8 +59,11 @@ TAG_HISTORY_MIN = 32
 """A tag lists this many recent changes, and always recognizes their operation IDs."""
 ADVICE = (
     "A run must make the same requests in every attempt. Use peerdisco.run_time() instead of the "
-    "current time, seed random generators, and fetch changing data inside a job."
+    "current time, seed random generators, and fetch changing data inside a job. The order "
+    "of a thread's requests must not depend on timing."
 )
+
+_last_ended_job = ContextVar("last_ended_job", default="")
 
 
 class _ThreadState(threading.local):
@@ -67,6 +76,7 @@ class Journal(Steps):
 
     def __init__(self, attempt: Attempt) -> None:
         self._run = attempt.run
+        self._is_scheduled = bool(attempt.schedule)
         with _restarting_if_interrupted():
             self._log = FencedLog(run_logs.journal_tag(attempt.run), attempt)
             records = [decode(zlib.decompress(data), Step) for data in self._log.records()]
@@ -75,7 +85,7 @@ class Journal(Steps):
         self._replay = Replay(steps.values())
         self._numbers = itertools.count(max(steps, default=0) + 1)
         self._position = 0
-        self._ended_jobs: set[str] = set()
+        self._unawaited_jobs: set[str] = set()
         self._thread = _ThreadState()
         self._lock = threading.Condition()
         self._replayed_at = time.monotonic()
@@ -117,7 +127,9 @@ class Journal(Steps):
             perform()
             return name
 
-        return self._complete(step, submit_once)
+        job = self._complete(step, submit_once)
+        self._unawaited_jobs.add(job)
+        return job
 
     def send_pack(self, pack: bytes, send: Callable[[], T]) -> T:
         name = _job_name(pack)
@@ -127,30 +139,39 @@ class Journal(Steps):
         else:
             # An Executor's job is not replayed, so it is recorded as step 0 with only its name.
             request = Request(name, (), is_change=False, position=OTHER_THREAD)
-            self._write(Step(0, request, 0, 0.0), run_logs.JOB + name)
+            self._write(Step(0, request, "", 0.0), run_logs.JOB + name)
         return self._wait_out_outages(send)
 
-    def note_ended(self, job: str) -> None:
-        if _is_main_thread() and self._thread.step is None:
-            self._ended_jobs.add(job)
+    def note_ended(self, job: str, *, is_visible: bool = True) -> None:
+        if self._thread.step is None:
+            self._unawaited_jobs.discard(job)
+            if is_visible:
+                _last_ended_job.set(job)
 
     def check_complete(self) -> None:
-        """Fail the run if the program has ended without repeating all of its changes."""
+        """Fail the run if its program has ended successfully without completing its work."""
         if skipped := self._replay.next_change:
             _fail_diverged(f"It has ended at a point where it used to {skipped.action}.")
+        # A schedule must not count an interval as done while a job is still working on it.
+        for name in sorted(self._unawaited_jobs) if self._is_scheduled else ():
+            with suppress(NotFound):  # The job is on another cluster.
+                outages = Outages(name, is_known=True)
+                *_, job = follow(self._log.cluster, outages, each_change=False)
+                if job.outcome is Outcome.FAILED:
+                    _fail(f"job {name} has failed, and the program did not notice: {job.reason}")
 
     def _find_step(self, action: str, parts: Parts, *, is_change: bool) -> Step:
         """Return the recorded step that matches a request, or else a new step."""
         position = OTHER_THREAD
-        jobs_ended = 0
-        if _is_main_thread():
+        after_job = _last_ended_job.get()
+        if _has_fixed_order():
             position = self._position
-            jobs_ended = len(self._ended_jobs)
             if is_change:
                 self._position += 1
-        request = Request(action, tuple(sorted(parts.items())), is_change, position)
+        lines = tuple(line for _, line in _find_program_frames())
+        request = Request(action, tuple(sorted(parts.items())), is_change, position, lines)
         with self._lock:
-            if step := self._replay.take(request, jobs_ended):
+            if step := self._replay.take(request, after_job):
                 self._replayed_at = time.monotonic()
                 self._lock.notify_all()
                 return step
@@ -159,16 +180,21 @@ class Journal(Steps):
             number = next(self._numbers)
         if number > STEPS_MAX:
             _fail(f"a run can record at most {STEPS_MAX:,} steps. Split it into several runs.")
-        return Step(number, request, jobs_ended, _now())
+        return Step(number, request, after_job, _now())
 
     def _wait_for_other_threads(self, request: Request) -> None:
         """Wait until all recorded changes are repeated, or fail if that is not going to happen."""
         began = time.monotonic()
+        has_reported = False
         while self._replay.next_change is not None:
-            is_out_of_order = _is_main_thread() and self._replay.has_change_at(request.position)
+            is_out_of_order = _has_fixed_order() and self._replay.has_change_at(request.position)
             is_overdue = time.monotonic() > max(began, self._replayed_at) + THREADS_WAIT_S
             if is_out_of_order or is_overdue or threading.active_count() == 1:
                 _fail_diverged(self._replay.describe_difference(request))
+            if not has_reported and time.monotonic() > began + THREADS_NOTICE_S:
+                has_reported = True
+                expected = self._replay.next_change.action
+                os.write(2, f"peerdisco: waiting for a thread to {expected} again\n".encode())
             self._lock.wait(THREADS_POLL_S)
 
     def _complete(self, step: Step, perform: Callable[[], T]) -> T:
@@ -241,7 +267,20 @@ def _job_name(pack: bytes) -> str:
     return jobpack.parse(pack, python=None).spec.name
 
 
-def _is_main_thread() -> bool:
+def _find_program_frames() -> list[tuple[FrameType, int]]:
+    """Return the frames of the call stack that belong to the program's files, outermost first."""
+    attempt = current_attempt()
+    folder = attempt.folder if attempt else ""
+    stack = reversed(list(traceback.walk_stack(inspect.currentframe())))
+    return [(frame, line) for frame, line in stack if frame.f_code.co_filename.startswith(folder)]
+
+
+def _has_fixed_order() -> bool:
+    """Return True in the main thread, unless asyncio decides what runs next."""
+    if "asyncio" in sys.modules:
+        with suppress(RuntimeError):
+            sys.modules["asyncio"].get_running_loop()
+            return False
     return threading.current_thread() is threading.main_thread()
 
 
@@ -265,8 +304,6 @@ def _fail_diverged(difference: str) -> NoReturn:
 
 def _fail(reason: str) -> NoReturn:
     """End the run. An exception would let the program's handlers make further changes."""
-    attempt = current_attempt()
-    folder = attempt.folder if attempt else ""
-    frames = [frame for frame in traceback.extract_stack() if frame.filename.startswith(folder)]
+    frames = traceback.StackSummary.extract(_find_program_frames())
     os.write(2, f"{''.join(traceback.format_list(frames))}peerdisco: {reason}\n".encode())
     os._exit(1)

@@ -74,13 +74,14 @@ def _describe_attempt(number: int) -> Attempt:
         run=spec.name,
         number=number,
         cluster=cluster.session.cluster_id,
-        owner=spec.owner,
+        owner=spec.rerun_by or spec.owner,
         pack=pack,
         folder=os.getcwd(),
         secrets=tuple(variable for variable, _ in spec.options.secrets),
         time=spec.run.time or job.submitted_at,
         since=spec.run.since,
         timezone=spec.run.timezone,
+        schedule=spec.run.schedule,
     )
 
 

@@ -2,14 +2,14 @@
 
 A step is either a *read*, or a *change* such as a job or an update of a tag. Three rules apply:
 
-1. A request only ever matches a step with the same action and the same parts.
-2. The main thread must repeat its changes in their original order. Other threads may make their
-   requests in any order, because their order depends on timing.
+1. A request only ever matches a step with the same action and parts, from the same line of code.
+2. The main thread must repeat its changes in their original order. Other threads and asyncio tasks
+   may make their requests in any order, because their order depends on timing.
 3. The program may do something new only after it has repeated every recorded change.
 
 A restarted program may make fewer reads. For example, it skips a loop that reads a tag while a job
-is running, because that job has finished by now. Each read therefore records how many jobs the
-program had seen end, so that a read after the loop does not receive a value from inside the loop.
+is running, because that job has finished by now. Each read therefore records the last job that
+its thread had seen end, so that it never receives a value from the time when that job was running.
 """
 
 from __future__ import annotations
@@ -28,26 +28,28 @@ class Request(Message, frozen=True, array_like=True):
     Attributes:
         position: The number of changes that the main thread has made before this request, or
             `OTHER_THREAD`.
+        lines: The line numbers in the program's call stack.
     """
 
     action: str
     parts: tuple[tuple[str, str], ...]
     is_change: bool
     position: int
+    lines: tuple[int, ...] = ()
 
 
 class Step(Message, frozen=True, array_like=True):
     """A record in the journal. A later record with the same number replaces an earlier record.
 
     Attributes:
-        jobs_ended: The number of jobs that the main thread had seen end.
+        after_job: The last job that the thread had seen end.
         outcome: The pickled result and exception, or None if a change has only been announced.
         pack: The job pack of a submission that has been announced.
     """
 
     number: int
     request: Request
-    jobs_ended: int
+    after_job: str
     started_at: float
     outcome: bytes | None = None
     pack: bytes = b""
@@ -69,18 +71,18 @@ class Replay:
         """The oldest change that the program has yet to repeat."""
         return next((step.request for step in self._changes.values()), None)
 
-    def take(self, request: Request, jobs_ended: int) -> Step | None:
+    def take(self, request: Request, after_job: str) -> Step | None:
         """Remove and return the step that matches a request, if there is such a step."""
         candidates = self._steps.get(request)
         if not candidates:
             return None
-        if not request.is_change:
-            if candidates[-1].jobs_ended >= jobs_ended:
-                while candidates[0].jobs_ended < jobs_ended:
-                    candidates.popleft()
-            elif not self._changes:
-                return None
-        step = candidates.popleft()
+        step = next((step for step in candidates if step.after_job == after_job), None)
+        if step is None and not self._changes:
+            return None
+        step = step or candidates[0]
+        while request.position != OTHER_THREAD and candidates[0] is not step:
+            candidates.popleft()
+        candidates.remove(step)
         self._changes.pop(step.number, None)
         return step
 

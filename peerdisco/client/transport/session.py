@@ -47,9 +47,16 @@ from peerdisco.client.transport.connection import (
 )
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.liveness import NodeUnresponsive
+from peerdisco.spec.running_task import RUNNING
 from peerdisco_common.addresses import Address, format_address, is_loopback
 from peerdisco_common.backoff import Backoff
-from peerdisco_common.rest.messages import PROTECTED_TAG, MemberList, MemberState, Problem
+from peerdisco_common.rest.messages import (
+    PROTECTED_TAG,
+    RUN_HEADER,
+    MemberList,
+    MemberState,
+    Problem,
+)
 
 if TYPE_CHECKING:
     import ssl
@@ -166,7 +173,9 @@ class Session:
                 return response.status, response.read()
 
         if (attempt := current_attempt()) is None:
-            status, data = send(value, {})
+            # A task names its job, so that a schedule recognizes changes by its own run.
+            task = RUNNING.facts
+            status, data = send(value, {RUN_HEADER: f"//{task.jobname}"} if task else {})
         else:
             from peerdisco.client.runs.tag_requests import send_for_run  # only runs load it
 

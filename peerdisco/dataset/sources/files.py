@@ -7,17 +7,18 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from itertools import islice
+from itertools import groupby, islice
 from pathlib import Path
 from typing import IO, Any, TypeVar
 from urllib.parse import unquote
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
-from peerdisco.client.jobs.inputs import Input, TableFile, find_inputs, is_external
+from peerdisco.client.jobs.inputs import Input, TableFile, find_inputs
+from peerdisco.client.jobs.output import is_external
 from peerdisco.client.jobs.splitting import opened_in_ranges
 from peerdisco.client.opening import open_any
-from peerdisco.client.runs.current import current_run, read_recorded
+from peerdisco.client.runs.current import read_recorded
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRow, CorruptRecords, NoText, UnreadableKind
@@ -126,11 +127,17 @@ def inspect_files(
     If a file cannot be opened from this machine, the exception is returned instead of a list.
     Invalid file contents raise BadInput.
     """
-    perform = partial(_inspect_concurrently, cluster, files, inspect)
-    if current_run() and files and all(is_external(file.place) for file in files):
+    results: list[T] = []
+    for is_recorded, members in groupby(files, lambda file: is_external(file.place)):
+        group = list(members)
+        perform = partial(_inspect_concurrently, cluster, group, inspect)
         # By the time that a run restarts, its own writes may have removed these files.
-        return read_recorded("inspect input files", [file.place for file in files], perform)
-    return perform()
+        places = [file.place for file in group]
+        inspected = read_recorded("inspect files", places, perform) if is_recorded else perform()
+        if isinstance(inspected, Exception):
+            return inspected
+        results += inspected
+    return results
 
 
 def _inspect_concurrently(

@@ -12,6 +12,7 @@ import pyarrow as pa
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.jobs.output import is_external
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.formats import text_of
 from peerdisco.dataflow.texts.decoding import utf8
@@ -143,6 +144,8 @@ class Source:
         first = list_files(cluster, self.inputs, 1) if self.is_files else self.inputs
         if not first or not isinstance(first[0], File) or not isinstance(first[0].place, Path):
             return not first
+        if is_external(first[0].place):
+            return True  # A run may have removed the file before it restarted, so do not open it.
         try:
             with first[0].place.open("rb") as file:
                 return not utf8(text_of(file)).read(1)

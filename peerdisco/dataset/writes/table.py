@@ -11,7 +11,6 @@ import pyarrow as pa
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.output import parts_in
-from peerdisco.client.runs.current import read_recorded
 from peerdisco.dataflow.columns.folders import NOTE, note_of, noted
 from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.columns.value_ranges import columns_with_large_values, empty_columns
@@ -44,7 +43,7 @@ class Table:
     def __init__(self, cluster: Cluster, target: str) -> None:
         self._cluster = cluster
         self._target = target
-        places = read_recorded(f"list {shown(target)}", target, lambda: parts_in(cluster, target))
+        places = parts_in(cluster, target)
         self.parts = {path: part for path in places if (part := parsed(path))}
         self.files = {path: File(places[path], path, places[path]) for path in self.parts}
         other = next((path for path in self.parts if not path.endswith(PARQUET)), None)

@@ -69,6 +69,7 @@ def test_completion_and_help_show_public_names_and_real_defaults():
         "increment_counter",
         "map",
         "shared",
+        *("run_program", "Run", "run_time", "run_interval"),
     } == names
     assert all(getattr(peerdisco, name) for name in dir(peerdisco))
     parameters = signature(peerdisco.Job.run).parameters.values()

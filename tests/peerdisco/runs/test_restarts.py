@@ -21,7 +21,7 @@ def test_a_restarted_program_appends_once_and_sees_what_it_saw_before(start, fin
 @pytest.mark.parametrize(
     ("step", "difference"),
     [
-        ("submit({'day': day})", "params\n    before: {'day': 1}"),
+        ("submit({'day': day, 'key': 'se' + 'same'.upper()})", "params['day']\n    before: 1"),
         ("submit(map=lambda line, _: [(line, day)])", "global day\n    before: 1\n    now:    2"),
         ("open('a', 'w').write(str(day)); submit(input=['a'])", "input\n    before: a file with"),
         ("peerdisco.map(abs, [0, day])", "items\n    before: 2 items"),
@@ -45,6 +45,7 @@ def test_a_different_request_fails_the_run_and_shows_the_difference(
     run = finish(started)
     assert (run.status, run.stdout, run.attempts) == (1, "", 2)
     assert difference in run.stderr
+    assert "seSAME" not in run.stderr
     assert len(run.jobs) <= 1
 
 
@@ -115,3 +116,65 @@ def test_the_folder_of_the_attempt_is_not_a_difference(start, finish):
         """)
     )
     assert (run.status, len(run.jobs)) == (0, 2), run.stderr
+
+
+def test_a_thread_that_polls_a_map_ends_with_the_latest_value(start, finish):
+    run = finish(
+        start("""
+        from concurrent.futures import ThreadPoolExecutor
+
+        def fill(path):
+            while not path.exists():
+                time.sleep(0.02)
+            peerdisco.DDFS().tag("t", ["raw://x"])
+
+        def poll():
+            job = peerdisco.map(fill, [folder / "polled"])
+            while True:
+                is_done, exists = job.done(), ddfs.exists("t")
+                if is_done:
+                    return exists
+                (folder / "polled").touch()
+                time.sleep(0.05)
+
+        exists = ThreadPoolExecutor().submit(poll).result()
+        crash_once()
+        print(exists)
+        """)
+    )
+    assert run.stdout == "True\n", run.stderr
+
+
+def test_timeouts_and_the_order_of_completion_are_replayed(start, finish):
+    run = finish(
+        start("""
+        quick = submit()
+        quick.wait()
+        slow = submit(map=lambda *_: time.sleep(100))
+        for job in peerdisco.as_completed([slow, quick]):
+            ddfs.tag("order", ["raw://slow" if job is slow else "raw://quick"])
+            try:
+                slow.wait(timeout=0.1)
+            except TimeoutError:
+                slow.kill()
+            except peerdisco.JobError:
+                ddfs.tag("order", ["raw://killed"])
+        crash_once()
+        print(*(url for url, in ddfs.urls("order")))
+        """)
+    )
+    assert run.stdout == "raw://killed raw://slow raw://quick\n", run.stderr
+
+
+def test_a_table_is_read_by_its_path_and_then_replaced(start, finish):
+    pytest.importorskip("duckdb")
+    run = finish(
+        start("""
+        path = folder / "table"
+        peerdisco.from_items([1, 2]).write(f"file://{path}", "parquet")
+        peerdisco.read(path).sample(1).filter("value > 1").write(f"file://{path}", "parquet")
+        crash_once()
+        print(peerdisco.read(path).take(5))
+        """)
+    )
+    assert run.stdout == "[2]\n", run.stderr

@@ -16,6 +16,8 @@ from peerdisco_common.rest.schedules import RunState
 from peerdisco_dht.registers.plain import VALUE_BYTES_MAX
 from peerdisco_gossip.limits import METADATA_VALUE_BYTES_MAX
 
+pytestmark = pytest.mark.quick
+
 DAY_S = 86400
 START = 20_000 * DAY_S
 DAILY = Schedule(Definition("pack", "tag", "a.py", "ada", "@daily", "UTC", ""), START)

@@ -55,6 +55,7 @@ def fetch(node, path):
         return response.read().decode()
 
 
+@pytest.mark.quick
 def test_mistakes_are_refused_when_a_schedule_is_added(cluster, add):
     peerdisco.DDFS(cluster).tag("locked", [["raw://a"]], token="key")
     for options, message in [
@@ -79,6 +80,7 @@ def test_mistakes_are_refused_when_a_schedule_is_added(cluster, add):
         add()
 
 
+@pytest.mark.quick
 def test_a_failure_is_reported_and_the_repaired_program_covers_its_interval(
     cluster, add, nodes, monkeypatch
 ):
@@ -98,6 +100,7 @@ def test_a_failure_is_reported_and_the_repaired_program_covers_its_interval(
     wait_until(lambda: not cluster.jobs(prefix=failed.name).jobs, "the old run's purge")
 
 
+@pytest.mark.quick
 def test_only_changes_of_the_contents_by_others_start_runs(cluster, add, tmp_path):
     ddfs, gate = peerdisco.DDFS(cluster), tmp_path / "gate"
     ddfs.tag("orders", [["raw://first"]])
@@ -143,6 +146,7 @@ def test_a_read_only_token_sees_schedules_but_not_their_code(cluster, add):
             viewer.session.command("GET", f"/api/v1/{path}")
 
 
+@pytest.mark.quick
 def test_a_backup_restores_a_schedule_paused_and_at_its_place(cluster, add, tmp_path):
     saved = add(since=datetime(2020, 1, 1, tzinfo=UTC))
     backups = peerdisco.Backups(tmp_path / "backups")
@@ -159,3 +163,31 @@ def test_a_backup_restores_a_schedule_paused_and_at_its_place(cluster, add, tmp_
     assert (restored.state, restored.cron, restored.since) == ("paused", RARELY, saved.since)
     again = backups.restore(peer=cluster)
     assert again.unchanged == again.tags
+
+
+@pytest.mark.filterwarnings("ignore:the tag .* does not exist yet")
+def test_a_change_by_a_task_of_the_run_starts_no_further_run(cluster, add):
+    append = "lambda url: peerdisco.DDFS().tag('orders', [url]).version"
+    add(f"list(peerdisco.map({append}, ['raw://task']))", when="orders")
+    peerdisco.DDFS(cluster).tag("orders", ["raw://first"])
+    expect_runs(cluster, 1)
+    assert cluster.tag("orders").entries == 2
+
+
+@pytest.mark.filterwarnings("ignore:the tag .* does not exist yet")
+def test_two_schedules_that_trigger_each_other_are_stopped(cluster, add, tmp_path, monkeypatch):
+    monkeypatch.setattr(core, "CHAIN_MAX", 1)
+    add("peerdisco.DDFS().tag(sys.argv[1], ['raw://more'])", "pong", when="ping")
+    cluster.schedules.add("back", tmp_path / "program.py", ["ping"], when="pong")
+    peerdisco.DDFS(cluster).tag("ping", ["raw://first"])
+    wait_until(lambda: "Remove the cycle" in cluster.schedules.show("load").problem, "the refusal")
+    expect_runs(cluster, 1)
+    cluster.schedules.remove("back")
+    cluster.schedules.trigger("load")
+    expect_runs(cluster, 2)
+
+
+def test_a_run_fails_with_a_job_that_its_program_has_not_waited_for(cluster, add):
+    add("peerdisco.Job().run(input=['raw://a'], map=lambda *_: time.sleep(0.5) or 1 / 0)")
+    with pytest.raises(PeerdiscoError, match="division by zero"):
+        cluster.schedules.trigger("load", wait=True)

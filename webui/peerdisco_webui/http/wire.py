@@ -91,7 +91,7 @@ class Caller:
         user: Who the client says it is, else the name of its token, else `anonymous@ADDRESS`.
         operation: The client's session and the operation's number in it, which make a retry
             idempotent.
-        run: The name of the run that has sent the request, if any.
+        run: The name of the run, or of the job whose task has sent the request, if any.
     """
 
     token: str | None = None

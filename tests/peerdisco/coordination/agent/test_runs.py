@@ -8,6 +8,8 @@ from peerdisco.coordination import CoordinationConfig, NoNodeFits
 from peerdisco.messages import GPU, WIRE, Grouping, RunInfo, RunOptions, StageSpec
 from tests.peerdisco.coordination.scheduling.test_placement import GB, Site
 
+pytestmark = pytest.mark.quick
+
 
 class RunSite(Site):
     async def submit_run(self, name, **options):

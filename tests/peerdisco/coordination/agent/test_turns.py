@@ -13,6 +13,8 @@ from peerdisco.messages import GPU, Grouping, StageSpec
 from peerdisco.spec.call_limits import CallGrant, CallRequest, CallResponse
 from tests.peerdisco.coordination.scheduling.test_placement import GB, Site
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def site(world, pack):

@@ -182,6 +182,7 @@ def test_quick_items_do_not_add_up_to_a_timeout():
     assert all(one.slice_s <= 0.1 and one.count <= 5 for one in cluster.begun)
 
 
+@pytest.mark.quick
 def test_a_crash_belongs_to_its_item():
     cluster = Cluster([20_000], lambda _: 1e-5, crashes=(7, 12_345).__contains__).run()
     cluster.check(20_000)

@@ -47,6 +47,8 @@ from peerdisco.messages import (
 )
 from peerdisco_common.codec import decode, encode
 
+pytestmark = pytest.mark.quick
+
 CONFIG = CoordinationConfig()
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_ALL))
 SPEC = JobSpec("j", "me", STAGES, (("raw://a",), ("raw://b",)), 1, "3.11")

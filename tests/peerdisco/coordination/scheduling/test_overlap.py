@@ -47,6 +47,7 @@ async def test_a_task_begins_while_the_last_one_before_it_runs(world, pack):
     assert ANSWER == await world.counts(await world.ended("n0", "job@1"))
 
 
+@pytest.mark.quick
 async def test_a_waiting_attempt_does_not_leave_its_slot_to_one_that_would_wait_too(world, pack):
     """After short tasks, a node was given several for its free slot."""
     gate = world.gates["first:0"] = asyncio.Event()
@@ -59,6 +60,7 @@ async def test_a_waiting_attempt_does_not_leave_its_slot_to_one_that_would_wait_
     assert [0, 1] == sorted(one.task for one in ran(world, "along"))
 
 
+@pytest.mark.quick
 async def test_a_waiting_attempt_leaves_its_slot_to_a_copy_of_a_slow_task(world, pack):
     gate = world.gates["first:20"] = asyncio.Event()
     inputs = [f"raw://w{number}" for number in range(40)]

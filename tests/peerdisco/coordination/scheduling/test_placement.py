@@ -164,6 +164,7 @@ async def test_jobs_that_share_a_node_keep_their_devices_and_so_their_loaded_mod
     assert [{(0,)}, {(1,)}] == [{one.devices for one in site.of(job)} for job in "ab"]
 
 
+@pytest.mark.quick
 async def test_each_stage_runs_on_the_nodes_that_fit_it(site):
     await site.start("n0", labels=("disk=ssd",))
     await site.start("n1", gpus=1)
@@ -258,6 +259,7 @@ async def test_a_stage_that_waits_for_a_gpu_leaves_the_slots_to_the_stage_before
     assert len(site.world.calls) < 30, "it waits without asking all the time"
 
 
+@pytest.mark.quick
 async def test_a_job_that_no_node_fits_is_refused_with_what_it_lacks(site):
     await site.start("n0", 2)
     await site.start("n1", 4, gpus=1, labels=("ssd",))
@@ -274,6 +276,7 @@ async def test_a_job_that_no_node_fits_is_refused_with_what_it_lacks(site):
     assert await site.world.records.read("a") is None
 
 
+@pytest.mark.quick
 async def test_a_repeated_submission_is_accepted_although_its_nodes_have_changed(site):
     await site.start("n0", 4)
     await site.submit("a", 2, cpus=4)
@@ -370,6 +373,7 @@ async def test_a_job_that_a_task_waits_for_does_not_wait_for_that_task(site, mem
     assert {memory_bytes or 0} == {one.task.memory_bytes for one in site.of("inner")}
 
 
+@pytest.mark.quick
 async def test_the_status_says_for_what_a_job_waits_only_while_it_does(site, world):
     await site.start("n0")
     await site.start("n1", gpus=1)

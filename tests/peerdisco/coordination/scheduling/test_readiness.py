@@ -123,6 +123,7 @@ async def test_a_library_that_may_not_be_needed_and_that_no_node_has_excludes_no
     assert {"n0", "n1", "n2"} == site.used()
 
 
+@pytest.mark.quick
 async def test_a_job_fails_at_once_if_no_node_has_its_library(site):
     await site.start(**{f"n{number}": "" for number in range(8)})
     await site.world.crash("n7")
@@ -167,6 +168,7 @@ async def test_a_paused_node_without_the_library_is_not_waited_for(site):
     assert "n0, n1 cannot import" in (await site.after(0.5)).error.message
 
 
+@pytest.mark.quick
 async def test_a_later_stage_whose_only_node_lacks_the_library_fails_the_job_at_once(site):
     site.world.equipment["n1"] = {"gpus": 1}
     await site.start(n0="1.5", n1="", n2="1.5")
@@ -222,6 +224,7 @@ async def test_other_versions_give_one_warning_although_the_coordinator_changes(
     ] == warning.splitlines()[1:]
 
 
+@pytest.mark.quick
 async def test_the_shortest_job_is_warned_too(site):
     site.world.effort = None
     await site.start(n0="1.4", n1="1.4")
@@ -273,6 +276,7 @@ async def test_a_node_that_restarts_unnoticed_while_it_builds_builds_again(site)
     assert JobPhase.READY is (await site.after(40)).status
 
 
+@pytest.mark.quick
 async def test_a_job_that_fails_on_the_ready_node_waits_for_the_one_that_builds(site):
     full = Failed(TaskError(ErrorKind.NODE, "the disk is full"))
     site.world.misbehave = lambda node, _: full if node == "n0" else None

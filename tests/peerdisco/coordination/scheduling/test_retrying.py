@@ -32,6 +32,8 @@ from peerdisco.messages import (
 )
 from peerdisco_common.codec import encode
 
+pytestmark = pytest.mark.quick
+
 ALIVE = ["a", "b", "c"]
 BUSY = TaskError(ErrorKind.USER, "ConnectionError: busy", is_transient=True)
 BUG = TaskError(ErrorKind.USER, "KeyError: 'x'")

@@ -31,6 +31,8 @@ from peerdisco.messages import (
     TaskError,
 )
 
+pytestmark = pytest.mark.quick
+
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 CACHED = Reuse((Recipe("a1"), Recipe("b2")), 60.0)
 RESUMED = Reuse(resumes="old", resumed_stages=2)

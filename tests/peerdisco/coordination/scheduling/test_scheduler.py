@@ -32,6 +32,8 @@ from peerdisco.messages import (
     TaskError,
 )
 
+pytestmark = pytest.mark.quick
+
 CONFIG = SchedulerConfig()
 ALIVE = ["a", "b", "c"]
 
