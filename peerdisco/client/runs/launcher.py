@@ -24,6 +24,7 @@ from peerdisco.client.runs.current import RUN_VARIABLE, Attempt
 from peerdisco.client.runs.fenced_log import FencedLog, Interrupted
 from peerdisco.client.runs.output import FLUSH_S, OutputWriter
 from peerdisco.spec import run_logs
+from peerdisco.spec.masking import Mask
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 
@@ -47,6 +48,9 @@ def launch(command: Sequence[str], *_stage_arguments: object) -> None:
     assert RUNNING.facts is not None
     attempt = _describe_attempt(RUNNING.facts.attempt)
     os.environ[RUN_VARIABLE] = msgspec.json.encode(attempt).decode()
+    # Read-only users can see the output, so a printed environment must not reveal the access token.
+    token = connect().session.target.token
+    Mask.current = Mask([token, *(os.environ[name] for name in attempt.secrets)])
     log = FencedLog(run_logs.output_tag(attempt.run), attempt)
     output = OutputWriter(log)
     if statuses := run_logs.find_markers(log.earlier, run_logs.EXIT):

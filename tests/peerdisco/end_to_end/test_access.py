@@ -110,6 +110,15 @@ def test_beyond_loopback_the_api_needs_a_token_over_pinned_tls(open_node, peerdi
         connection.close()
 
 
+def test_a_run_receives_a_token_and_does_not_print_it(open_node, peerdisco, tmp_path):
+    program = tmp_path / "program.py"
+    program.write_text(
+        "import os, peerdisco as p; print(*p.map(abs, [-1]), os.getenv('PEERDISCO'))"
+    )
+    result = peerdisco("run", str(program), peer=f"{HOST}:{open_node.http_port}")
+    assert re.match(r"1 pdc1\.\w+\.\*+@", result.stdout), result.stdout
+
+
 def test_the_nodes_own_user_needs_no_client_string(open_node, peerdisco, monkeypatch, tmp_path):
     """Commands and programs read `identity/client`; whoever cannot is told about it."""
     address = f"{HOST}:{open_node.http_port}"
