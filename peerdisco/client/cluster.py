@@ -148,7 +148,7 @@ class Cluster:
 
     @property
     def real(self) -> Cluster:
-        """This same object. The property exists for compatibility with earlier releases."""
+        """An alias for this `Cluster` object, kept for compatibility with earlier releases."""
         return self
 
     def certificate(self) -> str:
@@ -497,7 +497,10 @@ class Cluster:
                     self.purge(name)
 
     def needed_jobs(self, names: Sequence[str]) -> dict[str, str]:
-        """Return the given jobs that tags or other jobs depend on, each mapped to the reason."""
+        """Find out which of the named jobs are still needed by tags or other jobs.
+
+        Returns a dictionary that maps the name of each needed job to the reason.
+        """
         path, jobs = "/api/v1/retention/needed", JobNames(jobs=tuple(names))
         needed = self.session.call("POST", path, NeededJobs, value=jobs, timeout_s=COUNT_TIMEOUT_S)
         return needed.reasons
@@ -857,7 +860,7 @@ class Cluster:
 
 
 def check_durability(durability: str | None) -> None:
-    """Raises BadInput for an unknown level of durability."""
+    """Raise BadInput if `durability` is not a known durability level."""
     if durability is not None and durability not in list(Durability):
         raise BadInput(f"invalid durability {durability!r}: use {', '.join(Durability)}")
 

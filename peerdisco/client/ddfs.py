@@ -80,7 +80,7 @@ Urls = Iterable[str | Sequence[str]]
 
 
 class Tag(TagView, frozen=True, kw_only=True):
-    """A tag. Disco's programs can also look up its fields by Disco's keys."""
+    """A DDFS tag whose fields can also be read as in Disco, for example `tag["urls"]`."""
 
     def __getitem__(self, key: str) -> object:
         """Look up one of Disco's keys: `urls`, `user-data`, `id` or `last-modified`."""
@@ -88,7 +88,7 @@ class Tag(TagView, frozen=True, kw_only=True):
 
 
 class Stored(tuple[TagView, list[list[str]]]):
-    """The tag, and the entries that were prepended to it.
+    """The result of an upload: a tuple of the updated tag and the newly added entries.
 
     Attributes:
         left_out: After an update, the names of the files that the tag already had.
@@ -197,7 +197,7 @@ class DDFS:
     def _push_batch(
         self, sources: Iterator[UploadSource], put: Callable[[list[Piece]], list[BlobView]]
     ) -> list[list[str]]:
-        """Store the next few files, and close them."""
+        """Upload the next batch of files, close the files, and return their tag entries."""
         batch = list(islice(sources, FILES_AT_ONCE))
         with ExitStack() as spools:
             blobs = put([spools.enter_context(source.piece(self.cluster)) for source in batch])
@@ -699,7 +699,7 @@ class DDFS:
 
     @classmethod
     def safe_name(cls, name: str) -> str:
-        """Return `name` with every character replaced that Disco does not allow in blob names."""
+        """Replace the characters in `name` that Disco does not allow in blob names."""
         return safe_name(name)
 
     @classmethod
@@ -752,7 +752,7 @@ class DDFS:
 
 
 def _replica_lists(urls: Urls) -> list[list[str]]:
-    """Entries as lists of URLs, with the tokens removed from the URLs of tags."""
+    """Convert each tag entry to a list of replica URLs, removing access tokens from tag URLs."""
     entries = [urls] if isinstance(urls, str) else urls
     lists = [[entry] if isinstance(entry, str) else as_stored(entry) for entry in entries]
     return [[_without_token(url) for url in replicas] for replicas in lists]
@@ -764,7 +764,10 @@ def _check_settable(attribute: str) -> None:
 
 
 def entry_batches(entries: list[list[str]]) -> list[list[list[str]]]:
-    """Split entries, in order, into batches that each fit a request; there is at least one."""
+    """Split tag entries into batches that are each small enough for one request.
+
+    The order is preserved. The result always contains at least one batch, which may be empty.
+    """
     batches: list[list[list[str]]] = [[]]
     size = 0
     for entry in entries:
@@ -782,7 +785,9 @@ def _without_token(url: str) -> str:
 
 
 def _sources(files: File | Iterable[File | NamedFile], *, distinct: bool) -> Iterator[UploadSource]:
-    """Return the sources of a push. A list is checked completely before anything is stored.
+    """Convert the `files` argument of `push` to an iterator of upload sources.
+
+    A list is checked completely before anything is stored.
 
     An iterator is consumed lazily, since it may yield more open files than a process may have.
     """
@@ -793,7 +798,10 @@ def _sources(files: File | Iterable[File | NamedFile], *, distinct: bool) -> Ite
 
 
 def _distinct(sources: Iterable[UploadSource]) -> Iterator[UploadSource]:
-    """Refuse two files of the same name, since an update would silently skip the second."""
+    """Yield the upload sources, raising BadInput if two of them have the same blob name.
+
+    A push with `update=True` would otherwise silently skip the second file.
+    """
     seen: dict[str, str] = {}
     for source in sources:
         if source.blob_name in seen:
@@ -808,7 +816,7 @@ def _distinct(sources: Iterable[UploadSource]) -> Iterator[UploadSource]:
 
 
 def _remote(url: str, tag: str) -> str:
-    """Return a URL from a tag; raises BadInput if it could refer to a file on this machine.
+    """Return a tag entry's URL unchanged, or raise BadInput if it could refer to a local file.
 
     Otherwise anyone who may change the tag could make us upload any file that we can read.
     """

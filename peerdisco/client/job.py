@@ -456,13 +456,16 @@ class Job(Future):
         return linked(repr(self), self.name, self._inline_job or self._peer)
 
     def __getstate__(self) -> dict[str, Any]:
-        """Leave out the connections; a job is pickled when its methods are its functions."""
+        """Return the job's state for pickling, without its cluster connections.
+
+        A job is pickled if its own methods serve as task functions, such as `map`.
+        """
         here = ("_peer", "_inline_job", "_run_arguments", "_completion", "_known_side_results")
         return {**self.__dict__, **dict.fromkeys(here)}
 
     @contextmanager
     def _noting_interrupts(self) -> Iterator[None]:
-        """On Ctrl-C, add a note that the job continues."""
+        """Add advice on how to stop the job to any KeyboardInterrupt in the `with` block."""
         try:
             yield
         except KeyboardInterrupt as interrupt:
@@ -504,7 +507,7 @@ class Job(Future):
         return error
 
     def _check_no_item_lost(self) -> None:
-        """Raises JobError for an item whose worker was lost, since no result has its record."""
+        """Raise JobError if an item of a map has no result because its worker was lost."""
         page = self.cluster.done_batches(self.name)
         while page.batches:
             for batch in page.batches:
@@ -517,7 +520,7 @@ class Job(Future):
             page = self.cluster.done_batches(self.name, after=page.next)
 
     def _show_messages(self) -> None:
-        """Print once the job's warnings about readers and combiners, and its commands' errors.
+        """Print the job's reader and combiner warnings and its shell commands' errors, only once.
 
         Errors would go unnoticed otherwise: a shell pipeline can succeed although one of its
         programs is missing.

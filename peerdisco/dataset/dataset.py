@@ -1022,9 +1022,10 @@ class Groups:
         return aggregated
 
     def _aggregate_by_hidden_keys(self, results: Mapping[str, Expression]) -> Dataset:
-        """Aggregate by computed keys whose names may also be the names of input columns.
+        """Group by computed keys under temporary column names, and compute the aggregates.
 
-        As in SQL, the aggregates must see the input column, so the keys get temporary names.
+        A key may have the same name as an input column. As in SQL, the aggregates must then see the
+        input column.
         """
         hidden = {HIDDEN + name: key for name, key in self._named.items()}
         shown = {name: replace(column(HIDDEN + name), shown=name) for name in self._named}
@@ -1128,7 +1129,10 @@ def _with_shown_rows(node: Node, inputs: tuple[Node, ...]) -> Node:
 
 
 def _depends_on_inference(node: Node) -> bool:
-    """Return True if the step could fail just because too few files were read to infer types."""
+    """Return True for a SQL step whose input types may change if more files are read.
+
+    Such a step could fail just because too few files were read to infer the types.
+    """
     is_sql = isinstance(node.step, SqlStep)
     return is_sql and (
         has_unsampled_column(node) or any(upstream.is_inferring for upstream in walk(node))

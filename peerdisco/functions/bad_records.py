@@ -9,13 +9,19 @@ from peerdisco.functions.task import Task
 
 
 def are_allowed() -> bool:
-    """Whether a task is running whose job has `max_bad_records`."""
+    """Return True if the running task may skip bad records under `max_bad_records`.
+
+    Returns False outside a task.
+    """
     watcher = Task.unasked.watcher if Task.unasked else None
     return watcher is not None and watcher.skips
 
 
 def count_entry_as(records: int) -> None:
-    """Note that the last entry stands for so many records, of which bad ones are a share."""
+    """Count the input entry that was just read as `records` records instead of one.
+
+    A fractional `max_bad_records` is applied to the total number of records.
+    """
     if Task.unasked is not None and Task.unasked.watcher is not None:
         Task.unasked.watcher.unread += records - 1
 
@@ -29,7 +35,7 @@ def set_aside(
     line: int = 0,
     row: int = 0,
 ) -> None:
-    """Note a bad record, which the caller then leaves out.
+    """Report a bad record that the caller is going to skip.
 
     Args:
         error: A BadRow means that a reader could not parse the record, and so never yields it;

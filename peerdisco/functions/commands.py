@@ -64,7 +64,7 @@ class Command:
 
 
 class MapCommand:
-    """A `map_reader` whose entries are the records that a command makes of a text."""
+    """A `map_reader` that pipes an input file through a shell command and yields the output."""
 
     def __init__(self, command: Command, *, raw: bool = False) -> None:
         self._command = command
@@ -76,7 +76,10 @@ class MapCommand:
 
 
 class ReduceCommand:
-    """A `reduce` that feeds its records, as `sortable_lines` has made them, to a command."""
+    """A `reduce` function that pipes sorted records through a shell command.
+
+    The records must be in the format that `sortable_lines` produces.
+    """
 
     _raw = False  # for the packs of earlier releases
 
@@ -92,14 +95,14 @@ class ReduceCommand:
 
 
 def sortable_lines(batch: Batch) -> Batch:
-    """Turn a batch's records into whole lines that sort by key and then by the rest."""
+    """Convert a batch's records to lines of text that sort by key and then by value."""
     pairs = zip(batch.keys, batch.values, strict=True)
     lines = [_line(pair)[:-1].translate(_TO_SORTABLE) for pair in pairs]
     return Batch(lines, [None] * len(lines), batch.counts)
 
 
 def line_keys(keys: Sequence[Any]) -> list[str]:
-    """Convert keys to the text that they have in a line, so that 1 and "1" are the same key."""
+    """Convert keys to their text form, so that 1 and "1" are the same key."""
     return [
         key
         if type(key) is str and key.isprintable()
@@ -109,7 +112,7 @@ def line_keys(keys: Sequence[Any]) -> list[str]:
 
 
 def command_functions(functions: Mapping[str, Any]) -> dict[str, Any]:
-    """The functions and settings that implement a job's commands, by name."""
+    """Return the job options that run a job's `map` and `reduce` shell commands."""
     found: dict[str, Any] = {}
     mapping, reducing = functions.get("map"), functions.get("reduce")
     raw = functions.get("encoding") == BYTES
@@ -129,18 +132,21 @@ def command_functions(functions: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def feeds_command(reader: Any) -> bool:
-    """Whether a reader gives the lines of its file to a command."""
+    """Return True if `reader` reads the input for a shell command."""
     return isinstance(reader, MapCommand) or getattr(reader, "func", reader) is text_reader
 
 
 def text_reader(file: BinaryIO, size: int, url: str, *, raw: bool = False) -> Iterator[Record]:
-    """A reader of lines as records: what is before the first tab, and what follows it."""
+    """Yield each line of a file as a key and a value, split at the first tab."""
     del size
     return records(_text(file, url, raw=raw))
 
 
 def _text(file: BinaryIO, name: str, *, raw: bool) -> Iterator[bytes]:
-    """Read an input as blocks of lines: its text, as UTF-8 unless `raw`, or a line per record."""
+    """Read an input file as blocks of bytes to pipe into a shell command.
+
+    Text is converted to UTF-8 unless `raw` is set. A file of records becomes one line per record.
+    """
     if isinstance(file, io.StringIO):  # a `raw://` input of a job that reads bytes
         file = io.BytesIO(file.getvalue().encode())
     given = file
@@ -169,7 +175,9 @@ def _blocks(lines: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _with_plain_ends(blocks: Iterable[bytes]) -> Iterator[bytes]:
-    r"""Turn `\r\n` into `\n`, and end the last line, which `read` would otherwise drop.
+    r"""Convert `\r\n` line endings to `\n`, and add a final newline if it is missing.
+
+    The shell's `read` command would drop a last line without a newline.
 
     No block is empty: that would end a command's input.
     """
@@ -184,7 +192,7 @@ def _with_plain_ends(blocks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def records(blocks: Iterable[bytes]) -> Iterator[Record]:
-    """The lines of a text as keys and values."""
+    """Split blocks of text into lines, and yield each line as a `(key, value)` record."""
     unfinished: list[bytes] = []
     for block in blocks:
         lines, newline, rest = block.rpartition(b"\n")
@@ -197,13 +205,13 @@ def records(blocks: Iterable[bytes]) -> Iterator[Record]:
 
 
 def text_output_stream(stream: BinaryIO, label: int, url: str) -> TextStream:
-    """Writes records as the lines of a compressed text, with a tab between key and value."""
+    """Return a stream that writes records as compressed, tab-separated lines of text."""
     del label, url
     return TextStream(stream)
 
 
 class TextStream:
-    """An output stream of lines."""
+    """An output stream that writes each record as one line of text."""
 
     def __init__(self, stream: BinaryIO) -> None:
         self._writer = LinesWriter(stream)

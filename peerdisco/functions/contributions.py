@@ -15,7 +15,9 @@ SIZE_MAX = 1 << 62
 
 
 def contribute(name: str, size: int, data: bytes, records: int = 0) -> None:
-    """Add `size` to `total(name)`, and `data` to `contributions(name)`, if the task succeeds.
+    """Publish this task's data and its size under `name`, for later stages to read.
+
+    If the task succeeds, `size` is added to `total(name)`, and `data` to `contributions(name)`.
 
     The `records` in the data count among those that the task has made.
     Raises ValueError for a second call with the name, and if `data` is larger than `room()`.
@@ -32,27 +34,35 @@ def contribute(name: str, size: int, data: bytes, records: int = 0) -> None:
 
 
 def room() -> int:
-    """How many more bytes the task's side results can take."""
+    """Return the number of bytes that the task can still store as side results."""
     return SIDE_BYTES_MAX - sum(map(len, _facts().side_results.values()))
 
 
 def total(name: str) -> int:
-    """The sizes from earlier stages, and from the tasks of this one that were done when it began.
+    """Return the sum of the sizes that tasks have passed to `contribute` under `name`.
 
-    The latter are not in a task's key, so its outputs must be right whatever they were.
+    The sum covers earlier stages, and the tasks of this stage that finished before this task began.
+    The sizes from this stage are not part of the task's cache key, so the task's outputs must be
+    correct for any such sizes.
     """
     return _told(name).total
 
 
 def contributions(name: str) -> Iterator[bytes]:
-    """The data from each task of the earlier stages, in their order. Raises ConnectionError."""
+    """Yield the data that tasks of earlier stages have published under `name`, in task order.
+
+    Raises ConnectionError if the data cannot be fetched.
+    """
     told = _told(name)
     for place in range(told.count):
         yield RUNNING.ask(Wanted(name, told.version, place).key)[MARK + name]
 
 
 def contributions_version() -> Hashable:
-    """A value that is equal in tasks which get the same contributions under every name."""
+    """Return a cache key for all the data that earlier stages have published with `contribute`.
+
+    The key is equal in tasks that receive the same data under every name.
+    """
     return tuple((one.name, one.version) for one in _facts().contributed if one.count)
 
 

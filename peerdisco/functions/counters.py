@@ -43,7 +43,10 @@ def increment_counter(name: str, n: int = 1) -> None:
 
 
 def reported(counts: dict[str, int]) -> Counters:
-    """A task's counts for its node. Raises OverflowError."""
+    """Return a task's counters as `(name, count)` pairs to send to the node.
+
+    Raises OverflowError if a count exceeds 64 bits.
+    """
     counters = tuple(counts.copy().items())  # a thread may still count
     for name, count in counters:
         if abs(count) > COUNT_MAX:

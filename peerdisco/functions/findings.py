@@ -10,11 +10,12 @@ from peerdisco.spec.findings import data_under
 
 
 def report_finding(key: str, data: bytes) -> None:
-    """Have all tasks of this stage run once more, with `data` among their `findings(key)`.
+    """Request a rerun of the current stage, and pass `data` to all tasks of the rerun.
 
-    The task goes on, but nothing else of its round counts. Any of its threads may report.
+    Those tasks read the data with `findings(key)`. The current task continues, but all other output
+    of the stage's first round is discarded. Any thread of the task may call this function.
 
-    Raises RuntimeError in the second round, in stages without inputs of the job, and on old nodes.
+    Raises RuntimeError during the rerun, in stages that read no job inputs, and on old nodes.
     """
     facts = Task.unasked
     if facts is not None and facts.reported is not None:
@@ -31,9 +32,10 @@ def report_finding(key: str, data: bytes) -> None:
 
 
 def findings(key: str) -> tuple[bytes, ...] | None:
-    """The sorted, distinct data under a key, from the repeated stages up to this one.
+    """Return the sorted, distinct values that tasks passed to `report_finding` under `key`.
 
-    Without any it is `()` if this stage was repeated, and else None.
+    The values come from the stages that were rerun, up to and including this stage. If there are no
+    values, the result is `()` if this stage was rerun, and None otherwise.
     """
     facts = Task.unasked
     return data_under(facts.findings, key, is_repeated=facts.is_repeated) if facts else None

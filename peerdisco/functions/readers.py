@@ -64,13 +64,13 @@ def json_reader(
 
 
 def json_lines(fd: BinaryIO, name: str) -> Iterator[bytes]:
-    """The lines that `json_reader` parses."""
+    """Return an iterator over the unparsed lines of a JSON Lines file."""
     is_file = isinstance(fd, io.BufferedReader | io.BytesIO)  # an input stream may pass lines
     return utf8_lines(text_of(fd, name) if is_file else fd)
 
 
 def json_problem(error: Exception) -> tuple[str, str]:
-    """What is wrong with a line that did not parse, and the remedy."""
+    """Return an error message and a suggested fix for a line that could not be parsed as JSON."""
     if isinstance(error, UnicodeDecodeError):
         return "not valid UTF-8", (
             "If the text has another encoding, give it to the job, as in encoding='latin-1'"

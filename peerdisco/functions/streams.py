@@ -26,7 +26,10 @@ BATCH_RECORDS = 2048
 
 
 def task_input_stream(stream: Any, size: int, url: str, params: Any) -> Any:
-    """Return the input unchanged; every chain of input streams begins with this one."""
+    """Return the input stream, its size and its URL unchanged.
+
+    This function is the first in every chain of input streams.
+    """
     del params
     return stream, size, url
 
@@ -58,7 +61,7 @@ def gzip_line_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Iter
 
 
 def utf8_lines(file: Iterable[Any]) -> Iterator[Any]:
-    """The lines of a file; as UTF-8 if it begins with a byte order mark."""
+    """Iterate over a file's lines, converting them to UTF-8 if the file has a byte order mark."""
     lines = iter(file)
     for first in lines:
         whole = chain((first,), lines)
@@ -116,7 +119,10 @@ gzip_line_stream = (task_input_stream, gzip_line_reader)
 
 
 def task_output_stream(stream: Any, label: int, url: str, params: Any) -> Any:
-    """Return the output unchanged; every chain of output streams begins with this one."""
+    """Return the output stream and its URL unchanged.
+
+    This function is the first in every chain of output streams.
+    """
     del label, params
     return stream, url
 
@@ -134,7 +140,7 @@ def plain_output_stream(stream: BinaryIO, label: int, url: str, params: Any) -> 
 
 
 class RecordStream:
-    """An output stream in the format of results."""
+    """An output stream that writes key-value records in the default format of job results."""
 
     def __init__(self, stream: BinaryIO) -> None:
         self._writer = RecordWriter(stream)

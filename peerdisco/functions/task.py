@@ -22,11 +22,11 @@ PREFIXES_MAX = 256
 
 
 class RunningTask:
-    """Has the attributes of the running task's `TaskFacts`, and notes which of them are read."""
+    """A proxy for the running task's metadata (`TaskFacts`) that tracks attribute reads."""
 
     @property
     def unasked(self) -> TaskFacts | None:
-        """The task's facts for peerdisco's own use; reading them does not affect the cache."""
+        """The running task's metadata, for internal reads that must not affect result caching."""
         return RUNNING.facts
 
     def __getattr__(self, name: str) -> Any:
@@ -36,7 +36,10 @@ class RunningTask:
         return getattr(RUNNING.facts, name)
 
     def __reduce__(self) -> str:
-        """Pickled by name, so that it is the running task wherever it is loaded."""
+        """Pickle this proxy as a reference to the global `Task`.
+
+        After unpickling, it refers to the task that runs in the loading process.
+        """
         return "Task"
 
 
@@ -122,9 +125,10 @@ def get(key: str) -> bytes | None:
 
 
 def values_with(prefix: str) -> tuple[bytes, ...]:
-    """The sorted, distinct side results of earlier stages whose keys have a prefix.
+    """Return the side results that earlier stages stored under keys starting with `prefix`.
 
-    The tasks of one process get the identical tuple, until these stages put something else.
+    The values are sorted and distinct. All tasks of one process receive the same tuple object,
+    until the earlier stages store different results.
     """
     facts = Task.unasked
     assert facts is not None

@@ -311,7 +311,9 @@ class BlockMaker:
                 sharer.next_instant()
 
     def of_calls(self, calls: Sequence[Call], alone: Container[int] = ()) -> list[Block]:
-        """Put pickled Executor calls, which must have the same `generation`, into blocks.
+        """Pack pickled Executor calls into input blocks for the job.
+
+        All calls must have the same `generation`.
 
         Each call whose index is in `alone` gets its own block, and therefore its own task.
         """
@@ -368,7 +370,7 @@ class BlockMaker:
         return pinned.packed.reference
 
     def _take_group(self, function: Pinned, items: Iterator[tuple[Any, ...]]) -> bool:
-        """Read items until one group is full. Return False if there were no items left."""
+        """Add the next group of items to the current block, or return False if no items remain."""
         append = self._group.append
         size = 0
         is_full = False

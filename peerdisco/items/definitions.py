@@ -120,7 +120,7 @@ class DefinitionCache:
         self._survey.own = own_names()
 
     def alias_of(self, function: object) -> list[object]:
-        """Return the identity by which a worker recognizes a user's function, as a list.
+        """Return a list containing the ID by which workers recognize a user's function.
 
         The list becomes the tail of an `Alias`. It is empty for a library function.
         """

@@ -32,7 +32,7 @@ Aliases = dict[int, Sequence[object]]
 
 @dataclass(slots=True, eq=False)
 class Packed:
-    """A value together with its separate pickle, or parcel.
+    """A value that was pickled separately, together with the resulting pickle (its parcel).
 
     When the pickler encounters this object, it writes a reference to the parcel.
 
@@ -55,7 +55,10 @@ class Packed:
 
     @property
     def reference(self) -> Reference:
-        """The persistent ID for this value, assuming that no equal value precedes it."""
+        """The persistent ID by which other pickles refer to this value.
+
+        The ID assumes that no equal value occurs earlier in the referring pickle.
+        """
         return self.parcel.key, int(self.role), self.number or 0
 
     def overlaps(self, other: Packed) -> bool:
@@ -64,7 +67,7 @@ class Packed:
 
 @dataclass(slots=True, eq=False)
 class Draft:
-    """The output of one pickler run, with the objects it contains and the parcels it refers to.
+    """A pickle under construction, with a record of the objects that it contains or refers to.
 
     Attributes:
         aliases: None unless the pickle is *self-contained*, meaning that it includes its functions
@@ -117,7 +120,10 @@ class Draft:
         self.parts.append(part if type(part) is bytes else pickle.PickleBuffer(part).raw())
 
     def is_in_band(self, buffer: pickle.PickleBuffer) -> bool:
-        """Keep a large buffer out of band, or return True to have a small one pickled inline."""
+        """Return True if a buffer is small enough to be pickled inline.
+
+        A larger buffer is added to `buffers`, to be stored out of band.
+        """
         view = buffer.raw()
         if len(view) >= BUFFER_BYTES_MIN:
             self.buffers.append(view)
@@ -142,7 +148,7 @@ class Draft:
         return reference
 
     def may_take(self, packed: Packed) -> bool:
-        """Return True if referring to this separately pickled value would duplicate no object.
+        """Return True if this pickle can refer to `packed` without duplicating any object.
 
         It could duplicate a member of a revised draft's holder, or an object that has an alias.
         """
@@ -192,7 +198,10 @@ class Draft:
         return draft
 
     def has_part_of(self, holder: Packed) -> bool:
-        """Return True if the pickled value, including closures, shares an object with `holder`."""
+        """Return True if this pickle and the separate pickle `holder` have an object in common.
+
+        Objects in the closures of referenced functions count too.
+        """
         members = holder.members.keys()
         return holder in self.reached or not all(map(members.isdisjoint, self.states))
 

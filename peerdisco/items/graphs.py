@@ -21,13 +21,16 @@ WALKED_MIN = 100
 
 
 class Graph:
-    """Finds the objects within a pickled value from which the whole value is reachable."""
+    """Finds the objects inside a pickled value that refer back to that value, even indirectly."""
 
     def __init__(self, packed: Packed) -> None:
         self.packed = packed
 
     def is_reached_from(self, value: object) -> bool:
-        """Return True if `value` is part of the graph, and pickling it would include the root."""
+        """Return True if `value` is in the object graph and has a path back to the graph's root.
+
+        Pickling such a value would also pickle the root.
+        """
         return id(value) in self.packed.members and id(value) in self._leading_back
 
     @cached_property

@@ -83,7 +83,11 @@ class Packer:
         self._graph = None
 
     def next_call(self, program_instant: int) -> None:
-        """Start a new call, which may reuse functions and classes from `program_instant`."""
+        """Reset the per-call state before the next call is pickled.
+
+        The call may reuse the functions and classes that were pickled in the cache generation
+        `program_instant`.
+        """
         self._program_instant = program_instant
         self._values.next_call()
         self._trials.next_call()
@@ -111,7 +115,7 @@ class Packer:
         return draft
 
     def note_sent(self, draft: Draft) -> None:
-        """Record the objects of a large pickle, so that they can be shared if they recur."""
+        """Record the objects in a large pickle, so that later calls can share repeated objects."""
         size = draft.size + sum(map(len, draft.buffers))
         if size >= SHARED_BYTES_MIN:
             self._trials.note(draft, size + self._values.new_bytes)
@@ -205,7 +209,10 @@ class Packer:
         return None
 
     def _try_reuse_graph(self, graph: Graph, value: object) -> bool:
-        """Reuse the pickle of a cyclic graph if `value` links to its root. Return True if so."""
+        """Try to reuse the pickle of a cyclic object graph that contains `value`.
+
+        Returns True on success, which requires a path from `value` back to the graph's root.
+        """
         if self._open or not (graph.is_reached_from(value) and self._draft.may_take(graph.packed)):
             return False
         self._draft.take(graph.packed)
@@ -297,7 +304,10 @@ class Packer:
     def _pack_self_contained(
         self, value: object, role: Role, required_modules: Sequence[str] = (), callee: object = None
     ) -> tuple[Packed, ScanResult, Draft]:
-        """Pickle a value with its functions, its classes and the versions of their globals."""
+        """Pickle a value together with the functions and classes that it uses.
+
+        The versions of their global variables are included.
+        """
         named = {VALUE: value}
         if required_modules:
             named["required_modules"] = required_modules

@@ -147,7 +147,10 @@ class Parcel:
         return parcel.copied() if parcel.size < BLOB_BYTES_MIN else parcel
 
     def copied(self) -> Parcel:
-        """Copy the bytes, so that the program can no longer change them, and return `self`."""
+        """Replace this pickle's buffers with an immutable copy, and return `self`.
+
+        The buffers may share memory with the user's objects, which the program could modify later.
+        """
         if not self.is_copied:
             self.parts = [b"".join(self.parts)]
             self.is_copied = True

@@ -100,7 +100,10 @@ class Trials:
         self._failures = 0
 
     def note(self, draft: Draft, size: int) -> None:
-        """Record the objects of a large pickle as candidates. `size` is its total byte count."""
+        """Record the objects in a large pickle as candidates for sharing between calls.
+
+        `size` is the pickle's total size in bytes.
+        """
         self._seen_bytes += size
         if self._seen_bytes > SEEN_BYTES_MAX:
             self._seen = {}

@@ -30,7 +30,10 @@ CHAIN_MAX = 20
 
 
 class Now(NamedTuple):
-    """The bounds of the current time, which differ only if the clocks have no majority."""
+    """The earliest and latest estimates of the current time, according to the nodes' clocks.
+
+    The estimates differ only if no majority of the clocks agrees.
+    """
 
     earliest: float
     latest: float
@@ -55,14 +58,20 @@ class Definition(Message, frozen=True, array_like=True):
 
 
 class Contents(Message, frozen=True, array_like=True):
-    """A version of the watched tag, and the hash of its entries. The default is a missing tag."""
+    """The version number and content hash of a tag that a schedule watches.
+
+    The default values represent a tag that does not exist.
+    """
 
     version: int = 0
     digest: bytes = b""
 
 
 class Authors(NamedTuple):
-    """Who has changed the watched tag, as far as its history reaches back."""
+    """Records whether a watched tag was changed by the schedule's own run or by other writers.
+
+    Only the changes that are still in the tag's history are known.
+    """
 
     has_run: bool = False
     has_others: bool = True
@@ -70,7 +79,7 @@ class Authors(NamedTuple):
 
 
 class Run(Message, frozen=True, array_like=True):
-    """A recorded run, with the fields of `ScheduledRunView`."""
+    """One run in a schedule's history. See `ScheduledRunView` for the fields."""
 
     name: str
     cause: Cause
@@ -125,7 +134,11 @@ class Schedule(Message, frozen=True, array_like=True):
 
 
 def covered_until(schedule: Schedule, now: Now) -> float | None:
-    """Return the time up to which no run is needed, or None if all known times are implausible."""
+    """Return the time of the latest run or the schedule's start time, whichever is later.
+
+    No run is needed up to that time. Times too far in the future are ignored, and the result is
+    None if no time remains.
+    """
     horizon = now.latest + FUTURE_S_MAX
     times = [run.time for run in schedule.runs if run.time <= horizon][:1]
     if schedule.starts_at <= horizon:
@@ -134,7 +147,10 @@ def covered_until(schedule: Schedule, now: Now) -> float | None:
 
 
 def succeeded_until(schedule: Schedule, now: Now) -> float:
-    """Return the start of the next interval, which includes the intervals of failed runs."""
+    """Return the start of the time interval that the schedule's next run must process.
+
+    That interval includes the intervals of any runs that have failed since the last success.
+    """
     horizon = now.latest + FUTURE_S_MAX
     for run in schedule.runs:
         if run.state is RunState.DONE and run.time <= horizon:
@@ -145,7 +161,10 @@ def succeeded_until(schedule: Schedule, now: Now) -> float:
 
 
 def next_time(schedule: Schedule, now: Now) -> float:
-    """Return when the next run is due, or infinity. Raises ValueError for an unknown zone."""
+    """Return the time at which the next run is due, or infinity if no run is planned.
+
+    Raises ValueError for an unknown time zone.
+    """
     definition = schedule.definition
     times = [math.inf]
     if schedule.is_triggered or (schedule.owed and not schedule.paused):
@@ -167,7 +186,10 @@ def is_overdue(schedule: Schedule, now: Now) -> bool:
 
 
 def follow_clock(schedule: Schedule, now: Now) -> Schedule:
-    """Count due times from now on, if the clocks were set back beyond all recorded times."""
+    """Reset a schedule's start time to now if the clocks were set far back.
+
+    This applies only if all of the schedule's recorded times are now in the future.
+    """
     if covered_until(schedule, now) is None:
         return replace(schedule, starts_at=now.latest)
     return schedule
@@ -177,7 +199,10 @@ def follow_clock(schedule: Schedule, now: Now) -> Schedule:
 
 
 def begin_run(schedule: Schedule, name: str, now: Now, contents: Contents) -> Schedule:
-    """Record one run that covers everything that is due."""
+    """Return the schedule with a new active run.
+
+    This single run covers all cron times, tag changes and triggers that are due.
+    """
     definition = schedule.definition
     cause = Cause.TRIGGER if schedule.is_triggered else schedule.owed or Cause.CRON
     if cause is Cause.CRON:
@@ -210,7 +235,10 @@ def end_run(schedule: Schedule, state: RunState, error: str) -> Schedule:
 
 
 def withdraw_run(schedule: Schedule) -> Schedule:
-    """Forget an active run that has never started and never will, so that it is due again."""
+    """Remove an unstarted run from a schedule, so that the run becomes due again.
+
+    The run must be the active run, and it must be certain that its job will never start.
+    """
     run = schedule.runs[0]
     is_triggered = run.cause is Cause.TRIGGER and not schedule.is_cancelled
     return replace(
@@ -225,7 +253,10 @@ def withdraw_run(schedule: Schedule) -> Schedule:
 
 
 def note_contents(schedule: Schedule, contents: Contents, authors: Authors, now: Now) -> Schedule:
-    """Owe a run if anybody but the active run has changed the contents of the watched tag."""
+    """Mark a run as due if the contents of the schedule's watched tag have changed.
+
+    Changes made by the schedule's own active run are ignored.
+    """
     if schedule.owed or (contents.digest == schedule.seen.digest and not authors.has_run):
         return schedule
     schedule = replace(schedule, seen=contents)
@@ -265,26 +296,32 @@ def redefine(old: Schedule, new: Schedule, *, keeps_place: bool) -> Schedule:
 
 
 def pause(schedule: Schedule, reason: str) -> Schedule:
-    """Start no further runs, except for those that are triggered later."""
+    """Return the schedule in the paused state.
+
+    No further runs start, unless they are triggered manually after this call.
+    """
     return replace(schedule, paused=reason, is_triggered=False, is_cancelled=True)
 
 
 def revoke(schedule: Schedule, token: str) -> Schedule:
-    """Pause a schedule if this token has added it. It can then be resumed without the token."""
+    """Pause a schedule if it was created with the given revoked token.
+
+    The schedule can then be resumed without the token.
+    """
     if schedule.token != token:
         return schedule
     return replace(pause(schedule, f"the token {token} was revoked"), token="")
 
 
 def trigger(schedule: Schedule, request_id: str, now: Now) -> Schedule:
-    """Request one run as soon as no other run is active."""
+    """Request a manual run, which starts as soon as the schedule has no active run."""
     if request_id and request_id == schedule.trigger_id:
         return schedule
     return replace(schedule, is_triggered=True, trigger_id=request_id, owed_at=now.earliest)
 
 
 def describe(name: str, schedule: Schedule, now: Now) -> ScheduleView:
-    """Return what users see of a schedule."""
+    """Return a schedule's settings and status for display to users."""
     definition = schedule.definition
     due = math.inf
     with suppress(ValueError):

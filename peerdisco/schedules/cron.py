@@ -54,7 +54,9 @@ def next_due(cron: str, timezone: str, after: float) -> float:
 
 
 def latest_due(cron: str, timezone: str, first: float, now: float) -> float:
-    """Return the last due time up to `now`, given the due time `first`, which has passed.
+    """Return the most recent time, up to `now`, that matches a cron expression.
+
+    `first` is a matching time in the past, at which the search starts.
 
     This is a binary search, so a year of missed minutes takes only a few steps.
     """

@@ -55,7 +55,9 @@ FAILURES = (*STORAGE_ERRORS, JobRefused, JobUnreachable, BadMessage, ValueError)
 
 
 class Scheduler:
-    """Drives the schedules while this node is the first, and wakes the first node after a change.
+    """Starts and monitors the runs of the cluster's schedules.
+
+    Only the first live storage node does this work. Other nodes wake it after changing a schedule.
 
     Args:
         announce: Publishes the failed and overdue schedules by gossip.
@@ -93,7 +95,7 @@ class Scheduler:
         return await read_clocks(self.ports, nodes)
 
     async def wake(self) -> None:
-        """Ask the scheduling node to check the schedules now instead of in its next round."""
+        """Ask the node that runs the schedules to check them immediately."""
         if node := self._find_first():
             with suppress(OSError):
                 await self.ports.rpc.call(node, WAKE, b"", timeout=WAKE_TIMEOUT_S)
@@ -107,7 +109,7 @@ class Scheduler:
         return names
 
     async def run(self) -> None:
-        """Check the schedules in rounds until cancelled."""
+        """Check the schedules periodically until cancelled."""
         async with background() as spawn:
             wait_s = ROUND_S
             while True:
@@ -134,7 +136,7 @@ class Scheduler:
         return next((node.id for node in self._layout().nodes if node.id in able), "")
 
     async def _check_all(self, spawn: Spawn) -> float:
-        """Start a task for each schedule that needs work, and return the time to the next round."""
+        """Start a task for each schedule that needs work, and return the seconds to sleep."""
         elapsed = asyncio.get_running_loop().time()
         schedules: Mapping[str, Schedule] = {}
         if self._find_first() != self.ports.me:
@@ -169,7 +171,7 @@ class Scheduler:
             self._announce(alerts)
 
     def _choose_watchers(self, schedules: Mapping[str, Schedule]) -> list[str]:
-        """Return the schedules whose turn it is to read their tag."""
+        """Choose the schedules whose watched tags are polled next, in round-robin order."""
         names = [
             name for name, entry in schedules.items() if entry.definition.when and not entry.paused
         ]
@@ -178,7 +180,10 @@ class Scheduler:
         return chosen
 
     async def _advance(self, name: str, old: Schedule, now: Now) -> None:
-        """Take a schedule's next step, and store the result unless the schedule has changed."""
+        """Check on a schedule's active run or start a due run, and save the new state.
+
+        Nothing is saved if the stored schedule has changed in the meantime.
+        """
         try:
             step = self._follow_run if old.active else self._begin_if_due
             try:
@@ -215,7 +220,10 @@ class Scheduler:
         return core.begin_run(schedule, job_name(name, now.earliest, self._entropy), now, contents)
 
     async def _measure_chain(self, name: str, tag: str) -> int:
-        """Count the runs that have led to a tag's latest change. Raises ValueError for a cycle."""
+        """Return the length of the chain of scheduled runs that caused a tag's latest change.
+
+        Raises ValueError if the chain is so long that the schedules probably form a cycle.
+        """
         schedules = await self.store.read()
         owners = {run.name: owner for owner, entry in schedules.items() for run in entry.runs}
         for source in await self.watched.list_sources(tag) if tag else ():
@@ -255,7 +263,10 @@ class Scheduler:
         return await self._watch_during_run(schedule, now)
 
     async def _submit(self, name: str, schedule: Schedule) -> None:
-        """Submit the active run. Every node builds the same pack, so there is only one job."""
+        """Submit the job for a schedule's active run.
+
+        Every node builds the same job pack, so repeated submissions create only one job.
+        """
         run, definition = schedule.runs[0], schedule.active
         assert definition is not None
         data = await self.ports.blobs.read(definition.pack, limit_bytes=jobpack.PACK_BYTES_MAX)
@@ -294,7 +305,10 @@ class Scheduler:
         return end(RunState.FAILED, message or "the run failed")
 
     async def _clean_up(self, name: str, schedule: Schedule) -> None:
-        """Delete old runs and programs, and finally a schedule that was removed."""
+        """Delete a schedule's old runs and unused programs.
+
+        If the schedule was removed, its record is deleted too, once nothing else remains.
+        """
         in_use = schedule.active.program_tag if schedule.active else ""
         tags = [tag for tag in schedule.old_tags if tag != in_use]
         runs = schedule.old_runs[: core.RUNS_KEPT]

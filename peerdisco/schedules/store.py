@@ -19,7 +19,10 @@ Change = Callable[[Schedule | None], Schedule | None]
 
 
 class ScheduleStore:
-    """The schedules of the cluster, from any node. Its methods raise StorageError."""
+    """Reads and updates the cluster's stored schedules.
+
+    It works on any node. All methods may raise StorageError.
+    """
 
     def __init__(self, registers: Registers) -> None:
         self._registers = registers
@@ -37,7 +40,10 @@ class ScheduleStore:
         return {name: self._decoded[data] for name, data in sorted(encoded.items())}
 
     async def change(self, name: str, change: Change) -> Schedule | None:
-        """Apply a function to a schedule atomically, and return the result. None is no schedule."""
+        """Update a schedule atomically with the function `change`, and return the new schedule.
+
+        `change` receives None if the schedule does not exist, and returns None to delete it.
+        """
         async with self._changing:
             for _ in range(TRIES_MAX):
                 version, encoded = await self._read_encoded()

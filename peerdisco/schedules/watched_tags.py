@@ -20,14 +20,20 @@ DIGEST_BYTES = 16
 
 
 class WatchedTags:
-    """Reads watched tags. Its methods raise StorageError, which is Denied for a protected tag."""
+    """Reads the tags that schedules watch for changes.
+
+    All methods may raise StorageError. For a protected tag, the error is Denied.
+    """
 
     def __init__(self, tags: Tags) -> None:
         self._tags = tags
         self._known: BoundedDict[str, Contents] = BoundedDict(SCHEDULES_MAX)
 
     async def read(self, tag: str) -> Contents:
-        """Return a tag's current contents. Its entries are read only if its version is new."""
+        """Return a tag's current version number and content hash.
+
+        The tag's entries are read only if the version has changed.
+        """
         if not tag:
             return Contents()
         try:
@@ -41,7 +47,10 @@ class WatchedTags:
         return contents
 
     async def find_authors(self, tag: str, old: Contents, new: Contents, run: str) -> Authors:
-        """Return who has made the changes between two versions, during which `run` was active."""
+        """Determine whether `run` or other writers changed a tag between two versions.
+
+        `run` names the run that was active during that time.
+        """
         if new.version in (0, old.version):
             return Authors(has_others=False)
         try:
@@ -62,7 +71,10 @@ class WatchedTags:
         )
 
     async def list_sources(self, tag: str) -> list[str]:
-        """Return the job or the run behind each recent change, newest first, or "" for a user."""
+        """Return the names of the jobs or runs that recently changed a tag, newest first.
+
+        A change that a user made directly is listed as "".
+        """
         try:
             events = (await self._tags.history(tag)).events
         except NoSuchTag:
@@ -75,7 +87,10 @@ def _changes_entries(event: Event) -> bool:
 
 
 async def _hash_entries(entries: Sequence[Sequence[str]]) -> bytes:
-    """Hash entries without their order and their file names, which differ in every write."""
+    """Hash a tag's entries, ignoring their order and their file names.
+
+    The order and the names differ in every write, even if the data is the same.
+    """
     total = 0
     async for urls in in_steps(entries):
         identity = " ".join(urls)

@@ -91,7 +91,10 @@ class Executor(futures.Executor):
 
     @property
     def _max_workers(self) -> int:
-        """How many calls to keep running; Dask and others read this private name of executors."""
+        """The number of calls that can run at the same time.
+
+        Dask and other libraries read this private attribute of executors.
+        """
         return self._limit or _workers(self._cluster, None, self._need)
 
     @property
@@ -168,7 +171,10 @@ class Executor(futures.Executor):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> Literal[False]:
-        """Wait for all calls; after Ctrl-C, stop them, as the terminal does with local workers."""
+        """Wait for all calls to finish, or stop the calls if the user pressed Ctrl-C.
+
+        This matches a local process pool, whose workers the terminal interrupts.
+        """
         if isinstance(error, KeyboardInterrupt):
             self._dispatcher.interrupt()
         else:
@@ -216,7 +222,10 @@ class _Results:
         return _Item(self, self._count - 1)
 
     def in_order(self, executor: Executor | None) -> Iterator[Any]:
-        """Yield the results in order; given an executor, submit a further item for each."""
+        """Yield the results in the order of the items.
+
+        If `executor` is given, one more item is submitted for each result.
+        """
         early: dict[int, tuple[Any, BaseException | None]] = {}
         index = 0
         try:

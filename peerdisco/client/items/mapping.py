@@ -292,7 +292,10 @@ class Map(Generic[T]):
 
     @contextmanager
     def _reporting_early_end(self) -> Iterator[None]:
-        """Say that paid calls go on if a loop ends early, as after an exception in its body."""
+        """Warn that the job is still making paid calls if the caller stops iterating early.
+
+        This happens, for example, after an exception in the body of a `for` loop.
+        """
         try:
             yield
         except GeneratorExit:
@@ -350,7 +353,10 @@ class Map(Generic[T]):
         return again, (self.name, None, self._is_trusted)
 
     def _in_order(self, index: int = 0, stop: int | None = None) -> Iterator[DoneBatch | int]:
-        """Yield the batches in order, from the one with a given item on; see `_read`."""
+        """Yield finished batches in item order, starting with the batch that contains `index`.
+
+        While the next batch is unfinished, this yields the number of finished batches. See `_read`.
+        """
         while index < (self._count if stop is None else stop):
             known = len(self._done)
             place = bisect_right(self._sorted, index, key=_FIRST)
@@ -362,7 +368,10 @@ class Map(Generic[T]):
                 yield known
 
     def _as_done(self) -> Iterator[DoneBatch | int]:
-        """Yield all batches in the order in which they ended; see `_read`."""
+        """Yield the job's batches in the order in which they finish.
+
+        While no new batch is available, this yields the number of finished batches. See `_read`.
+        """
         given, left = 0, self._count
         while left:
             if given == len(self._done):
@@ -374,7 +383,7 @@ class Map(Generic[T]):
                 yield batch
 
     def _read(self, batches: Iterator[DoneBatch | int]) -> Generator[tuple[int, list[Any]]]:
-        """Yield the first index and the results of each batch.
+        """Download each batch, and yield `(index of its first item, list of results)`.
 
         While the next batch is not done, `batches` yields how many done batches it has seen.
         """
@@ -395,7 +404,10 @@ class Map(Generic[T]):
             yield batch.first, results
 
     def _await_next(self, batches: Iterator[DoneBatch | int]) -> DoneBatch | None:
-        """Wait for the next batch; None after the last. Raises if the job has ended without it."""
+        """Wait for the next batch to finish and return it, or return None if no batches remain.
+
+        Raises the job's error if the job has ended without finishing that batch.
+        """
         while isinstance(batch := next(batches, None), int):
             has_ended = self._has_ended  # read first: another thread may be adding batches
             if batch < len(self._done):
@@ -409,7 +421,10 @@ class Map(Generic[T]):
         return batch
 
     def _poll(self, seen: int, wait_s: float) -> bool:
-        """Fetch the done batches after the first `seen`; returns whether there are any."""
+        """Ask the cluster for newly finished batches, and return True if there are any.
+
+        `seen` is the number of finished batches that the caller already knows.
+        """
         page = self._items.poll(wait_s, after=seen)
         with self._lock:
             for batch in page.batches[len(self._done) - seen :]:
@@ -422,7 +437,10 @@ class Map(Generic[T]):
 
     @contextmanager
     def _waiting(self) -> Iterator[None]:
-        """Wrap a wait; progress is shown only then, so it never mixes with the program's output."""
+        """Wrap code that waits for results, and hide the progress display afterwards.
+
+        Progress is shown only during such waits, so it never mixes with the program's output.
+        """
         try:
             yield
         except KeyboardInterrupt as interrupt:
@@ -436,7 +454,7 @@ class Map(Generic[T]):
             self._progress.hide()
 
     def _failed(self, index: int, failure: Failure) -> Any:
-        """Raise the exception of an item, or return it if the caller has chosen that."""
+        """Raise a failed item's exception, or return it if `return_exceptions` is set."""
         error = failure.exception
         if self.return_exceptions:
             return error
@@ -452,7 +470,10 @@ class Map(Generic[T]):
         raise error
 
     def _advice(self) -> str:
-        """Say how to stop the job and find it again; empty if it has nothing left to do."""
+        """Return a message that explains how to stop the job and how to read its results later.
+
+        Returns "" if the job has nothing left to do.
+        """
         if self._has_ended or not self._missing:
             return ""
         stopping = left_running.how_to_stop(self.name, is_embedded=self.job.cluster.ends_with_us)
@@ -466,7 +487,7 @@ class Map(Generic[T]):
         )
 
     def _raise_end(self) -> NoReturn:
-        """Raise the error with which the job ended before all its items were done."""
+        """Raise the error that ended the job early, noting how many items had finished."""
         try:
             self.job.result(show=False)
         except Exception as error:
@@ -490,7 +511,10 @@ class _Progress:
 
     @contextmanager
     def frame(self) -> Iterator[None]:
-        """Show the progress during a poll, for at least FRAME_S so that it can be seen."""
+        """Show the progress display while the `with` block runs.
+
+        The display stays for at least `FRAME_S` seconds, so that it can be read.
+        """
         began = time.monotonic()
         if self._display is not None:
             self._draw(self._status)  # at once, so that it hardly flickers
@@ -520,7 +544,10 @@ class _Progress:
                 self._display.update(status)
 
     def _refresh(self, wait_s: float = 0.0) -> JobView | None:
-        """Fetch the status, waiting up to `wait_s` for the job's end; None in an outage."""
+        """Fetch the job's status, or return None if the cluster is unavailable.
+
+        The request waits up to `wait_s` seconds for the job to end.
+        """
         try:
             self._status = self._job.cluster.job(
                 self._job.name, since=VERSION_NEVER, wait_s=wait_s, patience_s=STATUS_TIMEOUT_S
@@ -531,7 +558,9 @@ class _Progress:
 
 
 def _download(cluster: Cluster, batch: DoneBatch) -> Future[bytes | None]:
-    """Start downloading a batch's blob; the future gets None if it is large or the read fails.
+    """Start downloading a batch's results in the background, and return a future of the bytes.
+
+    The future's result is None if the blob is large or cannot be read.
 
     The blob is not unpickled yet: that may import a module which is waiting for these results. The
     thread is in no pool, since the program's exit would wait for a pool.
@@ -553,7 +582,10 @@ def _download(cluster: Cluster, batch: DoneBatch) -> Future[bytes | None]:
 
 
 def _resumed(resume: object, peer: Peer) -> tuple[Cluster, str]:
-    """Return the new map's cluster, by default the earlier map's, and the earlier map's name."""
+    """Resolve the `resume` argument to a cluster and the name of the job to resume.
+
+    Without `peer`, a `Map` or `Job` object is resumed on its own cluster.
+    """
     job = resume.job if isinstance(resume, Map) else resume
     if isinstance(job, Job):
         return job.cluster if peer is None else connect(peer), job.name
@@ -567,7 +599,11 @@ def _resumed(resume: object, peer: Peer) -> tuple[Cluster, str]:
 
 
 def _only_map(cluster: Cluster, name: str) -> str:
-    """Return the full name of the one map with this name; a guess could read another's results."""
+    """Resolve a map's short name to its full job name.
+
+    Raises NotFound if no job matches. Raises BadJob if several match, because a guess could read
+    the wrong map's results.
+    """
     jobs = list(cluster.all_jobs(f"{name}@"))
     if not jobs:
         hint = "`peerdisco job list` shows all jobs"

@@ -22,7 +22,9 @@ DATASET_LIBRARIES = ("duckdb", "numpy", "pyarrow")
 
 
 class Bundle:
-    """The files of a run. The constructor raises BadJob.
+    """The program, modules and data files that are uploaded to run a program on the cluster.
+
+    The constructor may raise BadJob.
 
     Args:
         provided: The top-level modules that the run's packages install.
@@ -54,7 +56,11 @@ class Bundle:
             self._add_module(self._imports.pop())
 
     def _name_in_run(self, path: Path) -> str:
-        """Keep a file's position relative to the program, or else to the current directory."""
+        """Return the path that a local file will have in the run's working directory.
+
+        This is the file's path relative to the program's folder or, failing that, to the current
+        directory. A file outside both folders keeps only its base name.
+        """
         absolute = Path(os.path.abspath(path))
         absolute = absolute.parent.resolve() / absolute.name
         for folder in (self._folder, Path.cwd()):
@@ -79,7 +85,10 @@ class Bundle:
                 self._add_path(Path(folder), top)
 
     def _find_own(self, top: str) -> ModuleSpec | None:
-        """Find a module as the program would, and return None if the module is a library."""
+        """Return the import spec of a user's module, or None for a library or a missing module.
+
+        The module is looked up as the program would look it up.
+        """
         beside = PathFinder.find_spec(top, [str(self._folder)])
         if beside is not None and beside.has_location:
             return beside

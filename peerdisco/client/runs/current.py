@@ -25,7 +25,9 @@ Parts = Mapping[str, str]
 
 
 class Attempt(msgspec.Struct, frozen=True):
-    """One execution of a run's program, as stored in `RUN_VARIABLE`.
+    """Describes one attempt to run a program on the cluster.
+
+    The description is stored in the environment variable that `RUN_VARIABLE` names.
 
     Attributes:
         cluster: The ID of the run's cluster.
@@ -61,7 +63,9 @@ def current_run() -> str:
 
 
 class Steps:
-    """Performs a program's steps without recording them. `Journal` overrides each method.
+    """Executes a program's cluster operations (steps) without recording them for replay.
+
+    The subclass `Journal` overrides each method to record the steps.
 
     The `action` of a step is a phrase for error messages, such as "read the tag orders". The
     function `describe` is called only in a run, because it may have to hash large values.
@@ -70,14 +74,20 @@ class Steps:
     current: ClassVar[Steps]
 
     def read(self, action: str, describe: Callable[[], Parts], perform: Callable[[], T]) -> T:
-        """Perform a step that changes nothing, but whose result may differ when it is repeated."""
+        """Execute a read-only operation by calling `perform`, and return the result.
+
+        This is meant for reads whose result may differ when they are repeated.
+        """
         del action, describe
         return perform()
 
     def change_tag(
         self, action: str, tag: str, describe: Callable[[], Parts], perform: Callable[[str], T]
     ) -> T:
-        """Change a tag. `perform` receives an operation ID, or "" if it should use its own."""
+        """Change a tag by calling `perform`, and return the result.
+
+        `perform` receives an operation ID, or "" if it should generate the ID itself.
+        """
         del tag, describe
         _refuse_in_child_process(action)
         return perform("")
@@ -89,7 +99,10 @@ class Steps:
         perform: Callable[[], object],
         resubmit: Callable[[bytes], object],
     ) -> str:
-        """Submit a job under `name`, and return the name of the job that the program should use."""
+        """Submit a job by calling `perform`, and return the job's name.
+
+        The program must use the returned name, which may differ from `name` in a restarted run.
+        """
         del describe, resubmit
         _refuse_in_child_process("submit a job")
         perform()
@@ -101,14 +114,20 @@ class Steps:
         return send()
 
     def note_ended(self, job: str, *, is_visible: bool = True) -> None:
-        """Note that a job has ended. `is_visible` is False if only a progress display may know."""
+        """Record that a job has ended.
+
+        `is_visible` is False if the end may have been seen only by a progress display.
+        """
 
 
 Steps.current = Steps()
 
 
 def read_recorded(action: str, subject: object, perform: Callable[[], T]) -> T:
-    """Perform a read that a restarted run replays. The `repr` of `subject` identifies the read."""
+    """Call `perform` and record the result, so that a restarted run receives the same result.
+
+    The `repr` of `subject` identifies the read. Outside a run, nothing is recorded.
+    """
 
     def describe() -> Parts:
         return {"hash of the names": hashlib.sha256(ascii(subject).encode()).hexdigest()[:32]}

@@ -28,11 +28,14 @@ CLAIMS_MAX = 20
 
 
 class Interrupted(Exception):
-    """This attempt of a run cannot continue, although its program has not failed."""
+    """Raised if a run's current attempt must stop, although the user's program has not failed."""
 
 
 class FencedLog:
-    """Reads and claims the log in `tag`. All methods raise Interrupted, and are thread-safe.
+    """An append-only log, stored in a tag, that only a run's latest attempt can write to.
+
+    The constructor reads the log and claims it. All methods are thread-safe, and may raise
+    Interrupted.
 
     Attributes:
         earlier: The entries that earlier attempts have written, oldest first.
@@ -59,7 +62,7 @@ class FencedLog:
                     yield run_logs.decode_inline(entry)
 
     def append(self, record: bytes, *markers: str) -> None:
-        """Append a record and the markers that follow it, atomically and durably."""
+        """Append a record and any marker entries to the log, atomically and durably."""
         with self._interrupting():
             if len(record) <= INLINE_BYTES_MAX:
                 entry = run_logs.encode_inline(record)

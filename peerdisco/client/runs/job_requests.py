@@ -44,7 +44,10 @@ _SCALARS = (type(None), int, float, str, dt.date, dt.time, dt.timedelta)
 
 
 def describe_job(cluster: Cluster, plan: JobPlan) -> Parts:
-    """Return the parts of a MapReduce job, a pipeline or a query. Raises BadJob and BadInput."""
+    """Summarize a job's functions, options and inputs, to recognize the job after a restart.
+
+    The job may be a MapReduce job, a pipeline or a query. Raises BadJob and BadInput.
+    """
     values = plan.values | plan.functions
     values = {name: value for name, value in values.items() if name not in _COMPARED_SEPARATELY}
     if DISCO_PACK in values:
@@ -69,7 +72,10 @@ def describe_job(cluster: Cluster, plan: JobPlan) -> Parts:
 def describe_map(
     cluster: Cluster, values: Mapping[str, Any], maker: BlockMaker, blocks: Sequence[Block]
 ) -> Parts:
-    """Return the parts of a map, given its function and options in `values`. Raises BadJob."""
+    """Summarize a map's function, options and items, to recognize the map after a restart.
+
+    `values` contains the function and the options. Raises BadJob.
+    """
 
     def read(url: str) -> bytes:
         with cluster.open_blob(blob_id(url)) as blob:
@@ -87,7 +93,11 @@ def describe_map(
 
 
 def describe_values(values: Mapping[str, Any], spare: Spare | None = None) -> dict[str, str]:
-    """Return a part for each value, and for its simple fields and globals. Raises BadJob."""
+    """Return a short preview and a hash of each value, keyed by the value's name.
+
+    The fields of `params` and scalar global variables have their own entries. Raises BadJob if a
+    value cannot be pickled.
+    """
     parts = {}
     with PICKLING, own_modules_by_value():
         for name, value in values.items():
@@ -114,7 +124,10 @@ def describe_values(values: Mapping[str, Any], spare: Spare | None = None) -> di
 
 
 class _RelocatedFingerprint(Fingerprint):
-    """Ignores the program's folder, which differs in each attempt and is part of `__file__`."""
+    """A fingerprint that ignores the path of the program's temporary folder.
+
+    That path differs in each attempt, and is part of `__file__`.
+    """
 
     def _atom(self, value: object) -> bytes | None:
         if isinstance(value, PurePath):
@@ -137,7 +150,7 @@ def _folder() -> str:
 
 
 def _preview(value: Any, depth: int = PREVIEW_DEPTH_MAX) -> str:
-    """Like `repr`, but short, and without the addresses that differ between processes."""
+    """Return a short `repr` of a value, without memory addresses, which vary by process."""
     if isinstance(value, _SCALARS):
         return repr(_relocate(value)) if type(value) is str else str(value)
     if depth and isinstance(value, list | tuple):

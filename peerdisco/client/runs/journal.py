@@ -149,7 +149,11 @@ class Journal(Steps):
                 _last_ended_job.set(job)
 
     def check_complete(self) -> None:
-        """Fail the run if its program has ended successfully without completing its work."""
+        """Fail the run if the program exited normally but left work undone.
+
+        The program may have skipped a change that an earlier attempt made. A scheduled run also
+        waits for the jobs that the program did not wait for, and fails if any of them fails.
+        """
         if skipped := self._replay.next_change:
             _fail_diverged(f"It has ended at a point where it used to {skipped.action}.")
         # A schedule must not count an interval as done while a job is still working on it.
@@ -183,7 +187,10 @@ class Journal(Steps):
         return Step(number, request, after_job, _now())
 
     def _wait_for_other_threads(self, request: Request) -> None:
-        """Wait until all recorded changes are repeated, or fail if that is not going to happen."""
+        """Wait until other threads have replayed all the changes recorded in the journal.
+
+        The run fails if those changes are not going to be replayed.
+        """
         began = time.monotonic()
         has_reported = False
         while self._replay.next_change is not None:
@@ -198,7 +205,10 @@ class Journal(Steps):
             self._lock.wait(THREADS_POLL_S)
 
     def _complete(self, step: Step, perform: Callable[[], T]) -> T:
-        """Return or raise a step's outcome, after performing the step if it has no outcome yet."""
+        """Return a step's recorded result, or call `perform` and record the result.
+
+        A PeerdiscoError is recorded in the same way, and then raised.
+        """
         result: Any = None
         error: PeerdiscoError | None = None
         if step.outcome is not None:
@@ -218,7 +228,10 @@ class Journal(Steps):
         return cast("T", result)
 
     def _finish_submission(self, pack: bytes, resubmit: Callable[[bytes], object]) -> bool:
-        """Send an announced pack again. Return False if it is certain that its job never ran."""
+        """Resubmit a job whose submission was interrupted.
+
+        Returns False if it is certain that the job never ran.
+        """
         try:
             resubmit(pack)
         except (Refused, BadJob):
@@ -231,7 +244,10 @@ class Journal(Steps):
         return True
 
     def _check_retry_is_safe(self, step: Step, tag: str) -> None:
-        """Fail the run if a tag may have forgotten whether it has applied an announced change."""
+        """Fail the run if retrying an interrupted tag change could apply the change twice.
+
+        A tag recognizes retries of its recent changes only.
+        """
         if _now() - step.started_at < RETRY_IS_SAFE_S:
             return
         try:
@@ -247,7 +263,10 @@ class Journal(Steps):
             )
 
     def _stop_executors(self, records: list[Step]) -> None:
-        """Kill the jobs of earlier attempts' Executors, whose results nobody is going to read."""
+        """Kill the Executor jobs that earlier attempts of this run have left behind.
+
+        Nothing is going to read their results.
+        """
         for record in records:
             if not record.number:
                 with suppress(PeerdiscoError):  # An idle Executor's job also ends by itself.
@@ -276,7 +295,10 @@ def _find_program_frames() -> list[tuple[FrameType, int]]:
 
 
 def _has_fixed_order() -> bool:
-    """Return True in the main thread, unless asyncio decides what runs next."""
+    """Return True if the caller runs in the main thread and outside an asyncio event loop.
+
+    Only then do the program's steps occur in a repeatable order.
+    """
     if "asyncio" in sys.modules:
         with suppress(RuntimeError):
             sys.modules["asyncio"].get_running_loop()
@@ -290,7 +312,11 @@ def _now() -> float:
 
 @contextmanager
 def _restarting_if_interrupted() -> Iterator[None]:
-    """Kill the process, as the loss of its node would. The program must not handle this error."""
+    """Kill this process if the `with` block loses access to the cluster or the journal.
+
+    The run then restarts as it would after a node failure. No exception is raised, because the
+    program must not handle this error.
+    """
     try:
         yield
     except (Interrupted, NoCluster, Unavailable) as error:
@@ -303,7 +329,10 @@ def _fail_diverged(difference: str) -> NoReturn:
 
 
 def _fail(reason: str) -> NoReturn:
-    """End the run. An exception would let the program's handlers make further changes."""
+    """Print the call stack and `reason`, and exit the process immediately with status 1.
+
+    Raising an exception would let the program's handlers make further changes.
+    """
     frames = traceback.StackSummary.extract(_find_program_frames())
     os.write(2, f"{''.join(traceback.format_list(frames))}peerdisco: {reason}\n".encode())
     os._exit(1)

@@ -137,7 +137,10 @@ def _copy_output(process: subprocess.Popen[bytes], output: OutputWriter) -> None
 
 
 def _find_reason(errors: str) -> str:
-    """Return the message that follows the last traceback, or else the last line."""
+    """Extract the error message from a failed program's standard error output.
+
+    This is the text after the last traceback, or the last line if there is no traceback.
+    """
     lines = errors.strip().splitlines()
     frames = [number for number, line in enumerate(lines) if line.startswith('  File "')]
     after = lines[frames[-1] :] if frames else lines[-1:]

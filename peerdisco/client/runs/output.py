@@ -23,14 +23,17 @@ FLUSH_S_PER_RECORD = 0.002
 
 
 class _Stream:
-    """Standard output or standard error, and the bytes that earlier attempts have stored of it."""
+    """A line buffer for stdout or stderr that skips the output already logged before a restart."""
 
     def __init__(self, earlier: bytes) -> None:
         self._earlier = memoryview(earlier)
         self._partial_line = b""
 
     def take_new_lines(self, data: bytes) -> bytes:
-        """Return the complete lines that are not stored yet. Empty `data` ends the last line."""
+        """Add `data` to the buffer, and return the complete lines that are not in the log yet.
+
+        Passing empty `data` also flushes an incomplete last line.
+        """
         pending = self._partial_line + data
         end = max(pending.rfind(b"\n"), pending.rfind(b"\r")) + 1
         if not data or len(pending) - end > LINE_BYTES_MAX:
@@ -48,7 +51,9 @@ class _Stream:
 
 
 class OutputWriter:
-    """Appends a program's output to its log. All methods raise Interrupted.
+    """Appends a program's output to the run's log.
+
+    All methods may raise Interrupted.
 
     Attributes:
         error_tail: The end of the program's standard error.
@@ -97,7 +102,7 @@ class OutputWriter:
             self.flush()
 
     def flush(self, *markers: str) -> None:
-        """Store the buffered output, followed by the markers."""
+        """Append the buffered output to the run's log, followed by any marker entries."""
         merged = [
             OutputChunk(is_stderr, b"".join(chunk.data for chunk in chunks))
             for is_stderr, chunks in groupby(self._pending, lambda chunk: chunk.is_stderr)

@@ -23,7 +23,7 @@ OTHER_THREAD = -1
 
 
 class Request(Message, frozen=True, array_like=True):
-    """What a program asks for.
+    """Describes a cluster operation that a program requests, such as submitting a job.
 
     Attributes:
         position: The number of changes that the main thread has made before this request, or
@@ -68,7 +68,7 @@ class Replay:
 
     @property
     def next_change(self) -> Request | None:
-        """The oldest change that the program has yet to repeat."""
+        """The oldest recorded write operation that has not been replayed yet, or None."""
         return next((step.request for step in self._changes.values()), None)
 
     def take(self, request: Request, after_job: str) -> Step | None:
@@ -87,15 +87,18 @@ class Replay:
         return step
 
     def finish(self) -> None:
-        """Drop the remaining reads, which are stale once the program has done something new."""
+        """End the replay, and discard the recorded reads that were not replayed.
+
+        Their results are stale once the program has performed a new operation.
+        """
         self._steps.clear()
 
     def has_change_at(self, position: int) -> bool:
-        """Return True if a change with this position has yet to be repeated."""
+        """Return True if the recorded write operation number `position` is not replayed yet."""
         return any(step.request.position == position for step in self._changes.values())
 
     def describe_difference(self, request: Request) -> str:
-        """Compare a request that matches no step with the most similar remaining step."""
+        """Return a message that explains how a request differs from the closest recorded step."""
 
         def distance(step: Step) -> tuple[bool, bool, int]:
             recorded = step.request

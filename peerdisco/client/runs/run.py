@@ -129,7 +129,10 @@ def pack_program(
     files: Iterable[str | Path],
     options: Mapping[str, Any],
 ) -> tuple[bytes, Packages]:
-    """Return the job pack of a run, and the object that adds its packages. Raises BadJob."""
+    """Build the serialized job that runs a program on the cluster.
+
+    Returns the job pack, and the `Packages` object that adds the required packages. Raises BadJob.
+    """
     for unknown in sorted(options.keys() - RUN_OPTIONS):
         raise TypeError(f"a run has no option {unknown!r}: use one of {', '.join(RUN_OPTIONS)}")
     if isinstance(arguments, str) or isinstance(files, str | Path):

@@ -30,7 +30,10 @@ def send_for_run(
     value: object,
     send: Callable[[object, Mapping[str, str]], T],
 ) -> T:
-    """Send a request of a run. `send` receives the JSON body and additional headers."""
+    """Send a run's HTTP request to the cluster, recording tag operations for replay.
+
+    `send` receives the JSON body and additional headers.
+    """
     fence = {RUN_HEADER: f"{attempt.cluster}/{attempt.number}/{attempt.run}"}
     match = _TAG_PATH.fullmatch(path)
     if match is None:
@@ -66,12 +69,18 @@ def _describe_body(value: Any) -> Parts:
 
 
 def identify_entry(urls: Sequence[str]) -> str:
-    """Identify a blob by its content alone, because its other URLs contain the time of upload."""
+    """Return a string that identifies a tag entry, regardless of when it was uploaded.
+
+    A blob is identified by its content alone, because its other URLs contain the upload time.
+    """
     return urls[0] if urls and urls[0].startswith(BLOB) else " ".join(urls)
 
 
 def summarize(text: str, digest: bytes = b"") -> str:
-    """Return a short text without secrets, which differs whenever `text` or `digest` differs."""
+    """Shorten a string for display, mask its secrets, and append a hash if necessary.
+
+    The result differs whenever `text` or `digest` differs.
+    """
     data = text.encode(errors="backslashreplace")
     shown = Mask.current.apply(data[: 2 * SHOWN_CHARACTERS_MAX].decode(errors="replace"))
     if len(shown) > SHOWN_CHARACTERS_MAX:

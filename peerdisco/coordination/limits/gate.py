@@ -124,7 +124,10 @@ class Gate:
 
     @property
     def has_failed(self) -> bool:
-        """Whether `max_failures` is reached. The job then ends as it does at `max_calls`."""
+        """Whether the number of failures has reached `max_failures`.
+
+        The job then ends in the same way as when it reaches `max_calls`.
+        """
         return 0 < self.limits.max_failures <= self.tally.failed
 
     def _update_account(self, attempt: int, request: CallRequest, now: float) -> Account:

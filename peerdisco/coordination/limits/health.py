@@ -28,7 +28,10 @@ class Health:
         self.server_message = ""
 
     def note(self, attempt: int, request: CallRequest, now: float, *, has_succeeded: bool) -> None:
-        """Record a task's report. `has_succeeded` means it had a success since its last one."""
+        """Record the call successes and failures that a task has reported.
+
+        `has_succeeded` is True if a call has succeeded since the task's previous report.
+        """
         if has_succeeded and request.success_age_s is not None:
             began_at = now - request.success_age_s
             if self._success_began_at is None or began_at > self._success_began_at:

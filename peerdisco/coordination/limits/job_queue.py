@@ -61,7 +61,10 @@ class JobQueue:
         self._records = JobRecords(ports.registers, config.wire)
 
     async def wait(self, spec: JobSpec, locks: ExitStack) -> list[str]:
-        """Wait for the job's turn, and return any running jobs skipped to avoid a deadlock."""
+        """Wait for earlier jobs that use the same `remember` names to finish.
+
+        Returns the names of the running jobs that were not awaited, because waiting could deadlock.
+        """
         steps = [limits for limits in spec.calls.values() if limits.remember]
         entry = QueuedJob(self._job, tuple(limits.remember for limits in steps), steps[0].parent)
         awaited = sorted({limits.remember for limits in steps if limits.waits})

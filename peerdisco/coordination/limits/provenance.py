@@ -93,7 +93,10 @@ class Provenance:
         return ""
 
     def unwritten(self) -> dict[str, str]:
-        """Return the changed metadata that must be stored before any more results are."""
+        """Return the function description and library versions that have not been saved yet.
+
+        This metadata must be stored before any further results.
+        """
         versions = {
             library: SEPARATOR.join(sorted(seen)) for library, seen in self._versions.items()
         }

@@ -51,7 +51,10 @@ class Unusable(Exception):
 
 @dataclass(slots=True)
 class _Submission:
-    """The results from one request and, once they are stored, all results written with them."""
+    """The results that one request has queued for a batched write.
+
+    After the write, `written` contains the results that were stored for all batched requests.
+    """
 
     results: Sequence[Result]
     written: dict[bytes, Result] | None = None
@@ -123,7 +126,10 @@ class RememberedResults:
         return tuple(map(by_place.__getitem__, places))
 
     async def store(self, results: Sequence[Result]) -> tuple[tuple[bytes, bytes], ...]:
-        """Store results, and return the key and stored value of any that lost to another value."""
+        """Store new results, and return the existing entries that conflict with them.
+
+        The first value stored for a key wins. Each conflict is a `(key, stored value)` pair.
+        """
         submission = _Submission(results)
         self._unwritten.append(submission)
         await asyncio.sleep(GATHER_S)
@@ -148,7 +154,7 @@ class RememberedResults:
         return tuple(superseded)
 
     async def _write(self, results: dict[bytes, Result]) -> dict[bytes, Result]:
-        """Store and return those results whose keys have no value yet."""
+        """Store the results whose keys are not in the store yet, and return those results."""
         for _ in range(CONFLICTS_MAX):
             new = {key: result for key, result in results.items() if self._index.find(key) is None}
             run = remembered.run_of(new.values())

@@ -176,7 +176,7 @@ class CallService:
         return replace(grant, claims=claims, values=await results.values(places)), now
 
     async def _reserve(self, gate: Gate) -> None:
-        """Wait until the committed log counts all the calls granted so far as spent."""
+        """Durably record the granted calls in the job's log, so they count against `max_calls`."""
         step = gate.limits.step
         max_calls = gate.limits.max_calls
         if step not in self._committed or (max_calls and gate.spent > self._committed[step]):
@@ -187,7 +187,10 @@ class CallService:
             self._committed[step] = max(spent, self._committed.get(step, 0))
 
     def _count(self, gate: Gate, spent: int = 0) -> int:
-        """Write a function's call statistics to the log, and return the logged spent count."""
+        """Write a function's call statistics to the job's log.
+
+        Returns the number of calls that the log now counts against `max_calls`.
+        """
         known = self._core.calls.get(gate.limits.step)
         counts = gate.counts(max(spent, known.spent if known else 0), self._clock())
         if counts != known:
@@ -202,7 +205,10 @@ class CallService:
                 results.release((gate.limits.step, attempt))
 
     def _check_end(self, gate: Gate, attempt: int, grant: CallGrant) -> None:
-        """Fail a job that can make no more calls, once its finished results are stored."""
+        """Fail the job if it has reached a call limit, or if the server keeps refusing all calls.
+
+        At `max_calls` or `max_failures`, the job fails only after its finished results are stored.
+        """
         limits = gate.limits
         name = gate.limits.function
         if gate.throttle.is_hopeless:

@@ -74,7 +74,10 @@ class LimitedCalls:
     def of_tables(
         self, tables: Iterable[Any], rows_of: Callable[[Any], Iterator[Any]], reject: Reject
     ) -> Iterator[pa.Table]:
-        """Filter tables with the user's function, overlapping the calls for adjacent tables."""
+        """Yield tables with only the rows that pass the user's filter function.
+
+        Calls for the next table may start before the calls for the current table have finished.
+        """
         pending: deque[pa.Table] = deque()
 
         def rows() -> Iterator[Any]:

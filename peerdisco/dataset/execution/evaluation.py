@@ -235,7 +235,10 @@ class Evaluation:
         )
 
     def _limit_after(self, node: Operator) -> int:
-        """Return the row count of a `limit` that is the node's only consumer, or 0 if none is."""
+        """Return how many rows a `limit` after this operator needs, or 0 if no limit applies.
+
+        A limit applies only if it is the sole consumer of the operator's rows.
+        """
         while self._readers[node] == 1:
             reader = next((other for other in self._running if node in other.inputs), None)
             if reader is None or not isinstance(reader.step, RowFunction | Tabulate | Limit):
@@ -269,7 +272,7 @@ class Evaluation:
         return convert_valid_rows(table, convert, schema, reject)
 
     def _input_fields(self, node: Operator) -> Iterable[pa.Field]:
-        """Return the input columns seen so far by the chain of functions that ends in `node`."""
+        """Return the known columns of the table from which an operator's Python rows originate."""
         while node.gives_rows and node.inputs:
             node = node.inputs[0]
         if node.is_typed and not node.gives_rows:

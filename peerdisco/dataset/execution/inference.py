@@ -163,7 +163,10 @@ def _publish(node: Operator, note: bytes) -> None:
 
 @lru_cache(SCHEMAS_MAX)
 def _inferred_schema(notes: tuple[bytes, ...], are_shapes: bool) -> pa.Schema:
-    """Merge the schemas that tasks have published, in the column order of the widest one."""
+    """Merge the schemas that tasks have inferred into one schema.
+
+    The widest schema determines the column order.
+    """
     if not (are_shapes and notes):
         return unify_schemas(
             sorted((pa.ipc.read_schema(pa.py_buffer(note)) for note in notes), key=_rank)

@@ -136,7 +136,7 @@ def map_sources(query: Node, change: Callable[[Source], Source]) -> Node:
 
 
 def pin_listings(query: Node, cluster: Cluster, target: str | None) -> tuple[Node, list[Listing]]:
-    """Fix the list of files that a query reads from the table `target`.
+    """Freeze the list of files that a query reads from the table `target`.
 
     If `target` is None, this applies to all tables. Returns the new query and the file listings.
     """

@@ -30,7 +30,7 @@ See `ReduceInput.numbering`.
 
 
 def sample_source(step: Read, decoded: Iterable[Any], numbering: Numbering) -> Iterator[Any]:
-    """Apply the samples of a `Read` step to its decoded rows or tables.
+    """Yield a random sample of a source's rows, as configured in the `Read` step.
 
     In a JSON chunk, the sampled rows are only marked, because schema inference needs all rows.
     """

@@ -87,7 +87,7 @@ class Sender:
         return has_any
 
     def _label(self, step: Exchange, is_partitioned: bool) -> int | None:
-        """Return the output partition for all rows, or None to partition them by key."""
+        """Return the single partition that receives all rows, or None to partition rows by key."""
         is_partitioned |= step.keeps_order and self._program.shuffles
         if is_partitioned and (step.keys is not None or step.keeps_order):
             return None if step.keys else 0
@@ -108,7 +108,10 @@ class Sender:
             self._interface.partitioned_output(sparse=True).add(columns)
 
     def _in_folders(self, table: pa.Table) -> Tables:
-        """Yield the rows of each partition folder, after switching the output to that folder."""
+        """Split a table by partition folder, and yield one table for each folder.
+
+        The task's output is switched to each folder before that folder's rows are yielded.
+        """
         if self._layout is None:
             yield table
             return

@@ -88,7 +88,10 @@ def _contribute_keys(side: SmallSide, tables: Iterable[pa.Table]) -> Iterator[pa
 
 
 def _report_over_limit(name: str, limit: int | None) -> None:
-    """Report a size above the limit, so that later stages never use incomplete join data."""
+    """Mark a join's broadcast data or runtime filter as too large to use.
+
+    This reports a size above `limit`, so that later stages never use incomplete data.
+    """
     if limit is not None:
         contribute(name, limit + 1, b"")
 

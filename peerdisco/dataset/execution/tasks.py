@@ -180,7 +180,7 @@ class DatasetTask:
         return list(running), sent
 
     def _request_rerun_for_types(self) -> bool:
-        """Request a rerun of the stage if a column of unknown type may have caused its error.
+        """Request a rerun of the stage if an unknown column type may have caused the task's error.
 
         Returns True if a rerun was requested.
         """

@@ -207,7 +207,10 @@ def _check_parts(step: PartialAggregate, child: Node, parts: list[pa.Field]) -> 
 
 
 def _add_referenced_columns(step: Step, side: int, schema: pa.Schema) -> pa.Schema:
-    """If a schema's columns are unknown, add the columns that the step reads, with type null."""
+    """Add the columns that a step reads to an incomplete schema, as columns of type null.
+
+    A schema whose columns are all known is returned unchanged.
+    """
     for name in step.reads(side) if UNKNOWN in schema.names else ():
         if name.lower() not in lowercase_names([*schema.names, *EVERY]):
             schema = schema.append(pa.field(name, pa.null()))

@@ -113,7 +113,7 @@ class Fragments:
         return f"exchange{next(self._numbers)}"
 
     def _is_in_place(self, node: Node, side: int) -> bool:
-        """Return True if a node can run in the same tasks as one of its inputs."""
+        """Return True if a node can run in the same tasks as its input number `side`."""
         step = node.step
         child = node.inputs[side]
         if child.is_inferring:
@@ -162,7 +162,11 @@ class Fragments:
         ]
 
     def _add(self, node: Node, exchanges: Sequence[Exchange | None]) -> Node:
-        """Add a node to the fragment of its local inputs, or to a new fragment if it has none."""
+        """Add a node to a plan fragment, inserting the given exchanges before the node.
+
+        The node joins the fragment of the inputs that need no exchange. If there are no such
+        inputs, it starts a new fragment.
+        """
         sides = list(enumerate(zip(node.inputs, exchanges, strict=True)))
         fragment = self._merge([self.of[child] for _, (child, step) in sides if step is None])
         inputs = []

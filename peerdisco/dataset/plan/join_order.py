@@ -140,7 +140,10 @@ def _key_classes(joins: Sequence[Join]) -> list[KeyClass]:
 
 
 def _is_transitive(names: KeyClass, tables: Sequence[Node]) -> bool:
-    """Return True if equal join keys are interchangeable, in comparisons and in the result."""
+    """Return True if these join key columns can replace each other when joins are reordered.
+
+    Equal keys must be interchangeable both in comparisons and in the result.
+    """
     table_keys = [names & table.names for table in tables]
     key_types = [
         find_field(table.schema, name).type
@@ -158,7 +161,7 @@ def _is_transitive(names: KeyClass, tables: Sequence[Node]) -> bool:
 def _trusted_table_sets(
     names: KeyClass, written: Sequence[_Tree], leaves: Sequence[_Tree]
 ) -> list[Tables]:
-    """Return the sets of tables for which a join on these keys is assumed to be selective.
+    """Return the sets of tables that are assumed to join on these keys without a row explosion.
 
     The assumption holds for any join that includes all the tables of at least one set.
     """

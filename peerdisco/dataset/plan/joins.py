@@ -67,7 +67,9 @@ def _kind(step: Join) -> _Kind:
 
 
 def _side_with_own_failure_limit(node: Node, step: Join) -> Node | None:
-    """Return the join side to which `max_failed_inputs` applies separately, if any.
+    """Return the join input whose failed files are counted separately, or None.
+
+    `max_failed_inputs` applies to that input on its own.
 
     The choice uses file sizes, because an estimate must never decide whether a query fails.
     """

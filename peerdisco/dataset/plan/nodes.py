@@ -91,7 +91,10 @@ class Node:
         return is_filter or isinstance(self.step, Exchange | Limit)
 
     def over(self, *inputs: Node) -> Node:
-        """Return this node with its inputs replaced by nodes that have the same columns."""
+        """Return a node that applies the same step to different inputs.
+
+        The new inputs must have the same columns as the old inputs.
+        """
         return self if inputs == self.inputs else replace(self, inputs=inputs)
 
     def needs(self, side: int) -> RequiredColumns:

@@ -54,7 +54,7 @@ def has_order(node: Node, keys: Keys = (), *, as_written: bool = False) -> bool:
 
 
 def had_order(node: Node) -> bool:
-    """Return True if the node's rows had a defined order before its last window functions."""
+    """Return True if the plan has a defined row order, ignoring window steps at its end."""
     while _keeps_order(node) or isinstance(node.step, Window):
         (node,) = node.inputs
     return has_order(node)
@@ -69,7 +69,7 @@ def break_sort_ties(node: Node) -> Node:
 
 
 def break_ties(node: Node, keys: Keys) -> tuple[Node, Ties]:
-    """Choose how to order rows with equal keys, and return the adjusted plan and the choice."""
+    """Choose a tie-breaking rule for rows with equal keys, and return `(new plan, rule)`."""
     if has_order(node, keys):
         return break_sort_ties(node), Ties.BY_PLACE
     return node, Ties.BY_VALUES
@@ -80,7 +80,9 @@ def _keeps_order(node: Node) -> bool:
 
 
 def check_sort_lasts(node: Node, what: str, losing: type[Step] = Step) -> None:
-    """Raise BadQuery if a step of type `losing` has destroyed the order of an earlier sort.
+    """Raise BadQuery if the plan sorts its rows and a later shuffle loses that order.
+
+    Only steps that are instances of the class `losing` are checked.
 
     `what` names the operation that the user would expect to see that order.
     """

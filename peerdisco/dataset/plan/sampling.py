@@ -146,7 +146,10 @@ def add_sample_to_read(read: Node, draw: Draw) -> Node:
 
 
 def _as_chunks(read: Node) -> Node:
-    """Make a JSON source read chunks, so that types are inferred before rows are sampled."""
+    """Return a copy of a JSON read node that produces chunks of rows instead of single rows.
+
+    Column types can then be inferred before the rows are sampled.
+    """
     assert read.source is not None
     assert isinstance(read.step, Read)
     source = with_line_reader(read.source, ALL_CHUNKS)

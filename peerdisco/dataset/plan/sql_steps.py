@@ -114,7 +114,10 @@ class SqlStep(Step):
         return column(name)
 
     def named(self, *schemas: pa.Schema) -> Sequence[pa.Schema]:
-        """Return the input schemas, with the column names that `origin` uses."""
+        """Return the input schemas, with columns named as in the step's SQL expressions.
+
+        These are the names that `origin` uses.
+        """
         return schemas
 
     def keeps(self, name: str) -> bool:

@@ -69,7 +69,10 @@ class Stage:
     program: Program = field(init=False)
 
     def take(self, fragment: Fragment) -> bool:
-        """Adopt a fragment's shuffle and resource requirements, or return False on a conflict."""
+        """Apply a plan fragment's shuffle and resource requirements to this stage.
+
+        Returns False, and changes nothing, if the stage already has different requirements.
+        """
         is_shuffled = fragment.is_shuffled if fragment.incoming else self.is_shuffled
         resources = fragment.resources or {}
         if self.is_shuffled not in (None, is_shuffled) or self.resources not in (None, resources):
@@ -151,7 +154,9 @@ class _Lowering:
         }
 
     def _link_branches(self, union: Node) -> None:
-        """Link a union's stages, so that a fractional `max_bad_records` covers all branches.
+        """Make the branches of a union count their bad records together.
+
+        Their stages are linked, so that a fractional `max_bad_records` covers all branches.
 
         Branches of equal depth run in the same stages, and are counted together anyway.
         """
@@ -239,7 +244,7 @@ class _Lowering:
             yield self._stage_of[fragment], StageInput(name, broadcast, (), pool)
 
     def _joins_after(self, fragment: Fragment) -> Iterator[Node]:
-        """Yield the consecutive join exchanges after a scan that broadcasts would eliminate."""
+        """Yield the shuffles after a scan that can be skipped if their joins use broadcasts."""
         has_other_rows = bool(fragment.incoming)
         while not has_other_rows and len(fragment.outgoing) == 1:
             (exchange,) = fragment.outgoing
@@ -250,7 +255,7 @@ class _Lowering:
             has_other_rows = len(fragment.incoming) > 2 or bool(_sources(fragment))
 
     def _may_bypass(self, exchange: Node, stage: int) -> bool:
-        """Return True if, after a broadcast, `stage` can skip this exchange and join locally."""
+        """Return True if `stage` can skip a join's shuffle when the small side is broadcast."""
         step = self._operators[exchange].step
         if not isinstance(step, LargeSide) or step.limits.rows is None or step.measured >= stage:
             return False

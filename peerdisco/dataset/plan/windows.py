@@ -60,7 +60,7 @@ def plan_projection(node: Node, definitions: Results, *, keeps_others: bool) -> 
 
 
 def _add_columns_first(node: Node, results: Results, used: str) -> Node:
-    """Compute new columns in a separate step, because a window function uses one of them."""
+    """Add a step that computes new columns before a window function reads the column `used`."""
     # An input column of the same name would take precedence, so the schema must be known.
     if node.schema is None or UNKNOWN in node.names:
         raise BadQuery(
@@ -134,7 +134,10 @@ def _evaluation_order(call: WindowCall) -> tuple[int, ...]:
 
 
 def plan_window_top_k(node: Node, readers: Mapping[Node, Sequence[Node]]) -> Window | None:
-    """Return a per-task top-k step for a window whose rank a later filter limits, or None."""
+    """Return a top-k step that drops rows early for a filter like `rank <= 3`, or None.
+
+    The step runs within each task. `node` is the window step that computes the rank.
+    """
     window = node.step
     if not (isinstance(window, Window) and window.only_ranks):
         return None

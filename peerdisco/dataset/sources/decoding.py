@@ -43,7 +43,7 @@ def first_item(name: str) -> int | None:
 
 
 def items(whole: Sequence[Any], entries: Iterator[str]) -> Iterator[Any]:
-    """Yield the slice of a list or table that each `START-END` input entry selects."""
+    """Yield the parts of a list or table that are selected by index ranges such as "0-100"."""
     for entry in entries:
         part = whole[slice(*map(int, entry.split("-")))]
         count_entry_as(len(part))

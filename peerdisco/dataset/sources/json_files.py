@@ -39,7 +39,10 @@ def with_documents(cluster: Cluster, source: Source, files: Sequence[File]) -> S
 
 
 def _may_be_cut(file: File) -> bool:
-    """Return True for a local file, which a job may split, or for a file's first chunk."""
+    """Return True if a job might read the start of this file separately from the rest.
+
+    This applies to a local file, which a job may split, and to the first chunk of a file.
+    """
     if isinstance(file.place, Path):
         return file.place.is_file()
     name, lines_before = origin_of(file.name)

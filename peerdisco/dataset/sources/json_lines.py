@@ -64,7 +64,10 @@ def is_json(source: Source | None) -> bool:
 
 
 def with_line_reader(source: Source, reader: Callable[..., Any]) -> Source:
-    """Replace the reader that parses a source's lines, which `json_files.py` may have wrapped."""
+    """Return a copy of a JSON source that parses its lines with `reader`.
+
+    Any wrapper that `json_files.py` has put around the previous reader is kept.
+    """
     if source.reader is not None and _line_reader(source) is not source.reader:
         reader = partial(source.reader, line_reader=reader)
     return replace(source, reader=reader)

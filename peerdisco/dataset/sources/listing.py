@@ -94,7 +94,11 @@ class Lister:
         self._tags: dict[str, Entries] = {}
 
     def pin(self, original: Sequence[Input]) -> tuple[Sequence[Input], list[Listing]]:
-        """Expand the relevant tables into part files, and return the new inputs and listings."""
+        """Replace the tables among a job's inputs with their current part files.
+
+        Returns the new inputs and the file listings. If the lister has a target table, only that
+        table is listed.
+        """
         inputs, listings = self._pin_folders(original)
         if self._target and not is_tag(self._target):
             return inputs, listings
@@ -138,7 +142,10 @@ class Lister:
         ancestors: tuple[str, ...],
         token: str | None,
     ) -> Iterator[Input]:
-        """Replace tags by their entries, as the nodes would, and record their names."""
+        """Yield the inputs, recursively replacing each tag with its entries.
+
+        Tags are expanded as the nodes would expand them. Their names are added to `visited`.
+        """
         for entry in inputs:
             url = str(entry) if isinstance(entry, str | Path) else next(iter(entry), "")
             if not istag(url):

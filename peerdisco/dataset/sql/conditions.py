@@ -138,7 +138,10 @@ def _operands(part: Any) -> Iterator[Tree]:
 
 
 def _extremes(data_type: pa.DataType) -> pa.Array | None:
-    """Return the two values of a type that are hardest to cast, or None if it is unsupported."""
+    """Return two extreme values of an Arrow type, for testing whether a cast can fail.
+
+    Returns None for an unsupported type.
+    """
     if types.is_boolean(data_type):
         return pa.array([False, True])
     if data_type in (pa.string(), pa.binary()):

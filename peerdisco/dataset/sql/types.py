@@ -92,7 +92,10 @@ def to_duckdb_schema(schema: pa.Schema) -> pa.Schema:
 
 
 def with_encodings(schema: pa.Schema, actual: pa.Schema) -> pa.Schema:
-    """Return `schema` with the encodings from `actual` that DuckDB can read without a cast."""
+    """Return `schema` with the column encodings of `actual`, to avoid unnecessary casts.
+
+    Only encodings that DuckDB can read directly are adopted.
+    """
     if schema == actual:
         return schema
     encodings = {field.name: field.type for field in actual}

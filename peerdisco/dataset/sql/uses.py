@@ -37,7 +37,7 @@ _LENGTHS = ("len", "length", "array_length")
 
 
 def computable_schema(schema: pa.Schema, uses: Iterable[Use]) -> pa.Schema:
-    """Return the schema with microseconds in the duration columns that SQL computes with.
+    """Change nanosecond duration columns to microseconds if SQL expressions compute with them.
 
     SQL intervals have microsecond precision, so a value with nanoseconds causes an error.
     """

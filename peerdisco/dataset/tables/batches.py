@@ -181,7 +181,9 @@ class Batch:
         return table
 
     def _recover_columns(self, returned: Mapping[str, Any]) -> dict[str, Any]:
-        """Return exact Arrow arrays for returned columns that the batch format cannot represent.
+        """Restore the result columns that lost information in pandas, Polars or NumPy.
+
+        Returns exact Arrow arrays by column name.
 
         This works if a column contains only values from the input, or still contains JSON.
         """

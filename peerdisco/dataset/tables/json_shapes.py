@@ -124,9 +124,10 @@ def merge_shapes(shapes: Iterable[Shape]) -> Shape:
 
 
 def shape_and_array(name: str, values: Sequence[Any]) -> tuple[Shape, Any]:
-    """Return the shape of a column's values, and an Arrow array of them if that is lossless.
+    """Summarize the types of a column's JSON values, and try to convert the values to Arrow.
 
-    The array is None if the conversion must wait until the column's final type is known.
+    Returns `(shape, array)`. The array is None if a lossless conversion must wait until the
+    column's final type is known.
     """
     value_type, *others = types_of(values) - {type(None)} or {type(None)}
     if value_type in _ARRAYS and not others:

@@ -171,7 +171,7 @@ def exact_array(values: list[Any], data_type: pa.DataType) -> Any:
 def convert_to_schema(
     batch: Any, declared: pa.Schema | None, read: pa.Schema, *, has_json: bool = False
 ) -> pa.Table:
-    """Convert a chunk or table to the schema `read`.
+    """Convert a batch of rows to an Arrow table with the schema given in `read`.
 
     Raises BadQuery if a value does not fit, or if a column is not in `declared` (unless that is
     None).

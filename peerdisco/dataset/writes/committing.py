@@ -70,7 +70,9 @@ def conflict(target: str, difference: str) -> WriteConflict:
 
 
 def build_snapshot(target: str, listings: Sequence[Listing]) -> TableSnapshot | None:
-    """Return a snapshot of the target's files that the query read, or None if it read none.
+    """Return a snapshot that lists the files that a query has read from its target table.
+
+    Returns None if the query does not read that table.
 
     Raises WriteConflict if the target's columns have changed since the query was built.
     """

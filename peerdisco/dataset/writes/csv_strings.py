@@ -48,7 +48,10 @@ def keep_csv_strings(rows: Node, table: Table) -> Node:
 
 
 def _computes_with(step: Step) -> Iterable[str]:
-    """Return the columns for which a step would give another result if they were strings."""
+    """Return the input columns whose types affect a step's result.
+
+    The step would compute a different result if these columns were read as strings.
+    """
     if isinstance(step, Project):
         results = step.results.items()
         computed = [

@@ -37,7 +37,7 @@ _HAVE_RANGES = (
 
 @dataclass(frozen=True)
 class Match:
-    """The stored rows that a write replaces.
+    """Selects the existing rows that an upsert or `replace_where` write replaces.
 
     Attributes:
         new_rows: The rows that the write adds, converted to the table's new schema.
@@ -95,7 +95,10 @@ class Match:
         return [path for path in paths if path not in excluded]
 
     def folders(self, table: Table) -> tuple[str, ...]:
-        """Return the partition folder names that every file with a matching row must be under."""
+        """Return the `key=value` partition folder names that the write's condition implies.
+
+        Every file with a matching row is under all of these folders.
+        """
         names = {}
         for column, operator, value in implied_bounds(self.condition, self.new_rows.schema):
             if operator == "=" and column in table.partition_by:

@@ -164,7 +164,11 @@ class _Jobs:
 
 
 class _Merge:
-    """Merges the stored new rows into the version of the table at which the write began."""
+    """Applies an upsert or `replace_where` write to a table.
+
+    The new rows are already stored in `staged`. They are merged into the table version that was
+    current when the write began.
+    """
 
     def __init__(
         self, jobs: _Jobs, request: Request, table: Table, staged: Result, order: Sort | None
@@ -255,7 +259,10 @@ class _Merge:
         )
 
     def _check_unrelated(self, match: Match, table: Table, changed: set[str]) -> None:
-        """Raise WriteConflict if files changed since the query's read may hold matching rows."""
+        """Raise WriteConflict if a concurrent write may have changed the rows to replace.
+
+        `changed` contains the files that were added or removed since the query read the table.
+        """
         parts = {path: part for path in sorted(changed) if (part := parsed(path))}
         folders = in_partitions(
             (part.folder for part in parts.values()), ["/".join(match.folders(table))]
@@ -270,7 +277,10 @@ class _Merge:
             )
 
     def _may_repeat(self, match: Match, before: Table, after: Table) -> bool:
-        """Return True if concurrent writes changed only files without any rows to replace."""
+        """Return True if the merge can safely be retried after a write conflict.
+
+        A retry is safe if the concurrent writes changed only files without any rows to replace.
+        """
         if (after.schema, after.partition_by) not in (
             (before.schema, before.partition_by),
             (self._schema, self._layout.partition_by),

@@ -109,7 +109,9 @@ def _replace(run: Run, rows: Node, request: Request, listings: Sequence[Listing]
 
 
 def _equivalent_kinds(cluster: Cluster, target: str, note: bytes) -> tuple[str, ...]:
-    """Return the target's current schema ID if it matches `note` apart from column order.
+    """Return the target table's schema ID if its columns match the write's, in any order.
+
+    `note` is the write's serialized schema. The result is a tuple, which is empty without a match.
 
     Files from concurrent appends carry that ID, and are compatible with this write.
     """

@@ -91,7 +91,7 @@ class Caller:
         return held <= share or (is_small and self._added - window.begun < ahead_max)
 
     def _still_wanted(self) -> int:
-        """Return how many items may be in progress when only `wanted` results are needed.
+        """Return the maximum number of items to process at once for a query with a row limit.
 
         If the task needs more results than expected, as after a filter, the number grows again.
         """

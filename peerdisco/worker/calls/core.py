@@ -154,7 +154,10 @@ class DispatcherCore:
             self._linger_until = now + LINGER_S
 
     def end_slice(self, now: float) -> None:
-        """End the time slice by dropping trailing items that are not started or about to start."""
+        """End the task's time slice, and drop the unstarted items at the end of its queue.
+
+        Items that are about to start are kept.
+        """
         if self.state not in (State.READING, State.FINISHING):
             return
         permits = self.permits.keep(self._calls_for(len(self.window.ready)), now)
@@ -241,7 +244,7 @@ class DispatcherCore:
         return permit_at
 
     def _wait_for_host(self, call: Call, now: float) -> bool:
-        """Pause an item if its host is paused, and return True in that case."""
+        """Delay an item if requests to its host are paused, and return True if it was delayed."""
         until = self._host_pauses.end_for(call.hosts, now) if self._host_pauses else now
         if until > now:
             self._pause(call, until)
@@ -321,7 +324,10 @@ class DispatcherCore:
         self._pause(call, now)
 
     def _apply_verdict(self, suspect: Call, now: float) -> None:
-        """Fail the items of a held-back batch, or bisect it if it contains a bad record."""
+        """Fail or retry a batch whose error has been classified as an outage or a bad record.
+
+        A batch of several items with a bad record is retried in halves. Otherwise, the items fail.
+        """
         items, batch_size = self._suspect_batches.pop(suspect)
         is_bad_record = suspect.is_bad_record
         for call in items:
@@ -415,7 +421,7 @@ class DispatcherCore:
         return Exchange(request, items, now)
 
     def take_results(self, exchange: Exchange, grant: CallGrant, now: float) -> None:
-        """Apply the memoized results and item decisions in a coordinator's response.
+        """Update the task's items from a coordinator response, which may contain memoized results.
 
         Raises ConnectionError if the coordinator has given up this task attempt.
         """
@@ -451,7 +457,10 @@ class DispatcherCore:
             self.permits.discard_all()
 
     def store_in_s(self, now: float) -> float:
-        """Return the seconds until results must be sent for storage, or infinity without any."""
+        """Return the number of seconds until unsaved results must be sent to the coordinator.
+
+        Returns infinity if there are no unsaved results.
+        """
         if not self._unstored:
             return math.inf
         return 0.0 if self._store_at is None else self._store_at - now
@@ -486,7 +495,10 @@ class DispatcherCore:
         return now - self._first_call_at >= max(self._slice_s, least_s) and not is_held_up
 
     def _offer_slot(self, now: float) -> bool:
-        """Return True if the task is only waiting, so that the job's next task may use its slot."""
+        """Return True if the job's next task may start in this task's worker slot.
+
+        The slot is offered only when this task has nothing left to do but wait.
+        """
         only_waits = self.state is not State.READING and not self.window.waiting
         may_overlap = self._limits.concurrency or self._host_pauses or self._suspects
         if self._drains_at is None and only_waits and may_overlap:
@@ -495,7 +507,10 @@ class DispatcherCore:
 
 
 def _likely_host(call: Call, diagnosis: Diagnosis) -> str:
-    """Return the item's host that probably failed, guessing if the error contains no URL."""
+    """Return the host name in a call's arguments that most likely caused the failure, or "".
+
+    If the error contains no URL, the host is a guess.
+    """
     return _named_host(call, diagnosis._replace(hosts=diagnosis.hosts or call.hosts))
 
 

@@ -24,7 +24,7 @@ _digests: WeakKeyDictionary[type, tuple[bytes, set[str]]] = WeakKeyDictionary()
 
 
 class Identity(NamedTuple):
-    """A memoization key, with the library versions and file hashes that the arguments involve."""
+    """A call's memoization key, with the library versions and file hashes of its arguments."""
 
     key: bytes
     versions: dict[str, str]
@@ -37,7 +37,7 @@ def key_of(arguments: tuple[Any, ...]) -> bytes:
 
 
 def identify(arguments: tuple[Any, ...]) -> Identity:
-    """Hash a call's arguments, and record the library versions and files that they involve.
+    """Return the memoization key, library versions and file hashes of a call's arguments.
 
     Raises Unkeyable if the arguments cannot be hashed reproducibly.
     """

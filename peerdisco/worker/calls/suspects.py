@@ -74,7 +74,7 @@ class Suspects:
         return len(self._by_host) + max(0, self._by_host[""] - 1) >= SUSPECTS_MAX
 
     def report(self) -> tuple[tuple[int, str], ...]:
-        """Return the serial number and host of each failed item that no success has followed."""
+        """Return `(serial number, host)` for each item that failed since the last success."""
         undecided = (
             entry for call, entry in self._held.items() if call.first_try_at >= self._worked_at
         )
@@ -89,7 +89,10 @@ class Suspects:
         self._idle_since = None
 
     def note_api_failure(self) -> None:
-        """Count a failed first attempt against the shared API, as opposed to an item's own host."""
+        """Count a failed first attempt to call the API that all items share.
+
+        Failures of a host that is named in an item's arguments are not counted here.
+        """
         self._excess_failures += 1
 
     def note_success(self, call: Call, began_at: float) -> None:
@@ -101,7 +104,10 @@ class Suspects:
             self.working_hosts = tuple(dict.fromkeys((*self.working_hosts, call.hosts[0])))[:2]
 
     def judge(self, grant: CallGrant, asked_at: float, *, is_idle: bool) -> list[Call]:
-        """Return the held items that can now be classified, with their `is_bad_record` set."""
+        """Decide which failed items are bad records and which failed because of an outage.
+
+        Returns the decided items, with `is_bad_record` set. Undecided items are still held.
+        """
         if grant.success_age_s is not None:
             self._worked_at = max(self._worked_at, asked_at - grant.success_age_s - LATENCY_S)
         worked_at = self._worked_at
@@ -134,7 +140,10 @@ def _is_of_account(cause: Cause, host: str) -> bool:
 
 
 def _tolerated(cause: Cause, host: str, grant: CallGrant) -> int:
-    """Return how many failures without a later success count as bad records, not an outage."""
+    """Return how many items may fail in a row before the server is assumed to be down.
+
+    Up to this number, failures count as bad records even if no successful call follows.
+    """
     if _is_of_account(cause, host):
         return TOLERATED_FOR_ACCOUNT
     # A rerun whose values are all remembered calls only for the rows that were forbidden before.

@@ -64,7 +64,11 @@ class Window:
         return self._result_bytes - self.taken_bytes >= HELD_BYTES_MAX
 
     def startable_items(self) -> list[Call]:
-        """Return the waiting items that the memory limit for buffered results allows to start."""
+        """Return the waiting items that are allowed to start.
+
+        If the result buffer is full, only items that may be blocking the buffered results can
+        start.
+        """
         items = [*self.ready, *self._unclaimed]
         return [item for item in items if self._is_due(item)] if self.is_full else items
 
@@ -79,7 +83,7 @@ class Window:
         return due is not None
 
     def _is_due(self, call: Call) -> bool:
-        """Return True if buffered results may be blocked until this item finishes."""
+        """Return True if an unfinished item may be blocking the delivery of later results."""
         return bool(call.tries) or (call is self._items[0] and not self.done)
 
     def add(self, call: Call) -> None:
@@ -177,7 +181,10 @@ class Window:
             self.finish(equal)
 
     def supersede(self, stored: dict[bytes, bytes]) -> None:
-        """Replace local results with the results that another task stored first for their keys."""
+        """Replace this task's results with the results that other tasks memoized first.
+
+        `stored` maps memoization keys to the stored results.
+        """
         for call in self._items:
             if call.key in stored and call.is_done and not call.has_failed:
                 self._result_bytes -= call.result_bytes
@@ -203,7 +210,9 @@ class Window:
             self.done.append(call)
 
     def cut(self, permits: int, *, may_call: bool) -> dict[Call, None]:
-        """Remove and return the trailing items that are neither started nor about to start.
+        """Remove and return the unstarted items at the end of the queue.
+
+        Items that are about to start are kept.
 
         Nothing is removed until the task has made some progress.
         """

@@ -264,7 +264,7 @@ def _remedy(name: str, usual: Spelling, odd: str) -> str:
 
 
 def warning_for_quotes(name: str, strings: pa.Array) -> str:
-    """Return a warning if only its quotes make a column of numbers or dates a string column."""
+    """Return a warning if numbers or dates are read as strings only because they are quoted."""
     values = distinct_values(strings)
     if not len(values) or not any(spelling.fits_all(values) for spelling in _typed_formats(values)):
         return ""
@@ -276,7 +276,7 @@ def warning_for_quotes(name: str, strings: pa.Array) -> str:
 
 
 def warning_for_file(column: Column, strings: pa.Array, delimiter: str, file: str) -> str:
-    """Return a warning if a file's number or date format is ambiguous on its own.
+    """Return a warning if a column's values in one file fit two number or date formats.
 
     In that case, the format was taken from other columns or files.
     """

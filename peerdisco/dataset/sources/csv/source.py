@@ -287,7 +287,10 @@ def _count_title_lines(name: str, layout: Layout, text: str, warnings: list[str]
 
 
 def _about_short_header(layout: Layout, text: str) -> str:
-    """Return advice if the last line that is skipped as a title may be a header."""
+    """Return a hint that the last skipped title line may be a header with too few names.
+
+    Returns "" if no title lines were skipped.
+    """
     above = [line for line in text.splitlines()[: layout.notes] if line.strip()]
     if not above:
         return ""

@@ -178,7 +178,7 @@ class Guess:
 
 
 def _type_prefix(kind: pa.DataType | None) -> str:
-    """Return the prefix, such as "bigint like ", that keeps a type in a `schema=` suggestion."""
+    """Return the type prefix, such as "bigint like ", for a suggested `schema=` entry."""
     if kind is not None and types.is_decimal(kind):
         return f"decimal({kind.precision}, {kind.scale}) like "
     return "bigint like " if kind is not None and types.is_integer(kind) else ""
@@ -269,7 +269,10 @@ def _matching_formats(values: pa.Array, delimiter: str) -> list[Spelling]:
 
 
 def _outgrows_wider(column: Column, values: pa.Array) -> bool:
-    """Return True if a column's type is declared, or no wider type can hold all its values."""
+    """Return True if a column cannot be widened to another type.
+
+    That is the case if the user declared the type, or if no wider type can hold all of `values`.
+    """
     others = [
         spelling
         for spelling in column.wider
@@ -380,7 +383,10 @@ class TypeInference:
 
 
 def _values_that_widen(values: pa.Array, spellings: Sequence[Spelling]) -> pa.Array:
-    """Return the values that a wider format can parse, excluding codes and IP addresses."""
+    """Return the values that justify widening a column's type.
+
+    These are the values that a wider format can parse, except for codes and IP addresses.
+    """
     values = values.filter(
         compute.invert(compute.match_substring_regex(values, f"^({CODES.plain})$"))
     )
