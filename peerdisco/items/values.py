@@ -35,7 +35,7 @@ SLOW_COMPARING = (
 
 
 class ValueCache:
-    """Caches the pickles of values by object id, for as long as no user code runs.
+    """Caches pickles by object ID, until user code runs and could modify the objects.
 
     A value may be temporary, so it is kept beyond the next call only if it is used again.
     """

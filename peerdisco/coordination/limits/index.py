@@ -27,7 +27,7 @@ class Place(NamedTuple):
 
 
 class ResultIndex:
-    """Maps memoization keys to byte ranges in the current result files (runs).
+    """Maps memoization keys to byte ranges in the files that store the results.
 
     Attributes:
         sizes: The size of each indexed file in bytes, keyed by its name.

@@ -89,7 +89,7 @@ class Suspects:
         self._idle_since = None
 
     def note_api_failure(self) -> None:
-        """Count a failed first attempt to call the API that all items share.
+        """Record that an item's first call to the job's API has failed.
 
         Failures of a host that is named in an item's arguments are not counted here.
         """

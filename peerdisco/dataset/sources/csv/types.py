@@ -178,7 +178,7 @@ class Guess:
 
 
 def _type_prefix(kind: pa.DataType | None) -> str:
-    """Return the type prefix, such as "bigint like ", for a suggested `schema=` entry."""
+    """Return the words that precede the example value in a suggested `schema=` entry."""
     if kind is not None and types.is_decimal(kind):
         return f"decimal({kind.precision}, {kind.scale}) like "
     return "bigint like " if kind is not None and types.is_integer(kind) else ""
