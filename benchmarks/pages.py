@@ -168,6 +168,7 @@ def pages_of(cluster: Cluster, folder: Path, job: str) -> list[str]:
         "stages": ["0"],
         "tasks": ["0"],
         "plan": ["drain"],
+        "schedules": [],  # This cluster has none, so only their list is measured.
         "data": [data.LONG_TAG, data.TEXT_TAG],
         "nodes": [members[-1]["id"]],
     }

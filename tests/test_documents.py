@@ -24,6 +24,7 @@ pytestmark = pytest.mark.quick
 COMPUTED = {
     "peerdisco.cli.run": [],
     "peerdisco.client.runs.main": [],
+    "peerdisco.client.runs.launcher": [],
     "peerdisco.client.storage.relay": ["no_proxy"],
     "peerdisco.cli.settings": [resolve.VARIABLE],
     "peerdisco.cli.map": SET_FOR_TASKS,

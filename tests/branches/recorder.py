@@ -31,7 +31,8 @@ def start(folders, log):
     monitoring = sys.monitoring
 
     def record(code, source, destination):
-        if code.co_filename.startswith(folders):
+        # The compiler generates the `__annotate__` functions.
+        if code.co_filename.startswith(folders) and code.co_name != "__annotate__":
             try:
                 append(log, name_branch(code, source, destination))
             except OSError:

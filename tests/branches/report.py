@@ -49,6 +49,8 @@ def run_tests(selection):
 
 
 def count_branches(code):
+    if code.co_name == "__annotate__":
+        return 0
     nested = (constant for constant in code.co_consts if isinstance(constant, CodeType))
     return 2 * len(list(code.co_branches())) + sum(map(count_branches, nested))
 

@@ -140,6 +140,7 @@ async def test_a_download_has_a_name_without_folders(web, name, header):
     assert "\\" not in given_header
 
 
+@pytest.mark.quick
 def test_chunks_are_one_file_while_each_continues_the_one_before():
     def chunk(name, *numbers):
         return [f"blob:{BLOB}", chunk_url(BLOB, name, Part("lines", *numbers))]

@@ -182,6 +182,7 @@ async def test_a_chunk_that_was_changed_on_the_way_is_read_again_elsewhere(clust
     assert await reader.storage.blobs.read(info.id, limit_bytes=5 * MIB) == data
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_a_corrupt_copy_is_set_aside_and_replaced(cluster):
     data = content(2 * MIB)
@@ -217,6 +218,7 @@ async def test_a_slow_replica_does_not_delay_a_read(cluster):
     assert asyncio.get_running_loop().time() - before < 0.2
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_a_put_is_not_acknowledged_without_two_copies(cluster):
     await cluster.crash("n1")

@@ -369,6 +369,7 @@ async def test_a_writers_cache_and_the_files_of_a_crash_are_cleared_away(cluster
     assert orphan not in cluster[2].disk.files
 
 
+@pytest.mark.quick
 @in_cluster(1, config=COLLECTED)
 async def test_others_have_their_turn_while_very_many_files_are_looked_through(cluster):
     disk, loop = cluster[0].disk, asyncio.get_running_loop()
@@ -452,6 +453,7 @@ async def test_garbage_is_deleted_although_one_of_its_replicas_is_full(cluster, 
     assert not cluster.replicas(blob)
 
 
+@pytest.mark.quick
 @in_cluster(3, config=COLLECTED)
 async def test_a_tag_that_holds_up_all_collections_is_named_and_can_be_deleted(cluster):
     with_calendar(cluster)
@@ -517,6 +519,7 @@ def test_a_collection_that_failed_is_tried_again_soon_and_then_ever_more_seldom(
     world(story, 3, config=quiet, limit_s=3 * interval_s)
 
 
+@pytest.mark.quick
 @in_cluster(3, config=COLLECTED)
 async def test_a_collection_whose_collector_died_is_begun_again_soon(cluster):
     with_calendar(cluster)

@@ -173,6 +173,7 @@ def test_an_unexpected_answer_is_ignored():
     assert crawl.result(9) == []
 
 
+@pytest.mark.quick
 def test_answers_fit_into_a_datagram():
     contacts = [Contact(b"\x77" * 20, "2001:db8:aaaa:bbbb:cccc:dddd:eeee:ffff", 8990)] * 20
     assert len(encode_nodes(2**62, contacts)) <= NODES_BYTES_MAX
@@ -358,6 +359,7 @@ async def test_a_datagram_sent_again_from_elsewhere_moves_no_member(cluster, sto
     }
 
 
+@pytest.mark.quick
 @in_cluster(0)
 async def test_finding_fails_when_no_node_has_a_layout(cluster, store):
     name = node_of_key(b"\x01" * 20)

@@ -204,6 +204,7 @@ def test_changes_of_the_layout_under_load_lose_nothing(world, seed):
     world(story, 3, seed=seed, config=IMPATIENT)
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_a_layout_spreads_with_the_calls_that_need_it(cluster):
     await cluster[0].storage.tags.append("a", [["1"]])

@@ -232,6 +232,7 @@ def test_room_is_made_within_hours_of_a_deletion(world):
     world(story, 3, config=replace(CONFIG, repair_interval_s=3600.0), limit_s=2 * day_s)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("at_a_time", [7, 50_000])
 def test_caches_go_when_space_is_low_and_copies_that_count_stay(world, monkeypatch, at_a_time):
     monkeypatch.setattr(space, "EVICTIONS_MAX", at_a_time)

@@ -56,6 +56,7 @@ async def test_the_same_operation_twice_is_applied_once(cluster):
     assert (await tags.get("a")).urls == (("x",),)
 
 
+@pytest.mark.quick
 @in_cluster()
 async def test_a_refused_write_that_arrives_twice_is_refused_twice(cluster):
     """The tag was deleted before the second arrived, which then created an unwanted tag."""
@@ -143,6 +144,7 @@ async def test_a_deleted_tag_is_gone_and_may_begin_again(cluster):
     assert (tag.urls, dict(tag.attrs)) == ((("y",),), {})
 
 
+@pytest.mark.quick
 @in_cluster()
 async def test_attributes_are_kept_within_their_limits(cluster):
     tags = cluster[0].storage.tags

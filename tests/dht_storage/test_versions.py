@@ -141,6 +141,7 @@ async def test_a_revert_passes_over_the_empty_tag_that_a_job_creates(cluster):
     assert (await tags.get("a")).urls == (("months",),)
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_a_revert_applies_once(cluster):
     tags = cluster[0].storage.tags

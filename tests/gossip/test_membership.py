@@ -224,6 +224,7 @@ async def test_who_has_stopped_hears_nothing_any_more():
     assert membership.stats["heard_too_late"] == 1
 
 
+@pytest.mark.quick
 async def test_a_bug_that_a_datagram_brings_to_light_ends_the_service(
     monkeypatch,
 ):

@@ -60,8 +60,6 @@ from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.processes import SimProcess
 from peerdisco_sim.world.world import World
 
-pytestmark = pytest.mark.slow
-
 
 def violations(*kinds, faults=(), duration_s=3.0):
     """The rules that complain about a short run of a small cluster."""
@@ -109,9 +107,16 @@ KEPT = {work.kind for run in corpus_runs() for work in run.schedule.workloads}
 """The workloads that `simulate corpus` runs, with faults."""
 ELSEWHERE = {"appends", "schedules", "upgrade"}
 """Those that `test_scenarios` and `test_churn` run under all checkers."""
+QUICK = {"limited", "reuse", "scans"}
 
 
-@pytest.mark.parametrize("kind", sorted(WORKLOADS.keys() - KEPT - ELSEWHERE | {"tags"}))
+@pytest.mark.parametrize(
+    "kind",
+    [
+        pytest.param(kind, marks=[pytest.mark.quick] if kind in QUICK else [])
+        for kind in sorted(WORKLOADS.keys() - KEPT - ELSEWHERE | {"tags"})
+    ],
+)
 def test_no_checker_complains_about_a_healthy_cluster(kind):
     duration_s = {"churn": 12.0, "tags": 4.0}.get(kind, 2.0)
     schedule = Schedule(seed=3, nodes=3, duration_s=duration_s, workloads=(WorkloadSpec(kind),))
@@ -132,9 +137,10 @@ def test_no_checker_complains_about_a_healthy_cluster(kind):
 )
 def test_a_node_that_overrates_its_machine_is_noticed(monkeypatch, blind, rule):
     monkeypatch.setattr(daemon, "NodeConfig", lambda **given: NodeConfig(**given | blind))
-    places = (Place(memory_bytes=1 << 30), Place(memory_bytes=1 << 30, labels=("ssd",))) * 2
+    # The largest task of the workload takes 1.5 GB, and must fit.
+    places = (Place(memory_bytes=2 << 30), Place(memory_bytes=2 << 30, labels=("ssd",))) * 2
     work = (WorkloadSpec("resources"),)
-    schedule = Schedule(seed=7, nodes=4, places=places, duration_s=1.5, workloads=work, heal=False)
+    schedule = Schedule(seed=8, nodes=4, places=places, duration_s=1.5, workloads=work, heal=False)
     assert {rule} == {failure.name for failure in execute(schedule).failures}
 
 
@@ -323,6 +329,7 @@ def test_a_machine_that_stays_down_and_seems_alive_in_the_calm_is_a_violation(
     assert {failure.name for failure in outcome.failures} == {"M2 crash unnoticed"}
 
 
+@pytest.mark.quick
 def test_a_corrupt_copy_that_is_not_replaced_is_a_violation(monkeypatch):
     damage(monkeypatch, MissingCopies, "_on_lost", lambda *_: None)
     knobs = {"storage.repair_interval_s": 1000.0, "storage.scrub_period_s": 5.0}

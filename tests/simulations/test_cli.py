@@ -97,6 +97,7 @@ def test_what_cannot_be_or_would_do_nothing_is_refused_before_anything_runs(argu
     assert complaint in result.output
 
 
+@pytest.mark.quick
 def test_the_line_that_replays_a_storm_names_all_digits_and_any_file(tmp_path):
     job = swarm_run(5, duration_s=7.1234567, nodes=3)
     assert job.replay.endswith("--duration 7.1234567 --nodes 3")
@@ -104,6 +105,7 @@ def test_the_line_that_replays_a_storm_names_all_digits_and_any_file(tmp_path):
     assert shlex.split(file_run(tmp_path / "a b.json").replay)[-1].endswith("a b.json")
 
 
+@pytest.mark.quick
 def test_scenarios_are_listed():
     assert "echo" in call("scenarios").output
 

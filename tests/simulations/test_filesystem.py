@@ -162,6 +162,7 @@ def test_a_full_disk_takes_what_fits_and_says_so():
     assert 1000 == files.free_bytes
 
 
+@pytest.mark.quick
 def test_corruption_flips_one_bit_that_a_power_cut_does_not_heal():
     files = FileSystem(random.Random(1), 1 << 20)
     inode = files.create("a")

@@ -112,6 +112,7 @@ def test_every_depth_is_hit_and_never_the_daemon(tree, tmp_path, monkeypatch):
     assert min(injector.depths.values()) > 15
 
 
+@pytest.mark.quick
 def test_a_worker_that_hangs_goes_on_in_the_calm_at_the_latest(tree, tmp_path, monkeypatch):
     injector = injector_of(tree, tmp_path)
     monkeypatch.setattr(Daemon, "restart", lambda _: None)

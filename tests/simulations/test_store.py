@@ -161,6 +161,7 @@ async def _rows(node):
     return open_store(node, "log").scan(b"", b"a", limit=100_000)
 
 
+@pytest.mark.quick
 def test_the_first_failed_commit_poisons_the_store_until_it_is_opened_anew(world, node, run):
     disk = disk_of(node)
     store = open_store(node, "log")
@@ -197,6 +198,7 @@ def test_a_full_disk_fails_the_commit(node, run):
         run(store.commit([(b"a", bytes(200))]))
 
 
+@pytest.mark.quick
 def test_a_store_is_opened_once_at_a_time_and_closed_for_good(node, run):
     store = open_store(node, "log")
     with pytest.raises(OSError, match="busy"):

@@ -85,6 +85,7 @@ async def test_200_nodes_are_tiles_with_those_in_trouble_first(others, web):
     assert (await page(web, "/?nodes=table")).count('<tr id="node-') == 200
 
 
+@pytest.mark.quick
 async def test_tiles_are_in_the_order_of_their_numbers_and_without_domains(others, web):
     others += [node(f"w{number}.example.org") for number in range(12, 4, -1)]
     others.append(node("192.168.100.200"))

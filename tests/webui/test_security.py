@@ -191,6 +191,7 @@ async def test_browsers_may_send_the_token_as_a_password(whole_node):
             assert "node-a" not in await response.text()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("header", "token"),
     [
@@ -220,6 +221,7 @@ def test_an_insecure_listener_is_refused():
             check_exposure(host, tls=True, authorize=public_policy)
 
 
+@pytest.mark.quick
 async def test_bodies_over_the_limit_are_refused_unread(whole_node):
     async def small(request):
         return aioweb.Response(body=await read_body(request, 10))

@@ -280,6 +280,7 @@ async def test_connections_end_with_the_answer(disco):
             assert (answer.status, answer.headers["Connection"]) == (status, "close")
 
 
+@pytest.mark.quick
 async def test_settings_decide_about_new_jobs(disco):
     assert await get(disco, "/disco/ctrl/get_settings") == {}
     for wrong in ("many", "-1", "9" * 30, "9" * 5000):

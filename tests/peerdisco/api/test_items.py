@@ -130,6 +130,7 @@ def test_a_job_that_was_killed_when_its_log_was_lost_is_shown_as_ended(cluster, 
     whole_node.do(archive.delete, name)
 
 
+@pytest.mark.quick
 async def test_a_map_runs_again_after_the_first_is_purged_and_calls_do_not(
     web, cluster, whole_node, calls
 ):

@@ -156,6 +156,7 @@ async def test_a_stale_answer_has_no_etag():
                 assert "ETag" not in response.headers
 
 
+@pytest.mark.quick
 async def test_blobs_are_read_under_conditions(web):
     async with web.post("/api/v1/blobs", data=b"0123456789") as response:
         blob = (await response.json())["id"]

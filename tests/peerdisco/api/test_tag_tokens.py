@@ -89,6 +89,7 @@ async def test_a_token_in_the_entry_of_a_tag_is_in_no_error(web, cluster):
     assert [] == await places_with_token(web, answer["name"])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "pack",
     [

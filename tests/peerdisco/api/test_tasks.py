@@ -70,6 +70,7 @@ async def test_failed_attempts_are_in_the_task_and_in_the_timeline(web):
     assert ["node-a"] == [change["node"] for change in timeline["coordinators"]]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("path", "status"),
     [
@@ -83,6 +84,7 @@ async def test_a_bad_question_about_tasks_is_refused(web, path, status):
     await get(web, f"/api/v1/jobs/none/{path}", status)
 
 
+@pytest.mark.quick
 async def test_tasks_of_an_unknown_job_are_not_found(web):
     for path in ("stages/0/tasks", "timeline"):
         assert "none" in (await get(web, f"/api/v1/jobs/none/{path}", 404))["detail"]

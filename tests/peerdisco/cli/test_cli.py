@@ -237,6 +237,7 @@ def test_commands_of_disco_work(run, tmp_path, monkeypatch):
     assert run("deref", input="a b.txt\nraw://1 raw://2\n").output == "a b.txt\nraw://1\traw://2\n"
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("program", "told"),
     [
@@ -428,6 +429,7 @@ def test_errors_have_messages_and_exit_codes(run):
     assert "option for starting a node" in run("--slots", "3", "status").output
 
 
+@pytest.mark.quick
 def test_an_argument_that_is_not_valid_utf_8_is_refused_in_one_line(run):
     result = run("ddfs", "ls", os.fsdecode(b"caf\xe9"))
     assert result.exit_code == 1

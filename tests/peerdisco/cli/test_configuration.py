@@ -152,6 +152,7 @@ def test_numbers_stand_for_flags_and_names(files):
     assert values == [True, False, 2, "4"]
 
 
+@pytest.mark.quick
 def test_every_setting_says_what_it_means(files):
     rows = [line.split("\t") for line in run("config", "--all").output.splitlines()]
     assert len(rows) > 100

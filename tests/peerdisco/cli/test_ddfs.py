@@ -201,6 +201,7 @@ def test_unreadable_tags_do_not_prevent_a_listing(run):
     assert "set DDFS_READ_TOKEN or" in run("ddfs", "cat", "b").stderr
 
 
+@pytest.mark.quick
 def test_a_write_to_an_unreadable_tag_prints_its_version(run, monkeypatch):
     answer = AsyncMock(return_value=TagView(name="t", version=3))
     monkeypatch.setattr(TagsApi, "append", answer)
@@ -323,6 +324,7 @@ def test_a_damaged_archive_is_refused(run, tmp_path):
     assert run("ddfs", "exists", "t").exit_code == 1
 
 
+@pytest.mark.quick
 def test_invalid_options_are_usage_errors(run):
     for size in ("nan", "inf"):
         for option in ("-S", "-Z"):

@@ -118,6 +118,7 @@ def test_the_layout_is_shown_and_changes_are_planned_before_they_are_made(run_th
     assert (planned["moved"], planned["copies"]) == (0, 2)
 
 
+@pytest.mark.quick
 def test_a_plan_names_nodes_of_unknown_contents(run_there, tell):
     node = PlannedNode(
         id="1",

@@ -135,6 +135,7 @@ def test_rows_that_two_stray_quotes_have_swallowed_count(inline):
     assert [(3, 52)] == [(one.line, one.count) for one in job.bad_records()]
 
 
+@pytest.mark.quick
 def test_a_batch_counts_by_its_rows(inline):
     pa, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
 
@@ -240,6 +241,7 @@ def test_sampling_for_a_total_order_counts_nothing(anywhere):
     assert (1, 1) == (len(job.bad_records()), job.bad_records().total)
 
 
+@pytest.mark.quick
 def test_any_stage_of_a_pipeline_may_set_records_aside(inline):
     def process(interface, state, label, records):
         for record in records:

@@ -170,6 +170,7 @@ def test_a_text_of_any_encoding_is_stored_as_utf8(ddfs, write, form, encoding):
         ddfs.delete("t")
 
 
+@pytest.mark.quick
 def test_an_encoding_may_be_specified_and_must_exist(ddfs, write):
     path = write("names.csv", "id;name\n1;Müller\n".encode("latin-1"))
     ddfs.chunk("t", path, encoding="latin-1")

@@ -36,6 +36,7 @@ def test_texts_are_chunked_on_line_ends(ddfs, tmp_path):
     assert all(line.endswith("\n") for chunk in chunks for line in chunk)
 
 
+@pytest.mark.quick
 def test_an_invalid_durability_is_refused_before_reading(ddfs):
     source = io.BytesIO(b"x\n")
     for put in (ddfs.push, ddfs.chunk):
@@ -46,6 +47,7 @@ def test_an_invalid_durability_is_refused_before_reading(ddfs):
     assert source.tell() == 0
 
 
+@pytest.mark.quick
 def test_two_files_of_one_name_cannot_be_updated(ddfs, tmp_path):
     """The second one would be skipped silently."""
     paths = [tmp_path / part / "out" for part in "ab"]

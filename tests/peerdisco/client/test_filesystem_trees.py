@@ -123,6 +123,7 @@ def test_two_files_that_would_be_one_tag_are_refused(files, tmp_path):
     assert files.find("") == []
 
 
+@pytest.mark.quick
 def test_missing_files_raise_filenotfounderror(files):
     for ask in (files.info, files.open, files.modified, files.created, files.ukey, files.rm_file):
         with pytest.raises(FileNotFoundError):

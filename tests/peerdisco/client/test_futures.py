@@ -234,6 +234,7 @@ class Closed(OSError):
         super().__init__(5, "closed", name)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "error",
     [
@@ -252,6 +253,7 @@ def test_exceptions_of_python_keep_all_that_they_tell(error):
         assert getattr(error, name, None) == getattr(back, name, None)
 
 
+@pytest.mark.quick
 def test_what_cannot_be_sent_is_left_out():
     error = ValueError("x", open(os.devnull))  # noqa: SIM115 - closed below
     error.args[1].close()
@@ -260,6 +262,7 @@ def test_what_cannot_be_sent_is_left_out():
     assert "x" * 10 not in str(there_and_back(ValueError("x" * 100_000)))
 
 
+@pytest.mark.quick
 def test_no_code_runs_for_an_exception(monkeypatch):
     class Trap(Exception):
         def __init__(self, *arguments):

@@ -203,6 +203,7 @@ def test_a_column_without_a_type_is_named():
         records_of(("a", 1)).to_arrow()
 
 
+@pytest.mark.quick
 def test_any_url_of_fsspec_can_be_written(sales):
     import fsspec
 
@@ -375,6 +376,7 @@ def test_many_tables_are_sent_whole(tmp_path):
     assert [str(path) for path in paths for _ in "ab"] == [name for name, _ in job.result()]
 
 
+@pytest.mark.quick
 def test_functions_that_cannot_take_their_arguments_are_refused():
     class Forgetful(Job):
         def map(entry, params):  # noqa: N805 - the mistake

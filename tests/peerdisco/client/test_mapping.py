@@ -82,12 +82,14 @@ def test_results_can_be_read_again_in_every_way_and_by_several_threads(cluster):
     assert f"<Map {results.name} of 5000 items>" == repr(results).replace(",", "")
 
 
+@pytest.mark.quick
 def test_a_map_of_nothing_is_empty_for_other_programs_too(cluster):
     results = peerdisco.map(abs, [], name="nothing", peer=cluster)
     assert [] == list(results) == list(results.as_completed()) == list(results.finished())
     assert [] == list(Map("nothing", cluster))
 
 
+@pytest.mark.quick
 def test_a_mistake_submits_nothing(cluster):
     def broken():
         yield 1
@@ -106,6 +108,7 @@ def test_a_mistake_submits_nothing(cluster):
     assert () == cluster.jobs().jobs
 
 
+@pytest.mark.quick
 def test_an_exception_names_its_item_and_the_map_goes_on(cluster, tmp_path):
     results = peerdisco.map(gated(tmp_path), [1, "two", 3, -4], peer=cluster)
     for read in (list, lambda results: results[1], lambda results: results[1]):

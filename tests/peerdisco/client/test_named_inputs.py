@@ -160,6 +160,7 @@ def test_a_mapping_as_input_stands_for_its_keys_as_in_the_releases():
     assert {"a": 1} == totals(run(input={"raw://a": "raw://b"}))
 
 
+@pytest.mark.quick
 def test_names_that_are_passed_as_input_get_a_hint(cluster):
     with pytest.warns(UserWarning, match="pass it as inputs"), pytest.raises(BadInput):
         Job("hint", cluster).run(input={"orders": "orders.csv"}, map=names)

@@ -97,6 +97,7 @@ def test_the_tag_is_copied_moved_and_deleted_as_a_whole(files, tmp_path):
     assert not files.exists(first)
 
 
+@pytest.mark.quick
 def test_pushed_files_are_a_folder_unless_one_would_be_left_out(files, tmp_path):
     paths = [tmp_path / "a b.parquet", tmp_path / "c.parquet"]
     for number, path in enumerate(paths):
@@ -164,6 +165,7 @@ def test_urls_pass_by_the_proxy_of_the_program(files, exempt):
         assert all(map(proxy_bypass, exempt.values()))
 
 
+@pytest.mark.quick
 def test_chunks_have_no_urls(ddfs, tmp_path):
     (tmp_path / "a.txt").write_text("line\n")
     ddfs.chunk("t", [tmp_path / "a.txt"])

@@ -118,11 +118,13 @@ def test_an_object_that_is_edited_and_grows_is_refused(bucket, monkeypatch):
         read("bucket://host/x")
 
 
+@pytest.mark.quick
 def test_a_remote_file_may_grow(bucket):
     bucket.objects["x"], bucket.next_versions["x"] = OLD, OLD + b"more\n"
     assert OLD.decode() == "".join(line for _, line in read("bucket://host/x"))
 
 
+@pytest.mark.quick
 def test_a_transfer_that_ends_early_is_refused(bucket):
     bucket.objects["x"], bucket.delivered = OLD, 900
     with pytest.raises(OSError, match=r"bucket://host/x: .*ended after 900 of 180000 bytes"):

@@ -108,6 +108,7 @@ def test_a_pipe_is_read_by_its_path(ddfs, piped):
     assert "".join(result_iterator(chunks, peer=ddfs.cluster)) == LINES.decode()
 
 
+@pytest.mark.quick
 @pytest.mark.skipif(not hasattr(os, "mkfifo"), reason="pipes have no names here")
 def test_a_named_pipe_stays_open_to_its_writer_until_it_is_read(ddfs, tmp_path):
     os.mkfifo(tmp_path / "pipe")
@@ -118,6 +119,7 @@ def test_a_named_pipe_stays_open_to_its_writer_until_it_is_read(ddfs, tmp_path):
     assert content(ddfs, url) == LINES
 
 
+@pytest.mark.quick
 def test_a_tag_cannot_make_a_client_upload_a_local_file(ddfs, tmp_path, puts, monkeypatch):
     (tmp_path / "secret").write_text("secret")
     (tmp_path / "blob:").mkdir()
@@ -144,6 +146,7 @@ def test_files_below_dev_keep_their_names_except_descriptors():
         assert not source_of(f"/dev/fd/{file.fileno()}").blob_name
 
 
+@pytest.mark.quick
 def test_a_file_that_changes_while_it_is_read_is_named_in_the_error(cluster, tmp_path, puts):
     path = tmp_path / "rotated.log"
     path.write_bytes(LINES)

@@ -97,6 +97,7 @@ def test_a_bad_token_is_refused(address, pin):
     assert caught.value.status == 401
 
 
+@pytest.mark.quick
 def test_a_plain_http_request_gets_a_hint_about_client_strings(address):
     cluster = Cluster(Session(Target((address,)), retry_timeout_s=0.0))
     with pytest.raises(NoCluster, match="use its client string"):

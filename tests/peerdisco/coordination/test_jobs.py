@@ -384,6 +384,7 @@ async def test_a_group_of_one_grows_with_the_cluster(world, pack):
     assert await world.counts(await world.ended("n1", "job@1")) == ANSWER
 
 
+@pytest.mark.quick
 async def test_the_same_submission_at_two_nodes_is_one_job(world, pack):
     await world.start("n0", "n1", "n2", "n3", "n4")
     first, second = await asyncio.gather(submit(world, "n0", pack()), submit(world, "n4", pack()))
@@ -557,6 +558,7 @@ async def test_a_damaged_log_of_one_job_keeps_no_node_from_starting(world, pack,
     assert "event=group_unreadable job=job@1" in caplog.text
 
 
+@pytest.mark.quick
 async def test_a_group_may_be_over_before_a_restarted_node_has_read_whether_it_is(world, pack):
     await world.start_storage()
     await world.start("n0")
@@ -588,6 +590,7 @@ async def test_a_voter_that_slept_through_the_end_forgets_the_group(world, pack)
     await world.until(lambda: not world.stored[sleeper])
 
 
+@pytest.mark.quick
 async def test_who_joins_a_group_that_is_over_forgets_it_although_it_believes_in_a_leader(
     world, pack
 ):

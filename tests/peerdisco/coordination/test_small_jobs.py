@@ -211,6 +211,7 @@ async def test_a_finished_partition_is_listed_only_when_it_can_be_read(world, pa
     assert listed.output.url.removeprefix("blob:") in world.blob_ids()
 
 
+@pytest.mark.quick
 async def test_a_job_that_was_ready_is_never_active_again(world, pack):
     await world.start_storage()
     await world.start(*NODES)

@@ -124,6 +124,7 @@ async def test_a_new_job_does_not_wait_for_the_last_old_node(world, pack, reason
     assert ALL_PAUSED not in messages(status)
 
 
+@pytest.mark.quick
 async def test_a_voter_of_an_older_release_finds_a_restarted_job_dead(world, pack):
     """It can decode all that it gets, and as a coordinator would not go on with its own workers."""
     await start(world, 1)

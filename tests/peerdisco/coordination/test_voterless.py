@@ -77,6 +77,7 @@ async def test_a_node_that_has_just_started_does_not_call_a_job_lost(world, jobs
         await world.nodes["e"].jobs.status(JOB)
 
 
+@pytest.mark.quick
 async def test_removed_voters_are_lost_at_once_and_a_survivor_is_named(world, jobs):
     await crash(world, VOTERS[:2])
     world.removed = [*VOTERS[:2]]

@@ -76,6 +76,7 @@ async def test_in_the_midst_of_an_upgrade_a_job_runs_on_the_older_release(world,
     assert {"n0": {1}, "n1": set(), "n2": {1}, "n3": set()} == wires_of(world)
 
 
+@pytest.mark.quick
 async def test_a_job_that_needs_the_newest_wire_leaves_old_nodes_out(world, pack):
     world.wires, world.effort = {"n1": 1}, lambda: 0.05
     await world.start("n0", "n1", "n2", "n3", slots=1)
@@ -120,6 +121,7 @@ async def test_a_node_that_goes_back_to_an_old_release_is_replaced_as_a_voter(wo
     await world.until(lambda: not world.stored[back])
 
 
+@pytest.mark.quick
 def test_the_first_release_reads_no_pointer_of_an_active_newer_job():
     """What it reads as `JobRecord` it takes part in. Once the job is over, it may know."""
     record = JobRecord(RecordState.ACTIVE, ("n0",), b"digest", wire=2)

@@ -105,6 +105,7 @@ def test_a_variant_becomes_text():
     assert ["1"] == rows(table(n=[1]).select(value="n::variant"))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("text", ["localtime", "age(t)", "t.age()"])
 def test_less_known_clocks_are_refused(text):
     given = table(n=[1]).select(t="timestamp '2026-01-01'")

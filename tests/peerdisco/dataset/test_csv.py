@@ -78,6 +78,7 @@ def test_day_and_month_are_never_swapped_in_silence(rows, monkeypatch):
         assert {"day": "13/01/2026"} in rows("day\n13/01/2026\n", "day\n01/13/2026\n")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("content", "problem"),
     [
@@ -282,6 +283,7 @@ def test_what_may_be_no_data_is_named(rows):
         rows("name,price\na,$5\n")
 
 
+@pytest.mark.quick
 def test_a_function_that_fails_names_the_line_of_its_row(tmp_path):
     (tmp_path / "t.csv").write_text('t,n\na,1\n"b\nc",2\n\nd,0\n')
     with pytest.raises(ZeroDivisionError, match="at line 6 of"):

@@ -167,6 +167,7 @@ def test_types_come_through_sql_as_they_went_in():
     assert given.set_column(3, "n", [[6]]) == made.to_arrow(given.column_names)
 
 
+@pytest.mark.quick
 def test_nothing_runs_before_an_action():
     lazy = from_items([0]).map(lambda n: 1 / n).filter("value > 0").sort("value")
     assert "when it has run" in repr(lazy)

@@ -210,6 +210,7 @@ def test_mistakes_are_explained(tmp_path, target, options, words):
     assert {} == files(tmp_path)
 
 
+@pytest.mark.quick
 def test_a_folder_of_another_program_is_not_touched(tmp_path):
     parquet.write_to_dataset(pa.table({"day": [1], "n": [1]}), tmp_path, ["day"])
     for mode in table_changes.MODES:

@@ -159,6 +159,7 @@ def test_a_request_takes_and_returns_text(master):
     assert "unknown job" in master.request("/disco/ctrl/get_results", '[0, ["none@1"]]')
 
 
+@pytest.mark.quick
 def test_the_file_system_returns_what_disco_s_did(master):
     DDFS(master.ddfs.master).put("shapes", [["raw://a"], ["raw://b"]])
     tag, blobs = master.ddfs.get("shapes"), master.ddfs.blobs("shapes")

@@ -214,6 +214,7 @@ def test_a_restore_that_was_broken_off_continues(files, own, backups, monkeypatc
     assert state(files, own) == state(files, "r" + own)
 
 
+@pytest.mark.quick
 def test_blobs_that_are_collected_before_their_tag_are_sent_again(files, own, backups, monkeypatch):
     """The cluster says that it has a blob, which is gone when the tag is written."""
     content = own.encode() + LARGE[: 1 << 20]
@@ -325,6 +326,7 @@ def test_the_tags_of_jobs_are_copied_only_when_asked(files, own, backups):
         files.delete(prefix + own, now=True)
 
 
+@pytest.mark.quick
 def test_an_incomplete_or_empty_listing_makes_no_backup(files, own, backups, monkeypatch, tmp_path):
     with pytest.raises(BadInput, match="no tags that match"):
         backups.create(own + "*", peer=files.cluster)

@@ -68,6 +68,7 @@ def test_a_job_does_not_wait_for_its_ancestors(cluster):
     assert 2 == descend(2)
 
 
+@pytest.mark.quick
 def test_embedded_nodes_exclude_each_other(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     with ExitStack() as first, ExitStack() as second:

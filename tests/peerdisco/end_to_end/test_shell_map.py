@@ -87,6 +87,7 @@ def test_a_command_that_takes_too_long_fails_alone_and_none_is_repeated(run, tmp
     assert "more than 2 s" in done.stderr
 
 
+@pytest.mark.quick
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere commands share their task's group")
 def test_a_command_is_stopped_with_its_programs_and_signals_only_these(run):
     stopped = "sleep 600 & echo $! > pid; yes"

@@ -313,6 +313,7 @@ def folders_with(root, *names):
     return folders
 
 
+@pytest.mark.quick
 def test_the_least_recently_used_go_first_but_none_in_use(tmp_path):
     folders = folders_with(tmp_path, "a", "b", "c", "d", "e")
     (folders.cache / "shared").hardlink_to(folders.of("e") / "library")

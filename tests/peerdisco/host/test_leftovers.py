@@ -74,6 +74,7 @@ async def test_what_a_task_left_running_ends_with_its_node_or_with_the_parent_of
     await until(lambda: is_gone(left))
 
 
+@pytest.mark.quick
 def test_only_what_belongs_to_the_same_data_is_ended(tmp_path):
     (tmp_path / "one").mkdir()
     (tmp_path / "two").mkdir()

@@ -21,6 +21,7 @@ def home(tmp_path, monkeypatch):
     return tmp_path
 
 
+@pytest.mark.quick
 def test_a_token_is_there_for_its_user_while_the_node_runs(home):
     (home / ".config/peerdisco").mkdir(parents=True)
     (home / ".config/peerdisco/127.0.0.1-8989.token").touch(0o644)  # of a node that was killed

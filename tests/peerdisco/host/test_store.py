@@ -254,6 +254,7 @@ async def test_an_old_sqlite_never_copies_the_log_while_somebody_commits(tmp_pat
     assert threads["commit"] == threads["checkpoint"]
 
 
+@pytest.mark.quick
 def test_a_file_system_that_cannot_keep_the_log_is_refused(tmp_path, monkeypatch):
     """SQLite only answers with another mode, in which reads wait for commits."""
     connect = sqlite3.connect

@@ -202,6 +202,7 @@ def test_a_blob_is_never_on_an_ephemeral_node_alone(scene):
     assert has_intact(scene.cluster.node("a"), scene.do("x", put).id)
 
 
+@pytest.mark.quick
 def test_an_ephemeral_node_founds_no_cluster(scene):
     scene.cluster.start("a", (), scene.ready, None, EPHEMERAL)
     scene.until(lambda: scene.ended)

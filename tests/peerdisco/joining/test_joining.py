@@ -80,6 +80,7 @@ async def test_the_next_address_of_a_token_is_tried():
         assert SECRET == await redeem_token(parse_token(token, "pd1"), lambda: NOW)
 
 
+@pytest.mark.quick
 async def test_a_refusal_includes_the_difference_of_the_clocks():
     async with cluster() as address:
         token = parse_token(token_for(address, expires_at=NOW - 60), "pd1")
@@ -116,6 +117,7 @@ async def test_a_client_port_is_not_taken_for_another_cluster(is_tls):
     assert "another cluster" not in str(caught.value)
 
 
+@pytest.mark.quick
 async def test_a_member_recognises_its_cluster_behind_a_token_of_an_earlier_secret():
     new = ClusterSecret(bytes(32))
     async with cluster(new) as address:

@@ -117,6 +117,7 @@ async def test_a_raising_handler_is_a_connection_error_for_the_caller():
             await pair.peers[0].call(IDS[1], "no such method", b"", timeout=5)
 
 
+@pytest.mark.quick
 async def test_a_failing_disk_is_told_to_the_caller_and_nothing_is_logged_as_a_bug(
     caplog,
 ):
@@ -213,6 +214,7 @@ async def test_a_bug_in_a_handler_is_logged_although_its_caller_gave_up(callee, 
     assert "slow" in record.getMessage()
 
 
+@pytest.mark.quick
 async def test_a_node_that_stops_waits_for_no_call_to_itself():
     async def silent(sender, body):
         await asyncio.sleep(60)
@@ -302,6 +304,7 @@ async def test_a_stream_on_which_nothing_comes_any_more_is_given_up():
         assert pair.streams() != old
 
 
+@pytest.mark.quick
 async def test_a_frame_that_is_no_call_ends_the_stream():
     async with Pair() as pair, pair.peers[0]._socket(IDS[1], "/calls", None) as socket:
         await socket.send_bytes(b"nonsense")
@@ -359,6 +362,7 @@ async def test_fetches_that_take_long_hold_up_nothing_else():
         await asyncio.wait(fetches)
 
 
+@pytest.mark.quick
 async def test_a_push_streams_and_a_broken_one_is_noticed_by_the_receiver():
     seen: list[str] = []
 
@@ -452,6 +456,7 @@ async def test_a_question_that_is_cut_short_is_no_error_of_this_node(method, cap
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
 
 
+@pytest.mark.quick
 async def test_a_mover_that_hangs_up_before_its_turn_is_no_error_of_this_node():
     """A TLS connection that is closing still has its transport, but no socket."""
     everybody = cast("TransportSecurity", SimpleNamespace(identify=lambda *_: "a peer"))

@@ -113,6 +113,7 @@ def test_a_library_is_needed_just_if_unpickling_fails_without_it(site, source):
         assert () == found
 
 
+@pytest.mark.quick
 def test_imports_inside_functions_are_found_without_importing_them(site):
     def mapper(line, params):
         import absent.inner
@@ -214,6 +215,7 @@ def test_duckdb_is_shared(tmp_path):
     assert Libraries(("duckdb",), are_shared=True) == found
 
 
+@pytest.mark.quick
 def test_requirements_are_followed_but_not_extras(site):
     versions = with_requirements([IMAGING(), Library("bare"), Library("absent")])
     assert versions.pop("bare").startswith("crc32:")

@@ -233,6 +233,7 @@ async def test_over_a_quota_nothing_is_cached_and_all_tasks_say_the_same(cluster
     assert await cache.entries.names() == ([cache.tag], True)
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_beyond_the_limits_an_entry_is_a_miss(cluster, monkeypatch):
     cache = await Cache(cluster).opened()

@@ -48,6 +48,7 @@ def test_the_command_streams_the_output_and_exits_with_the_status(cli, tmp_path)
     assert json.loads(again.stdout.splitlines()[-1])["exit_status"] == again.exit_code == 7
 
 
+@pytest.mark.quick
 def test_discos_form_of_the_command_still_submits_a_job(cli, cluster, tmp_path):
     (tmp_path / "both_forms.py").write_text(
         "def map(line, params):\n    yield line, 1\nif __name__ == '__main__':\n    print('main')"

@@ -54,6 +54,7 @@ def test_so_do_the_most_partitions(cluster):
     assert [("a", 1)] == found
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
@@ -115,6 +116,7 @@ async def test_a_pack_of_disco_is_refused_in_few_words(web, changes, reason):
     assert ("error", True, True) == (word, reason in text, len(text) < 300)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("is_zip64", [False, True])
 def test_the_entries_of_a_zip_are_counted_but_not_those_of_zips_in_it(monkeypatch, is_zip64):
     monkeypatch.setattr("peerdisco.foreign.packs.ZIP_ENTRIES_MAX", 3)
@@ -162,6 +164,7 @@ def test_a_map_of_tables_is_refused_before_it_makes_a_table_for_each_partition()
         collect.TableCollector(SegmentWriter(None, ""), 1 << 20, collect.RowTarget(OUTPUTS_MAX + 1))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("labels", "reason"), [([0, 0, 0], "at most 2 outputs"), ([LABEL_MAX, 10**40], "40 digits")]
 )

@@ -44,6 +44,7 @@ def test_a_verdict_names_the_frame_and_what_follows(tmp_path, script, case, prob
     assert bool(problem) == bool(found)
 
 
+@pytest.mark.quick
 def test_a_worker_that_waits_for_its_inputs_gets_them_one_by_one(tmp_path):
     script = """
 say INPUT '""'; read_reply; case $reply in INPUT*more*) ;; *) exit 4;; esac

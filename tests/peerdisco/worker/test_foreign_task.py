@@ -315,6 +315,7 @@ def test_a_worker_that_does_not_go_on_is_ended(workers, monkeypatch, script, mes
     assert message in workers.error(f"#!/bin/sh\n{script}\n").message
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("fitting", range(3))
 def test_copies_for_a_worker_leave_the_nodes_part_of_the_disk_free(
     bench, workers, monkeypatch, fitting
@@ -374,6 +375,7 @@ def test_a_pack_without_its_worker_is_refused(workers, monkeypatch):
     assert "does not contain its worker 'bin/missing'" in workers.error("").message
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("worker", ["../secret", "{}/secret", "../secret an argument"])
 def test_a_pack_cannot_open_a_file_of_the_node_to_others_by_naming_it_its_worker(tmp_path, worker):
     secret = tmp_path / "secret"

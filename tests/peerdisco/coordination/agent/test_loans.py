@@ -81,6 +81,7 @@ async def test_jobs_within_jobs_end_and_never_work_in_more_slots_than_there_are(
     assert slots == site.busiest
 
 
+@pytest.mark.quick
 async def test_a_slot_is_lent_to_the_awaited_job_only_and_only_during_the_wait(site):
     await site.start("n0", 1)
     await site.hold("outer", 1)

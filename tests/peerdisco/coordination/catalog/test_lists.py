@@ -46,6 +46,7 @@ async def test_a_job_without_a_coordinator_is_listed(world, pack):
         assert found.whole
 
 
+@pytest.mark.quick
 async def test_a_list_says_when_a_node_does_not_answer(world, pack):
     world.gates["map"] = asyncio.Event()
     await world.start("n0", "n1", "n2", "n3")
@@ -82,6 +83,7 @@ async def test_a_page_of_jobs_reads_no_records_but_its_own(world, pack):
     assert found.whole
 
 
+@pytest.mark.quick
 async def test_a_list_does_not_wait_for_ended_jobs_that_nobody_can_read(world, pack, monkeypatch):
     """Each took as long as a read may, a few at a time: the list of a hundred came never."""
     world.config = replace(world.config, list_timeout_s=0.2)

@@ -192,6 +192,7 @@ async def test_an_attempt_that_was_lost_and_succeeds_after_all_is_listed_once():
     assert [AttemptState.DONE] == [one.state for one in (await job.tasks()).tasks[0].attempts]
 
 
+@pytest.mark.quick
 async def test_slow_tasks_stand_out_from_their_stage():
     job = Job(6)
     for task in range(4):
@@ -283,6 +284,7 @@ async def test_the_archive_has_the_same_tasks():
     assert (await job.survey(1.0)).stages == archive.survey.stages
 
 
+@pytest.mark.quick
 async def test_the_archive_lacks_tasks_that_would_make_it_unreadable(monkeypatch):
     monkeypatch.setattr("peerdisco.coordination.details.live.ARCHIVED_BYTES_MAX", 1000)
     archive = decode(await archived_tasks(Job(250).state), TaskArchive)

@@ -237,6 +237,7 @@ def test_repeated_items_are_added_once_and_late_ones_never():
     cluster.check(5)
 
 
+@pytest.mark.quick
 def test_a_full_job_closes(monkeypatch):
     monkeypatch.setattr(items, "OPEN_BYTES_MAX", 10)
     cluster = Cluster([], lambda _: 1, is_open=True)

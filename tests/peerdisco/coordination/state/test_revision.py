@@ -420,6 +420,7 @@ def test_a_task_that_repeats_itself_does_not_become_the_last_that_has_put_a_key(
     assert [0, 0, 0, 1] == [one.stage for one in before]
 
 
+@pytest.mark.quick
 def test_temporary_results_do_not_shrink_when_an_input_fails_the_second_time():
     job = Job(MAP_REDUCE[:1], lambda attempt, record: 0, temporary=True, max_failed_inputs=0.5)
     job.run_out()
@@ -587,6 +588,7 @@ def test_a_skipped_input_counts_once_when_its_scan_moves():
     assert job.state.fatal_error is None
 
 
+@pytest.mark.quick
 def test_a_task_is_told_the_total_of_its_own_stage_so_far_which_is_not_in_its_key():
     job = contributing(Job(MAP_REDUCE, lambda attempt, record: 0, wire=5), lambda attempt: 5)
     key = key_of(job.state, (0, 2))
