@@ -41,9 +41,9 @@ def find_bug(checkout, bug, workers):
     if source.count(bug["old"]) != 1:
         sys.exit(f"{bug['file']} must contain {bug['old']!r} exactly once. Update the bug.")
     folders = ("tests" / folder for folder in Path(bug["file"]).parents)
-    nearest = next(folder for folder in folders if (checkout / folder).is_dir())
+    nearest = bug.get("tests") or next(path for path in folders if (checkout / path).is_dir())
     path.write_text(source.replace(bug["old"], bug["new"]), encoding="utf-8")
-    # The tests of the changed folder find most bugs within seconds.
+    # The nearest tests find most bugs within seconds.
     failed = failing_tests(checkout, nearest) or failing_tests(checkout, f"-n{workers}")
     path.write_text(source, encoding="utf-8")
     if failed and failing_tests(checkout, failed[0]):

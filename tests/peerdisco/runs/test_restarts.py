@@ -24,7 +24,9 @@ def test_a_restarted_program_appends_once_and_sees_what_it_saw_before(start, fin
         ("submit({'day': day, 'key': 'se' + 'same'.upper()})", "params['day']\n    before: 1"),
         ("submit(map=lambda line, _: [(line, day)])", "global day\n    before: 1\n    now:    2"),
         ("open('a', 'w').write(str(day)); submit(input=['a'])", "input\n    before: a file with"),
-        ("peerdisco.map(abs, [0, day])", "items\n    before: 2 items"),
+        pytest.param(
+            "peerdisco.map(abs, [0, day])", "items\n    before: 2 items", marks=pytest.mark.quick
+        ),
         ("ddfs.push('t', [io.BytesIO(bytes(day))])", "append to the tag t with these differences"),
         ("ddfs.delete(f't{day}')", "delete the tag t2, but it used to delete the tag t1"),
         ("ddfs.exists(f't{day}'); submit()", "read the tag t2, but it used to read the tag t1"),

@@ -1,6 +1,7 @@
 """Several dispatcher cores and their gate, against a scripted server, in virtual time."""
 
 from collections import Counter
+from types import SimpleNamespace
 
 import pytest
 
@@ -8,7 +9,7 @@ from peerdisco.coordination.limits.gate import Gate
 from peerdisco.dataflow.remembered import Pickled
 from peerdisco.spec.call_limits import CallCounts, CallGrant, CallLimits, Claim
 from peerdisco.worker.calls.call import Call
-from peerdisco.worker.calls.classification import classify
+from peerdisco.worker.calls.classification import Cause, Diagnosis, classify
 from peerdisco.worker.calls.core import DispatcherCore, State
 from peerdisco.worker.calls.hosts import hosts_in
 from peerdisco.worker.calls.retries import RetryPolicy
@@ -166,3 +167,9 @@ def test_equal_items_get_the_answer_that_was_stored_first():
     core.take_results(exchange, CallGrant(superseded=((key, first.encoded()),)), 0.2)
     assert core.next_request(0.2).request.is_last
     assert [first, first] == [one.pickled for one in core.window.done]
+
+
+@pytest.mark.parametrize("cause", [Cause.THROTTLED, Cause.TRANSIENT])
+def test_a_retry_waits_as_long_as_the_server_asks(cause):
+    call = SimpleNamespace(refusals=0, retries=0)
+    assert SKIPPING.count_failure(call, OSError(), Diagnosis(cause, retry_after_s=30.0)) == 30.0

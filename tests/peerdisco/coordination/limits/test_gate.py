@@ -124,3 +124,8 @@ def test_the_rate_is_back_soon_after_an_outage():
     for now in range(60, 95):
         throttle.note(Tally(1, 1), 0.0, float(now), is_binding=True)
     assert throttle.rate > 1000
+
+
+def test_a_successor_continues_from_the_calls_in_the_log():
+    gate = Gate(CallLimits(max_calls=10), CallCounts(0, spent=7), 0.0, is_successor=True)
+    assert gate.spent == 7
