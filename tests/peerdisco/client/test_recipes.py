@@ -315,7 +315,13 @@ def moved_down(text):
     return comment + dedent(text).replace(".py\n", ".py\n" + comment)
 
 
-@pytest.mark.parametrize("name", MAP_CHANGES)
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=[pytest.mark.quick] if name == "closure" else [])
+        for name in MAP_CHANGES
+    ],
+)
 def test_a_change_to_what_the_maps_do_misses_but_a_move_or_a_comment_hits(run, name):
     first, second = both(run, MAP_CHANGES[name])
     assert all(changed(first, second))

@@ -82,6 +82,7 @@ def test_a_filter_stays_where_a_column_may_get_any_type(tmp_path):
     assert 0 == read(path).join(table(k=[3]), "k").filter("v = 'five'").count(**HERE)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("how", "condition", "expected"),
     [
