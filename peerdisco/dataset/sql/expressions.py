@@ -184,33 +184,27 @@ def check_expression(
     """
     columns: dict[str, None] = {}
     unnests = False
-    is_random = _is_random(tree)
+    is_random = is_random_tree(tree)
     for node in walk_tree(tree):
         function = node.get("function_name", "").lower()
-        path = node.get("column_names") or node.get("qualified_name", {}).get("path", [])[:-1]
-        columns |= dict.fromkeys(path[:1])  # `name.lower()` refers to a column, too
-        unnests |= function in _functions("unnest")
+        path = _column_path(node)
+        columns |= dict.fromkeys(path[:1])
+        unnests |= function in function_names("unnest")
         is_own_window = is_window and node is tree
         problem = None if is_own_window else _REFUSED.get(node["class"])
-        word = function or "".join(path).lower()
-        is_until_today = function == "age" and len(node["arguments"]) + len(path[:1]) == 1
-        if (
-            is_until_today
-            or function in _CLOCK_FUNCTIONS
-            or (_CLOCKS.fullmatch(word) and quoted(word) not in source.text.lower())
-        ):
+        if reads_clock(node) and (function or quoted(path[0].lower()) not in source.text.lower()):
             problem = "each task would read its own clock: pass the time, as in sql('$t', t=now)"
-        is_macro = function in _functions("aggregate") and function in _functions("macro")
-        if is_macro and node["arguments"][1:] and _is_random(node):
+        is_macro = function in function_names("aggregate") and function in function_names("macro")
+        if is_macro and node["arguments"][1:] and is_random_tree(node):
             problem = f"{function} would draw twice for a row: draw before, with with_columns"
-        if not (problem or aggregates or is_own_window) and function in _functions("aggregate"):
+        if not (problem or aggregates or is_own_window) and function in function_names("aggregate"):
             problem = (
                 "an aggregate belongs in group_by(...).agg(...), which needs no keys, or in a "
                 "window, as in sum(x) over ()"
             )
         if problem:
             raise BadQuery(f"cannot use {source.text!r}: {problem}")
-    whole = replace_nodes(tree, lambda node: _substitute_parameter(node, source))
+    whole = replace_nodes(tree, lambda node: substitute_parameter(node, source))
     text = tree_to_sql(replace_nodes(whole, _bind_random_operand) if is_random else whole)
     shown = " ".join(source.text.split())
     uses = tuple(find_uses(tree, (ORDER,) if order else ()))
@@ -226,7 +220,22 @@ def check_expression(
     )
 
 
-def _is_random(tree: Tree) -> bool:
+def reads_clock(node: Tree) -> bool:
+    """Return True if a node is a call or a keyword that returns the current date or time."""
+    function = node.get("function_name", "").lower()
+    path = _column_path(node)
+    is_until_today = function == "age" and len(node["arguments"]) + len(path[:1]) == 1
+    is_keyword = _CLOCKS.fullmatch(function or "".join(path).lower())
+    return is_until_today or function in _CLOCK_FUNCTIONS or bool(is_keyword)
+
+
+def _column_path(node: Tree) -> list[str]:
+    """Return the dotted name of a column reference, or the `name` in `name.lower()`."""
+    return list(node.get("column_names") or node.get("qualified_name", {}).get("path", [])[:-1])
+
+
+def is_random_tree(tree: Tree) -> bool:
+    """Return True if the value of an expression differs on each evaluation."""
     return any(node.get("function_name", "").lower() in _RANDOM for node in walk_tree(tree))
 
 
@@ -238,15 +247,19 @@ def _bind_random_operand(node: Tree) -> Tree | None:
     function = node.get("function_name", "").lower()
     operands = [check["when_expr"].get("left") for check in node.get("case_checks", ())]
     operands = operands[:1] if operands[1:] and operands[0] == operands[1] else []
-    if function in _functions("macro") - _functions("aggregate") - _functions("unnest"):
+    if function in function_names("macro") - function_names("aggregate") - function_names("unnest"):
         operands = [argument["expression"] for argument in node["arguments"]]
     operand = next(
-        (operand for operand in operands if _is_random(operand) and operand["class"] != "LAMBDA"),
+        (
+            operand
+            for operand in operands
+            if is_random_tree(operand) and operand["class"] != "LAMBDA"
+        ),
         None,
     )
     if operand is None:
         return None
-    name = quoted(f"peerdisco: drawn {operand['query_location']}")
+    name = quoted(f"peerdisco: drawn {operand.get('query_location')}")
     body = replace_nodes(node, lambda child: parse_tree(name) if child == operand else None)
     operand_sql, body_sql = (
         tree_to_sql(replace_nodes(tree, _bind_random_operand)) for tree in (operand, body)
@@ -309,7 +322,8 @@ def _uses_in_window(node: Tree, word: str) -> Iterator[Use]:
     yield from find_uses([node["filter_expr"], node["start_expr"], node["end_expr"]], ("frame",))
 
 
-def _substitute_parameter(node: Tree, source: Sql) -> Tree | None:
+def substitute_parameter(node: Tree, source: Sql) -> Tree | None:
+    """Return the value of a `$name` parameter as a constant, or None for any other node."""
     if node["class"] != "PARAMETER":
         return None
     name = node["identifier"]
@@ -331,7 +345,7 @@ def split_aggregates(results: tuple[Expression, ...]) -> Division | None:
     calls: dict[str, Tree] = {}
 
     def reference(node: Tree) -> Tree | None:
-        if node.get("function_name", "").lower() not in _functions("aggregate"):
+        if node.get("function_name", "").lower() not in function_names("aggregate"):
             return None
         text = tree_to_sql(node)
         calls[text] = node
@@ -426,7 +440,7 @@ def replace_nodes(part: Any, replacement: Callable[[Tree], Tree | None]) -> Any:
 
 
 @cache
-def _functions(kind: str) -> frozenset[str]:
+def function_names(kind: str) -> frozenset[str]:
     """Return the names of DuckDB's functions of one kind: "aggregate", "unnest" or "macro".
 
     The first two kinds include the macros that call such a function.

@@ -84,6 +84,10 @@ class Windows:
 
         return check_expression(replace_nodes(parse_tree(whole.text), extract_call), whole)
 
+    def add(self, name: str, node: Tree, source: Sql) -> None:
+        """Record a parsed window function whose result becomes the column `name`."""
+        self.calls.append(replace(self._call(node, source), name=name))
+
     def _call(self, node: Tree, source: Sql) -> WindowCall:
         keys = [
             key if names_a_column(key) else self._term(key, source) for key in node["partitions"]

@@ -1,0 +1,160 @@
+"""Analysis of the FROM clause: tables, subqueries, VALUES, table functions and joins."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from peerdisco.dataset.query.analysis.resolver import Resolver
+from peerdisco.dataset.query.analysis.scopes import Context, Field, Result, Scope
+from peerdisco.dataset.query.conditions import split_condition
+from peerdisco.dataset.query.grammar import refuse
+from peerdisco.dataset.query.names import number_duplicates
+from peerdisco.dataset.query.relations import (
+    DirectedJoin,
+    Extension,
+    Product,
+    Relation,
+    Scan,
+    extend,
+    restrict,
+)
+from peerdisco.dataset.query.trees import call, function_of, template
+from peerdisco.dataset.sql.expressions import Tree
+from peerdisco.dataset.tables.schemas import lowercase_names, visible_names
+
+
+class From(NamedTuple):
+    """The rows of a FROM clause, and the names by which the query refers to their columns."""
+
+    relation: Relation
+    scope: Scope
+
+
+def analyze_from(table: Tree, context: Context) -> From:
+    """Analyze a FROM clause, or one side of a join."""
+    alias = table["alias"]
+    match table["type"]:
+        case "EMPTY":
+            return From(context.single_row, Scope())
+        case "JOIN":
+            return _analyze_join(table, context)
+        case "BASE_TABLE":
+            alias = alias or table["table_name"]
+            result = _open_table(table["table_name"], alias, context)
+        case "SUBQUERY":
+            alias = alias or "unnamed_subquery"
+            result = context.analyze(table["subquery"]["node"], context)
+        case "EXPRESSION_LIST":
+            result = _analyze_values(table["values"], context)
+        case _:
+            return _analyze_function(table, context)
+    renamed = rename_fields(result.fields, table.get("column_name_alias", ()))
+    fields = [field._replace(table=alias.lower()) for field in renamed]
+    return From(result.relation, Scope(fields, fields))
+
+
+def rename_fields(fields: Sequence[Field], aliases: Sequence[str]) -> list[Field]:
+    """Apply the column aliases of `t(a, b)`, which may be fewer than the columns."""
+    names = number_duplicates([*aliases, *(field.name for field in fields[len(aliases) :])])
+    return [Field(name, field.column) for name, field in zip(names, fields, strict=False)]
+
+
+def _open_table(name: str, alias: str, context: Context) -> Result:
+    if name.lower() in context.common_tables:
+        return context.common_tables[name.lower()](alias)
+    node = context.open_table(name)
+    sources = {context.names.allocate(own, alias): own for own in visible_names(node.schema)}
+    return Result(Scan([], node, sources), [Field(own, column) for column, own in sources.items()])
+
+
+def _analyze_values(rows: Sequence[Sequence[Tree]], context: Context) -> Result:
+    lists = (call("list_value", values) for values in zip(*rows, strict=True))
+    columns = {f"col{number}": template("unnest($1)", items) for number, items in enumerate(lists)}
+    return _generate_rows(columns, context)
+
+
+def _analyze_function(table: Tree, context: Context) -> From:
+    function = function_of(table["function"])
+    alias = table["alias"] or function
+    name = next(iter(table["column_name_alias"]), function)
+    values = table["function"]
+    if function != "unnest":
+        values = template("unnest($1)", values)
+    result = _generate_rows({name: values}, context)
+    fields = [field._replace(table=alias.lower()) for field in result.fields]
+    # In `FROM range(3) AS n`, the table's alias is a second name for its only column.
+    synonyms = [] if table["column_name_alias"] else [fields[0]._replace(name=alias)]
+    return From(result.relation, Scope(fields, fields, synonyms))
+
+
+def _generate_rows(columns: Mapping[str, Tree], context: Context) -> Result:
+    resolver = Resolver(context, Scope())
+    fields = [Field(name, context.names.allocate(name)) for name in columns]
+    results = {field.column: resolver.resolve(columns[field.name]) for field in fields}
+    return Result(extend(context.single_row, results), fields)
+
+
+def _analyze_join(join: Tree, context: Context) -> From:
+    if join["alias"]:
+        refuse("an alias for a join", "put the join into a subquery")
+    how = join["join_type"].lower()
+    left = analyze_from(join["left"], context)
+    right = analyze_from(join["right"], Resolver(context, left.scope).inner_context)
+    pairs = _using_pairs(join, left.scope, right.scope)
+    scope, merged = _merge_scopes(left.scope, right.scope, pairs, how, context)
+    conditions = [template("$1 = $2", ours.column, theirs.column) for ours, theirs in pairs]
+    if join["condition"]:
+        conditions += split_condition(Resolver(context, scope).resolve(join["condition"]))
+    relation = _join_relations(left.relation, right.relation, how, conditions, context)
+    return From(extend(relation, merged), left.scope if how in ("semi", "anti") else scope)
+
+
+def _using_pairs(join: Tree, left: Scope, right: Scope) -> list[tuple[Field, Field]]:
+    """Return the left and right columns that USING or NATURAL equates."""
+    names = join["using_columns"]
+    if join["ref_type"] == "NATURAL":
+        right_names = lowercase_names(field.name for field in right.visible)
+        names = [field.name for field in left.visible if field.name.lower() in right_names]
+    pairs = []
+    for name in dict.fromkeys(map(str.lower, names)):
+        ours = left.find(name)
+        theirs = right.find(name)
+        if ours is None or theirs is None:
+            refuse(f"USING ({name}) for these tables", "write the condition with ON")
+        pairs.append((ours, theirs))
+    return pairs
+
+
+def _merge_scopes(
+    left: Scope, right: Scope, pairs: Sequence[tuple[Field, Field]], how: str, context: Context
+) -> tuple[Scope, dict[str, Tree]]:
+    """Return the scope after a join, and the USING columns that a full join has to compute."""
+    visible = [*left.visible, *right.visible]
+    merged = {}
+    for ours, theirs in pairs:
+        visible.remove(theirs)
+        shown = theirs if how == "right" else ours
+        if how == "full":
+            shown = Field(ours.name, context.names.allocate(ours.name))
+            merged[shown.column] = template("coalesce($1, $2)", ours.column, theirs.column)
+        visible[visible.index(ours)] = shown
+    qualified = [*left.qualified, *right.qualified]
+    return Scope(visible, qualified, [*left.synonyms, *right.synonyms]), merged
+
+
+def _join_relations(
+    left: Relation, right: Relation, how: str, conditions: Sequence[Tree], context: Context
+) -> Relation:
+    is_lateral = bool(right.outer & left.columns)
+    if is_lateral and how in ("right", "full"):
+        refuse(f"a lateral {how.upper()} JOIN", "use an inner or a left join")
+    if how == "right":
+        return DirectedJoin([right, left], "left", conditions)
+    if how != "inner":
+        return DirectedJoin([left, right], how, conditions)
+    if not is_lateral:
+        return Product([left, right], conditions)
+    if isinstance(right, Extension) and right.inputs[0] is context.single_row:
+        return restrict(extend(left, right.results), conditions)  # as in `FROM t, unnest(t.tags)`
+    return restrict(DirectedJoin([left, right], how, []), conditions)

@@ -1,0 +1,100 @@
+"""What the names in a part of a query can refer to."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from peerdisco.dataset.plan.nodes import Node
+from peerdisco.dataset.query.grammar import refuse
+from peerdisco.dataset.query.names import Names
+from peerdisco.dataset.query.relations import Relation, Scan
+from peerdisco.dataset.sql.expressions import Sql, Tree
+
+
+class Field(NamedTuple):
+    """A column as the user sees it.
+
+    Attributes:
+        name: The name that the query uses.
+        column: The unique name that relations use.
+        table: The lowercase name or alias of its table.
+    """
+
+    name: str
+    column: str
+    table: str = ""
+
+
+class Result(NamedTuple):
+    """An analyzed query.
+
+    Attributes:
+        fields: The output columns, in order. The relation may have further columns.
+        spellings: For each output column, the expressions by which the ORDER BY of an enclosing set
+            operation may refer to it.
+    """
+
+    relation: Relation
+    fields: Sequence[Field]
+    spellings: Sequence[Sequence[Tree]] = ()
+
+
+@dataclass(frozen=True)
+class Scope:
+    """The columns of a FROM clause.
+
+    Attributes:
+        visible: The columns of `*` and of unqualified names. A USING column occurs only once.
+        qualified: The columns that can be written as `table.column`.
+        synonyms: Further unqualified names, which apply only if no visible column has the name.
+    """
+
+    visible: Sequence[Field] = ()
+    qualified: Sequence[Field] = ()
+    synonyms: Sequence[Field] = ()
+
+    def find(self, name: str, table: str | None = None) -> Field | None:
+        """Look up a column, ignoring letter case."""
+        fields = self.visible if table is None else self.fields_of(table)
+        matches = [field for field in fields if field.name.lower() == name.lower()]
+        if len(matches) > 1:
+            refuse(f"the ambiguous column name {name!r}", "qualify it with a unique table alias")
+        return matches[0] if matches else None
+
+    def find_path(self, path: Sequence[str]) -> tuple[Field, Sequence[str]] | None:
+        """Look up a dotted name, and return its column and the struct fields that follow it."""
+        if len(path) > 1 and (found := self.find(path[1], path[0])):
+            return found, path[2:]
+        found = self.find(path[0]) or Scope(self.synonyms).find(path[0])
+        return (found, path[1:]) if found else None
+
+    def fields_of(self, table: str) -> list[Field]:
+        """Return the columns of one table."""
+        return [field for field in self.qualified if field.table == table.lower()]
+
+
+@dataclass(frozen=True)
+class Context:
+    """The surroundings in which a query or subquery is analyzed.
+
+    Attributes:
+        source: The text of the whole statement, and its parameters.
+        open_table: Returns a plan node for one mention of a table.
+        single_row: The table that a SELECT without FROM reads.
+        analyze: Analyzes a nested query.
+        common_tables: For the lowercase name of each visible WITH query, a function that returns
+            one mention of it.
+        find_outer: Resolves a dotted name in the enclosing queries.
+        lambda_names: The unique name for each name of a lambda parameter.
+    """
+
+    source: Sql
+    names: Names
+    open_table: Callable[[str], Node]
+    single_row: Scan
+    analyze: Callable[[Tree, Context], Result]
+    common_tables: Mapping[str, Callable[[str], Result]] = field(default_factory=dict)
+    find_outer: Callable[[Sequence[str]], Tree | None] = lambda _path: None
+    lambda_names: dict[str, str] = field(default_factory=dict)

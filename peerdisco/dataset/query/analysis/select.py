@@ -1,0 +1,62 @@
+"""Analysis of one SELECT, whose clauses become relations in the order in which SQL applies them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from peerdisco.dataset.query.analysis.computed import ComputedColumns
+from peerdisco.dataset.query.analysis.from_clause import analyze_from
+from peerdisco.dataset.query.analysis.grouping import Aggregation
+from peerdisco.dataset.query.analysis.modifiers import Modifiers
+from peerdisco.dataset.query.analysis.resolver import Resolver
+from peerdisco.dataset.query.analysis.scopes import Context, Field, Result
+from peerdisco.dataset.query.analysis.select_list import SelectList
+from peerdisco.dataset.query.analysis.windows import WindowCalls
+from peerdisco.dataset.query.conditions import split_condition
+from peerdisco.dataset.query.relations import Columns, extend, restrict
+from peerdisco.dataset.query.trees import reference
+from peerdisco.dataset.sql.expressions import Tree
+
+
+def analyze_select(select: Tree, context: Context) -> Result:
+    """Analyze a SELECT, whose WITH queries are already in the context."""
+    rows, scope = analyze_from(select["from_table"], context)
+    outputs = SelectList(select["select_list"], Resolver(context, scope))
+    resolver = outputs.resolver
+    if select["where_clause"]:
+        rows = restrict(rows, split_condition(resolver.resolve(select["where_clause"])))
+
+    aggregation = Aggregation(select, outputs, rows)
+    windows = WindowCalls(context.names)
+
+    def extract(tree: Tree, alias: str = "") -> Tree:
+        return windows.extract(aggregation.extract(tree, alias), alias)
+
+    def extract_conditions(clause: Tree | None, names: Resolver) -> list[Tree]:
+        return split_condition(extract(names.resolve(clause))) if clause else []
+
+    def extract_term(term: Tree) -> int | Tree:
+        index = outputs.index_of(term)
+        return extract(resolver.resolve(term)) if index is None else index
+
+    # Any of these clauses can add aggregates, so all are read before the groups are built.
+    aliases = [item.name if item.has_alias else "" for item in outputs.items]
+    values = list(map(extract, outputs.values, aliases))
+    group_resolver = replace(resolver, group_keys=Columns(aggregation.keys))
+    having = extract_conditions(select["having"], group_resolver)
+    qualify = extract_conditions(select["qualify"], resolver)
+    modifiers = Modifiers(select, len(values), context)
+    terms = list(map(extract_term, modifiers.terms))
+
+    rows = restrict(aggregation.relation(), having)
+    rows = restrict(windows.add_to(rows), qualify)
+    computed = ComputedColumns(context.names, rows.columns)
+    columns = list(map(computed.add, values, aliases))
+    term_columns = [
+        columns[term] if isinstance(term, int) else computed.find_or_add(term) for term in terms
+    ]
+    rows = modifiers.apply(extend(rows, computed.definitions), term_columns)
+
+    fields = [Field(item.name, column) for item, column in zip(outputs.items, columns, strict=True)]
+    spellings = [[reference(item.name.lower()), item.syntax] for item in outputs.items]
+    return Result(rows, fields, spellings)

@@ -1,0 +1,47 @@
+"""Extraction of the window functions from the clauses of a SELECT."""
+
+from __future__ import annotations
+
+from peerdisco.dataset.query.analysis.computed import ComputedColumns
+from peerdisco.dataset.query.names import Names
+from peerdisco.dataset.query.relations import Relation, Windowing, extend
+from peerdisco.dataset.query.trees import reference
+from peerdisco.dataset.sql.expressions import Tree, is_random_tree, replace_nodes
+
+
+class WindowCalls:
+    """The window functions of one SELECT."""
+
+    def __init__(self, names: Names) -> None:
+        self._names = names
+        self._calls = ComputedColumns(names)
+
+    def extract(self, tree: Tree, alias: str = "") -> Tree:
+        """Replace each window function in an expression with a column."""
+
+        def extract_node(node: Tree) -> Tree | None:
+            if node["class"] != "WINDOW":
+                return None
+            return reference(self._calls.find_or_add(node, alias if node is tree else ""))
+
+        extracted: Tree = replace_nodes(tree, extract_node)
+        return extracted
+
+    def add_to(self, rows: Relation) -> Relation:
+        """Return `rows` with the columns of the extracted functions.
+
+        Partition keys become columns first, because rows are shuffled by them. So do random sort
+        terms, which must be evaluated only once.
+        """
+        inputs = ComputedColumns(self._names, rows.columns)
+        calls = {}
+        for name, call in self._calls.definitions.items():
+            partitions = [reference(inputs.find_or_add(key)) for key in call["partitions"]]
+            orders = [
+                term | {"expression": reference(inputs.add(term["expression"]))}
+                if is_random_tree(term)
+                else term
+                for term in call["orders"]
+            ]
+            calls[name] = call | {"partitions": partitions, "orders": orders}
+        return Windowing([extend(rows, inputs.definitions)], calls) if calls else rows

@@ -1,0 +1,1 @@
+"""The second half of the translation: from relations to the steps of a logical plan."""

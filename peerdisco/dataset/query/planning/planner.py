@@ -1,0 +1,224 @@
+"""Conversion of relations to the nodes of a logical plan."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from functools import partial
+
+from peerdisco.dataset.plan.nodes import Node
+from peerdisco.dataset.plan.order import ROWS_MAX, break_ties, plan_limit
+from peerdisco.dataset.plan.sql_steps import Distinct, Sort
+from peerdisco.dataset.query.aggregates import takes_input_order
+from peerdisco.dataset.query.conditions import can_move_to, partition
+from peerdisco.dataset.query.grammar import refuse
+from peerdisco.dataset.query.names import is_usable_name
+from peerdisco.dataset.query.planning.correlation import decorrelate
+from peerdisco.dataset.query.planning.grouping_sets import plan_grouping_sets
+from peerdisco.dataset.query.planning.joins import plan_join
+from peerdisco.dataset.query.planning.products import (
+    distribute_conditions,
+    join_all,
+    simplify_product,
+)
+from peerdisco.dataset.query.planning.steps import StepBuilder, add_step, columns_of
+from peerdisco.dataset.query.planning.subqueries import OuterRows
+from peerdisco.dataset.query.planning.unions import plan_union
+from peerdisco.dataset.query.relations import (
+    Columns,
+    Concatenation,
+    Deduplication,
+    DirectedJoin,
+    Extension,
+    Grouping,
+    GroupingSets,
+    Ordering,
+    Product,
+    Relation,
+    Scan,
+    View,
+    Windowing,
+    columns_in,
+    restrict,
+    subqueries_in,
+)
+from peerdisco.dataset.query.trees import function_of, reference, substitute, unnests
+from peerdisco.dataset.sql.expressions import Tree, replace_nodes, walk_tree
+
+
+class Planner:
+    """Builds the logical plan of one query."""
+
+    def __init__(self, steps: StepBuilder) -> None:
+        self._steps = steps
+        self._shared: dict[Relation, Node] = {}
+
+    def plan(self, relation: Relation, wanted: Columns) -> Node:
+        """Plan a relation that has no outer columns.
+
+        The node has at least those of the relation's columns that are `wanted`.
+        """
+        wanted &= relation.columns
+        match relation:
+            case Scan():
+                return self._plan_scan(relation, wanted, [])
+            case View():
+                return self._plan_view(relation, wanted)
+            case Product():
+                return self._plan_product(relation, wanted)
+            case DirectedJoin():
+                return self._plan_directed_join(relation, wanted)
+            case Extension():
+                return self._plan_extension(relation, wanted)
+            case Windowing():
+                return self._plan_windowing(relation, wanted)
+            case Grouping():
+                return self._plan_grouping(relation, wanted)
+            case Deduplication():
+                return self._plan_deduplication(relation, wanted)
+            case Ordering():
+                return self._plan_ordering(relation, wanted)
+        assert isinstance(relation, Concatenation)
+        return self._plan_concatenation(relation, wanted)
+
+    def _outer_rows(self, node: Node) -> OuterRows:
+        return OuterRows(node, self._steps, self.plan)
+
+    def _plan_input(
+        self, relation: Relation, passed: Columns, results: dict[str, Tree]
+    ) -> tuple[Node, dict[str, Tree]]:
+        """Plan the input of an operator that computes `results`, including their subqueries."""
+        needed = passed | columns_in(list(results.values()))
+        rows = self._outer_rows(self.plan(relation.inputs[0], needed))
+        evaluated = {name: rows.evaluate(tree) for name, tree in results.items()}
+        return rows.node, evaluated
+
+    def _plan_scan(self, scan: Scan, wanted: Columns, conditions: Sequence[Tree]) -> Node:
+        """Filter a table before renaming its columns, so that its reader can skip rows."""
+        is_renamed = any(name != source for name, source in scan.sources.items())
+        if not is_renamed and scan.columns == columns_of(scan.node):
+            return self._steps.filter(scan.node, conditions)
+        early, late = partition(conditions, partial(_can_use_source_names, scan=scan))
+        needed = wanted | columns_in(late)
+        sources = {name: reference(source) for name, source in scan.sources.items()}
+        steps = self._steps.for_table()
+        node = steps.filter(scan.node, [substitute(condition, sources) for condition in early])
+        node = steps.select(node, {name: sources[name] for name in sources if name in needed})
+        return self._steps.filter(node, late)
+
+    def _plan_view(self, view: View, wanted: Columns) -> Node:
+        (relation,) = view.inputs
+        results = {name: reference(view.sources[name]) for name in view.sources if name in wanted}
+        if not view.is_shared:
+            return self._steps.select(self.plan(relation, columns_in([*results.values()])), results)
+        if relation not in self._shared:
+            self._shared[relation] = self.plan(relation, Columns(view.sources.values()))
+        return self._steps.select(self._shared[relation], results)
+
+    def _plan_product(self, product: Product, wanted: Columns) -> Node:
+        product = simplify_product(product)
+        first, *others = product.inputs
+        if others:
+            product = distribute_conditions(product)
+        if isinstance(first, Scan) and not others:
+            remaining, plain = partition(product.conditions, subqueries_in)
+            node = self._plan_scan(first, wanted | columns_in(remaining), plain)
+        else:
+            nodes = [self.plan(child, wanted | product.used) for child in product.inputs]
+            node, remaining = join_all(self._steps, nodes, product.conditions)
+        return self._outer_rows(node).filter(remaining)
+
+    def _plan_directed_join(self, join: DirectedJoin, wanted: Columns) -> Node:
+        left, right = join.inputs
+        conditions = list(join.conditions)
+        if join.how != "full":
+            own, conditions = partition(conditions, partial(can_move_to, columns=right.columns))
+            right = restrict(right, own)
+        left_node = self.plan(left, wanted | join.used | right.outer)
+        right, matches = decorrelate(self._steps, left_node, right)
+        conditions += matches
+        right_node = self.plan(right, wanted | columns_in(conditions))
+        sides = [self._outer_rows(left_node), self._outer_rows(right_node)]
+        conditions = replace_nodes(conditions, partial(_evaluate_on_one_side, sides=sides))
+        return plan_join(self._steps, sides[0].node, sides[1].node, join.how, conditions)
+
+    def _plan_extension(self, extension: Extension, wanted: Columns) -> Node:
+        results = {
+            name: tree
+            for name, tree in extension.results.items()
+            if name in wanted or unnests(tree)
+        }
+        return self._steps.extend(*self._plan_input(extension, wanted, results))
+
+    def _plan_windowing(self, windowing: Windowing, wanted: Columns) -> Node:
+        calls = {name: call for name, call in windowing.calls.items() if name in wanted}
+        node, calls = self._plan_input(windowing, wanted, calls)
+        if not calls:
+            return node
+        node = self._steps.narrow(node, wanted | columns_in(list(calls.values())))
+        return self._steps.window(node, calls)
+
+    def _plan_grouping(self, grouping: Grouping, wanted: Columns) -> Node:
+        calls = {name: call for name, call in grouping.calls.items() if name in wanted}
+        node, calls = self._plan_input(grouping, Columns(grouping.keys), calls)
+        _check_order_is_not_lost(node, calls.values())
+        if isinstance(grouping, GroupingSets):
+            return plan_grouping_sets(self._steps, node, grouping, calls)
+        return self._steps.aggregate(node, grouping.keys, calls)
+
+    def _plan_deduplication(self, distinct: Deduplication, wanted: Columns) -> Node:
+        (rows,) = distinct.inputs
+        keys = tuple(distinct.keys)
+        if wanted.issubset(keys):
+            return self._steps.aggregate(self.plan(rows, Columns(keys)), keys, {})
+        needed = wanted.union(keys, (key.column for key in distinct.order))
+        node, ties = break_ties(self._steps.narrow(self.plan(rows, needed), needed), keys)
+        order = self._steps.sort_terms(distinct.order)
+        return add_step(Distinct(keys, order, is_final=True, ties=ties), node)
+
+    def _plan_ordering(self, ordering: Ordering, wanted: Columns) -> Node:
+        needed = wanted.union(key.column for key in ordering.order)
+        node = self._steps.narrow(self.plan(ordering.inputs[0], needed), needed)
+        if ordering.order:
+            node = add_step(Sort(self._steps.sort_terms(ordering.order)), node)
+        if ordering.keeps_all_rows:
+            return node
+        count = ROWS_MAX if ordering.limit is None else ordering.limit
+        return plan_limit(node, node, count, ordering.offset)
+
+    def _plan_concatenation(self, union: Concatenation, wanted: Columns) -> Node:
+        branches = []
+        for number, child in enumerate(union.inputs):
+            results = {
+                name: union.sources[name][number] for name in union.sources if name in wanted
+            }
+            branches.append((self.plan(child, columns_in(list(results.values()))), results))
+        return plan_union(self._steps, branches)
+
+
+def _can_use_source_names(condition: Tree, scan: Scan) -> bool:
+    """Return False if a table's own column names could mean something else in a condition."""
+    has_lambda = any(node["class"] == "LAMBDA" for node in walk_tree(condition))
+    sources = (scan.sources[name] for name in columns_in(condition))
+    return not has_lambda and all(map(is_usable_name, sources))
+
+
+def _evaluate_on_one_side(node: Tree, sides: Sequence[OuterRows]) -> Tree | None:
+    if node["class"] != "SUBQUERY":
+        return None
+    for side in sides:
+        if columns_in(node) <= columns_of(side.node):
+            value: Tree = side.evaluate(node)
+            return value
+    refuse(
+        "a subquery that uses both sides in the ON of an outer join",
+        "compute the inner join in a WITH query, and join to its result",
+    )
+
+
+def _check_order_is_not_lost(node: Node, calls: Iterable[Tree]) -> None:
+    """Refuse an aggregate such as `list(x)` of a sorted dataset, since a shuffle precedes it."""
+    while len(node.inputs) == 1 and node.step.shuffle_keys(0) is None:
+        (node,) = node.inputs
+    for call in filter(takes_input_order, calls if isinstance(node.step, Sort) else ()):
+        function = function_of(call)
+        refuse(f"{function} in the order of a sorted table", f"write {function}(x ORDER BY y)")

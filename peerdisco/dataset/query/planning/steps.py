@@ -1,0 +1,216 @@
+"""Construction of single plan steps from resolved expressions that contain no subqueries.
+
+A plan step stores some SQL types as others: a HUGEINT, such as a sum, becomes a BIGINT, and an ENUM
+or a UUID becomes a string. The builder remembers such columns and restores their type wherever they
+are used, so that a result does not depend on how the query is cut into steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import pyarrow as pa
+
+from peerdisco.dataset.plan.binding import build_node
+from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.sql_steps import (
+    EVERY,
+    FIRST,
+    Aggregate,
+    Distinct,
+    Filter,
+    Project,
+    Step,
+    output_columns,
+)
+from peerdisco.dataset.plan.windows import add_window_steps
+from peerdisco.dataset.query.conditions import AND, combine
+from peerdisco.dataset.query.names import Names
+from peerdisco.dataset.query.relations import Columns, SortKey
+from peerdisco.dataset.query.trees import column_name, reference, substitute, template
+from peerdisco.dataset.sql.engine import planning_engine
+from peerdisco.dataset.sql.expressions import (
+    Expression,
+    Sql,
+    Tree,
+    check_expression,
+    column,
+    tree_to_sql,
+)
+from peerdisco.dataset.sql.types import AS_TEXT
+from peerdisco.dataset.sql.uses import computable_schema
+from peerdisco.dataset.sql.windows import Windows
+from peerdisco.dataset.tables.schemas import lowercase_names, narrow_schema, visible_names
+from peerdisco.errors import BadQuery
+
+
+def columns_of(node: Node) -> Columns:
+    """Return the names of a node's columns."""
+    return Columns(visible_names(node.schema))
+
+
+def arrow_type(node: Node, name: str) -> pa.DataType:
+    """Return the type in which a node stores a column."""
+    assert node.schema is not None
+    return node.schema.field(name).type
+
+
+def may_widen(node: Node) -> bool:
+    """Return True if a node's types may turn out wider when the query runs, as in a CSV file."""
+    return any(
+        other.is_inferring or (other.source and other.source.may_widen) for other in walk(node)
+    )
+
+
+def convert(tree: Tree, sql_type: str, node: Node) -> Tree:
+    """Convert an expression on the rows of `node` to a wider type.
+
+    A cast would round the values of a column that was guessed to contain only integers, so such a
+    column is combined with a typed null instead.
+    """
+    if sql_type != "VARCHAR" and may_widen(node):
+        return template(f"coalesce($1, NULL::{sql_type})", tree)
+    return template(f"$1::{sql_type}", tree)
+
+
+def add_step(step: Step, *inputs: Node) -> Node:
+    """Create a plan node, whose schema must be known."""
+    node = build_node(step, *inputs)
+    if node.schema is None:
+        raise BadQuery(
+            f"{step}: this needs the type of a CSV column that has no values in the sample. Pass "
+            "that type to read with schema="
+        )
+    return node
+
+
+class StepBuilder:
+    """Adds steps to the plan of one query. A method that has nothing to do adds no step."""
+
+    def __init__(self, names: Names, parameters: Mapping[str, Any]) -> None:
+        self.names = names
+        self._parameters = parameters
+        self._restored: dict[str, Tree] = {}
+        """For each column that is stored in another type, the expression that restores it."""
+
+    def for_table(self) -> StepBuilder:
+        """Return a builder for steps that use a table's own names, which need not be unique."""
+        return StepBuilder(self.names, self._parameters)
+
+    def expression(self, tree: Tree, order: str = "") -> Expression:
+        """Convert a tree to the expression of a step."""
+        typed = substitute(tree, self._restored)
+        return check_expression(typed, self._source(tree), aggregates=True, order=order)
+
+    def sort_terms(self, keys: Sequence[SortKey]) -> list[Expression]:
+        """Convert sort keys to the expressions of a step."""
+        terms = []
+        for name, direction in keys:
+            shown = f"{name} {direction.lower()}".removesuffix(" nulls last").removesuffix(" asc")
+            terms.append(replace(self.expression(reference(name), direction), shown=shown))
+        return terms
+
+    def sql_types(self, node: Node, trees: Sequence[Tree]) -> list[str]:
+        """Return the SQL types of expressions on the rows of a node."""
+        expressions = [
+            column(name)
+            if (name := column_name(tree)) and name not in self._restored
+            else self.expression(tree)
+            for tree in trees
+        ]
+        return _bind_types(node, expressions)
+
+    def is_stored_as_text(self, node: Node, name: str) -> bool:
+        """Return True if a string column stands for another SQL type, such as an ENUM."""
+        return name in self._restored and arrow_type(node, name) == pa.string()
+
+    def filter(self, node: Node, conditions: Sequence[Tree]) -> Node:
+        """Keep the rows that satisfy all conditions."""
+        if not conditions:
+            return node
+        return add_step(Filter(self.expression(combine(AND, conditions))), node)
+
+    def extend(self, node: Node, results: Mapping[str, Tree]) -> Node:
+        """Add computed columns."""
+        return self._project(node, results, keeps_others=True) if results else node
+
+    def select(self, node: Node, results: Mapping[str, Tree]) -> Node:
+        """Compute exactly the given columns."""
+        sources = list(map(column_name, results.values()))
+        if sources == list(results) == visible_names(node.schema):
+            return node
+        return self._project(node, results, keeps_others=False)
+
+    def narrow(self, node: Node, wanted: Collection[str]) -> Node:
+        """Drop the columns that are not wanted, before a step that would read all columns."""
+        kept = (name for name in visible_names(node.schema) if name in wanted)
+        return self.select(node, {name: reference(name) for name in kept})
+
+    def as_columns(self, node: Node, trees: Sequence[Tree]) -> tuple[Node, list[str]]:
+        """Add a column for each expression that is not a column yet, and return all their names."""
+        names = [column_name(tree) or self.names.allocate_for(tree) for tree in trees]
+        pairs = zip(names, trees, strict=True)
+        computed = {name: tree for name, tree in pairs if column_name(tree) is None}
+        return self.extend(node, computed), names
+
+    def aggregate(self, node: Node, keys: Sequence[str], calls: Mapping[str, Tree]) -> Node:
+        """Compute one row for each group."""
+        if keys and not calls:
+            return add_step(Distinct(EVERY, [], is_final=True), self.narrow(node, keys))
+        calls = calls or {self.names.allocate("row_count"): template("count(*)")}
+        results = {name: self.expression(tree) for name, tree in calls.items()}
+        groups = add_step(Aggregate(tuple(dict.fromkeys(keys)), results, None), node)
+        self._remember_types(node, groups, results)
+        return groups
+
+    def window(self, node: Node, calls: Mapping[str, Tree]) -> Node:
+        """Add the results of window functions whose partition keys are columns."""
+        windows = Windows()
+        for name, tree in calls.items():
+            typed = substitute(tree, self._restored) | {"partitions": tree["partitions"]}
+            windows.add(name, typed, self._source(tree))
+        result = add_window_steps(node, windows)
+        self._remember_types(node, result, {call.name: call.expression for call in windows.calls})
+        return result
+
+    def _source(self, tree: Tree) -> Sql:
+        return Sql(tree_to_sql(tree), self._parameters)
+
+    def _project(self, node: Node, trees: Mapping[str, Tree], *, keeps_others: bool) -> Node:
+        results = {}
+        computed = {}
+        copied = {}
+        for name, tree in trees.items():
+            source = column_name(tree)
+            if source is None:
+                results[name] = computed[name] = self.expression(tree)
+                continue
+            results[name] = column(source)
+            if source in self._restored:
+                copied[name] = substitute(self._restored[source], {source: reference(name)})
+        result = add_step(Project(results, keeps_others), node)
+        self._restored |= copied
+        self._remember_types(node, result, computed)
+        return result
+
+    def _remember_types(self, rows: Node, result: Node, computed: Mapping[str, Expression]) -> None:
+        names = [name for name in computed if arrow_type(result, name) in (pa.int64(), pa.string())]
+        sql_types = _bind_types(rows, [computed[name] for name in names])
+        for name, sql_type in zip(names, sql_types, strict=True):
+            if sql_type.endswith("HUGEINT"):
+                self._restored[name] = convert(reference(name), sql_type, rows)
+            elif sql_type.startswith(AS_TEXT):
+                self._restored[name] = template(f"$1::{sql_type}", name)
+
+
+def _bind_types(node: Node, expressions: Sequence[Expression]) -> list[str]:
+    if not expressions:
+        return []
+    uses = [use for expression in expressions for use in expression.uses]
+    used = narrow_schema(node.schema, lowercase_names(use.column for use in uses))
+    terms = ", ".join(expression.text for expression in expressions)
+    statement = f"SELECT {terms} FROM {FIRST}"  # noqa: S608
+    columns = output_columns(planning_engine(), statement, computable_schema(used, uses))
+    return [str(sql_type) for _, sql_type in columns]

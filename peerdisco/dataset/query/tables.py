@@ -1,0 +1,101 @@
+"""The tables of a query: datasets from keyword arguments, and sources that the text names."""
+
+# This module works with the plan nodes inside datasets.
+# ruff: noqa: SLF001
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import NoReturn
+
+import pyarrow as pa
+
+from peerdisco.client.resolve import Peer
+from peerdisco.dataset.dataset import Dataset, from_items, read
+from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.python_steps import Function, Read
+from peerdisco.dataset.query.grammar import refuse, table_mentions, walk_syntax
+from peerdisco.dataset.sql.expressions import Tree
+from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names
+from peerdisco.errors import BadQuery
+
+
+class Tables:
+    """The tables that one statement mentions.
+
+    Attributes:
+        peer: The cluster on which the query runs, unless its action names another.
+    """
+
+    def __init__(self, statement: Tree, datasets: Mapping[str, Dataset], peer: Peer) -> None:
+        self.peer = peer or next(filter(None, (table._peer for table in datasets.values())), None)
+        self._datasets = {name.lower(): dataset for name, dataset in datasets.items()}
+        self._nodes: dict[str, Node] = {}
+        if len(self._datasets) < len(datasets):
+            refuse("table names that differ only in letter case", "rename one of the arguments")
+        common_tables = _common_table_names(statement)
+        for name in dict.fromkeys(table_mentions(statement)):
+            key = name.lower()
+            if key in self._datasets:
+                self._nodes[key] = self._nodes.get(key) or _typed_node(name, self._datasets[key])
+            elif key not in common_tables:
+                self._nodes[key] = self._read(name)
+
+    @property
+    def schemas(self) -> dict[str, pa.Schema]:
+        """The columns of each table."""
+        return {name: node.schema for name, node in self._nodes.items()}
+
+    def open(self, name: str) -> Node:
+        """Return the plan node for one mention of a table.
+
+        Each mention of a Parquet table gets its own scan, with its own columns and filters. Other
+        tables are shared, so that no function is called twice and no bad record is counted twice.
+        """
+        node = self._nodes.get(name.lower()) or self._report_missing(name)
+        is_parquet = node.source is not None and node.source.stored is not None
+        is_cheap = is_parquet and isinstance(node.step, Read) and not node.step.declared
+        return replace(node) if is_cheap and not node.is_guessed else node
+
+    def _read(self, name: str) -> Node:
+        if "/" not in name and "." not in name:
+            self._report_missing(name)
+        if name.lower() in self._nodes:
+            refuse("paths that differ only in letter case", f"pass read({name!r}) as a table")
+        return _typed_node(name, read(name, peer=self.peer))
+
+    def _report_missing(self, name: str) -> NoReturn:
+        known = f" The tables are: {', '.join(self._datasets)}." if self._datasets else ""
+        raise BadQuery(
+            f"the query has no table {name!r}.{known} Pass a dataset under that name, or name a "
+            f"source in single quotes, as in FROM 'tag://{name}' or FROM './{name}'"
+        )
+
+
+def single_row_table() -> Node:
+    """Return a table with one row, which a SELECT without FROM reads."""
+    return from_items(pa.table({"single_row": pa.nulls(1)}))._table
+
+
+def _common_table_names(statement: Tree) -> frozenset[str]:
+    clauses = (node["cte_map"]["map"] for node in walk_syntax(statement) if "cte_map" in node)
+    return lowercase_names(entry["key"] for clause in clauses for entry in clause)
+
+
+def _typed_node(name: str, dataset: Dataset) -> Node:
+    """Return the plan of a table with its schema. For JSON files, a job has to infer that."""
+    node = dataset._table
+    if node.schema is None:
+        if any(isinstance(upstream.step, Function) for upstream in walk(node)):
+            raise BadQuery(
+                f"the columns of the table {name!r} are unknown until its Python function has run: "
+                "pass schema= to the last step that has a function, or call persist() first"
+            )
+        node = replace(node, schema=dataset.schema)
+    if UNKNOWN in node.names:
+        raise BadQuery(
+            f"the table {name!r} has no rows, so its columns are unknown: pass schema= where it is "
+            "read or made"
+        )
+    return node
