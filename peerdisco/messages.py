@@ -379,6 +379,19 @@ class Cut(Message, frozen=True, array_like=True):
     split_bytes: int | None = None
 
 
+class FileGroups(Message, frozen=True, array_like=True):
+    """How the small files of a named input are grouped into tasks; see `spec/file_groups.py`.
+
+    Attributes:
+        length: The average number of files in a group.
+        large: The URLs of the files that are not grouped.
+    """
+
+    name: str
+    length: int
+    large: tuple[str, ...] = ()
+
+
 class TableSnapshot(Message, frozen=True, array_like=True):
     """The version of a table from which a write has computed its rows.
 
@@ -456,6 +469,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         origins, labels, input_names: The `origin`, `label` and `name` of each Input; may be empty.
         splits: The files that become several inputs, also if a tag lists them, each with the name
             of its input and its URL.
+        file_groups: The named inputs of which one task reads several files.
         temporary_tag: A tag that the client pushed its own files to, deleted with the job.
         protected_tags: Tags that were read with a token, and whose entries are among the inputs.
         blocks: The items of a job over items.
@@ -521,6 +535,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     parent_run: str = ""
     rerun_of: str = ""
     rerun_by: str = ""
+    file_groups: tuple[FileGroups, ...] = ()
 
     @property
     def calls(self) -> dict[int, CallLimits]:
@@ -594,6 +609,7 @@ class Assignment(Message, frozen=True, array_like=True):
         missing: Tasks of the stage before that still run: their outputs follow as `MoreInputs`.
         is_scan: Whether it reads one of the job's inputs although its stage is not the first.
         share: Its number among the tasks that all read the same labels, and how many these are.
+        is_alone: Whether it is the only task of a stage that is grouped by label.
         findings: Those of the repeated stages up to its own.
         is_repeated: Whether its stage is in its second round.
         contributed: What earlier stages, and the finished tasks of its own, have contributed.
@@ -654,6 +670,7 @@ class Assignment(Message, frozen=True, array_like=True):
     contributed: tuple[Contributed, ...] = ()
     env: tuple[tuple[str, str], ...] = ()
     secrets: tuple[tuple[str, str], ...] = ()
+    is_alone: bool = False
 
     @property
     def reads_job_inputs(self) -> bool:

@@ -21,6 +21,11 @@ INTERNAL = "\0"
 """Begins the names of peerdisco's own counters, which users neither see nor can write."""
 
 
+def rows_counter(operator: int) -> str:
+    """Return the name of the internal counter for the rows of a query's operator."""
+    return f"{INTERNAL}rows {operator}"
+
+
 def summed(counters: Iterable[tuple[str, int]]) -> dict[str, int]:
     """The sum for each name, sorted by name."""
     sums: dict[str, int] = {}

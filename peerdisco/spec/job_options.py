@@ -455,6 +455,12 @@ _TABLE = (
         flag=Flag("Columns of the output.", metavar="NAME,..."),
     ),
     Option(
+        "sql_inputs",
+        "The inputs of a dataset that only SQL reads, each with the fraction of its bytes needed.",
+        Destination.CLIENT,
+        internal=True,
+    ),
+    Option(
         "output_change",
         "How a dataset's write changes the table in `output`.",
         Destination.SPEC,

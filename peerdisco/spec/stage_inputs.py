@@ -72,6 +72,9 @@ def wire_of_plan(stages: Sequence[StageSpec]) -> int:
         Feature.STAGE_INPUTS: any(one.inputs for one in stages),
         Feature.CONTRIBUTIONS: any(one.decisions for one in stages),
         Feature.SHARES: any(one.tasks_min or one.divides for one in stages),
+        Feature.FEWER_TASKS: any(
+            stage.inputs and stage.grouping is Grouping.GROUP_ALL for stage in stages[:1]
+        ),
         Feature.CALL_LIMITS: any(one.calls for one in stages),
         Feature.CALL_BATCHES: any(
             limits.batch_size or limits.max_failures for stage in stages for limits in stage.calls

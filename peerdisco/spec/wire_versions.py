@@ -74,6 +74,8 @@ class Feature(enum.Enum):
     CALL_BATCHES = 6, "Calls with limits may have a `batch_size` and `max_failures`."
     SHOWN_RESULTS = 6, "Nodes can read remembered objects of any type into a table."
     RUNS = 6, "Whole programs run as jobs, which hold no slot and may be scheduled."
+    FEWER_TASKS = 6, "One task of a dataset may read many files, or do the work of many stages."
+    CONNECTORS = 6, "Tasks read and write databases, and read Delta tables."
     AUTHORS = 6, "A job's events say who has killed it, or who has submitted it as a rerun."
 
     def __init__(self, since: int, _description: str) -> None:

@@ -117,6 +117,7 @@ class TaskContext:
             self._facts,
             input_name=lambda: task.named.current,
             warn=lambda text: task.entries.warn(text),  # `entries` may be replaced
+            file_name=lambda: task.entries.file_name,
             watcher=task.bad_records,
         )
         steps = task.steps()

@@ -178,6 +178,7 @@ class LocalRunner:
         inputs: Sequence[Input],
         *,
         is_scan: bool = False,
+        is_alone: bool = False,
         share: tuple[int, int] = WHOLE,
     ) -> list[Input]:
         """Run a task, and return its outputs as inputs of the next stage. Its errors propagate."""
@@ -203,6 +204,7 @@ class LocalRunner:
             findings=self.findings,
             put_version=len(self._put_before) or None,
             is_scan=is_scan,
+            is_alone=is_alone,
             share=share,
             is_repeated=stage in self.repeated,
             contributed=told(self.contributions_before(stage), totals),

@@ -134,7 +134,8 @@ class StageTask(Task):
     def _calls(self, state: Any) -> Iterator[tuple[int, Sequence[LocalInput]]]:
         """The label and inputs of each call of `process`, in the order given by `input_hook`."""
         labelled: dict[int, list[LocalInput]] = {}
-        is_range = self._stage.reads_range
+        ignores_labels = hasattr(type(self._stage.process), "peerdisco_ignores_labels")
+        is_range = self._stage.reads_range or ignores_labels
         for label, local in self.arrived:
             labelled.setdefault(self._assignment.label if is_range else label, []).append(local)
         self.arrived = []
@@ -272,6 +273,7 @@ class Interface:
         memory_bytes: The task's `memory`; 0 without one.
         buffer_bytes: How much the task holds of its records before it spills them.
         share: Its number among the tasks that all get the same records, and how many these are.
+        is_alone: For datasets, whether this task receives all records of its stage.
         enter: For datasets, begins a folder of the job's output; see `Parts.enter`.
     """
 
@@ -287,6 +289,7 @@ class Interface:
         self.memory_bytes = request.assignment.memory_bytes
         self.buffer_bytes = request.memory_bytes_max
         self.share = request.assignment.share
+        self.is_alone = request.assignment.is_alone
         self._add = add
         self._by_key = by_key
         self._outputs: dict[int, LabelOutput] = {}

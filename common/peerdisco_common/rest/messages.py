@@ -184,6 +184,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         failed_schedules: The number of active schedules whose latest finished run has failed.
         overdue_schedules: The number of active schedules that are late or blocked.
         lost_zones: The zones in which all storage nodes are down, with the names of those nodes.
+        wire: The highest wire version that all known nodes support; 0 before release 0.6.0.
     """
 
     cluster: str
@@ -214,6 +215,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     failed_schedules: int = 0
     overdue_schedules: int = 0
     lost_zones: dict[str, tuple[str, ...]] = {}
+    wire: int = 0
 
 
 class Level(enum.StrEnum):
@@ -303,6 +305,16 @@ class BlobView(View, frozen=True, kw_only=True):
     @property
     def url(self) -> str:
         return blob_url(self.id)
+
+
+LISTED_BLOBS_MAX = 100
+"""The maximum number of ids in one request for `GET /api/v1/blobs`."""
+
+
+class BlobList(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/blobs`."""
+
+    blobs: tuple[BlobView, ...]
 
 
 class UploadView(View, frozen=True, kw_only=True):

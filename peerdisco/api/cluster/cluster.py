@@ -181,6 +181,7 @@ class ClusterApi:
             node=self._identity.node_id,
             name=self._config.name,
             version=__version__,
+            wire=self._common_wire(),
             replicas=layout.replicas,
             epoch=layout.epoch,
             ready=ready,
@@ -218,6 +219,11 @@ class ClusterApi:
             joining_s=math.ceil(max(1.0, self._join_after_s - quiet_s)) if waiting else 0,
             build=self._build,
         )
+
+    def _common_wire(self) -> int:
+        awaited = (member for member in self._members() if member.state in LIVING)
+        announced = (member.metadata.get(FACTS_KEY) for member in awaited)
+        return min((facts_of(facts).wire[1] for facts in announced if facts), default=1)
 
     def _scarce_blobs(self, living: Sequence[Member]) -> tuple[str, ...]:
         """The rarest blobs of the node that has the rarest."""

@@ -12,7 +12,7 @@ import logging
 import re
 from codecs import BOM_UTF8
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from urllib.parse import quote
 
 from aiohttp import hdrs, web
@@ -26,11 +26,19 @@ from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco.dataflow.texts.streams import blocks_of_lines
 from peerdisco.machine import Movers, NoMovers
+from peerdisco_common.background import each
 from peerdisco_common.rest import messages
 from peerdisco_common.rest.errors import ApiError, BadRequest, NotFound, RangeNotSatisfiable
 from peerdisco_common.rest.exports import TagCopies
 from peerdisco_common.rest.file_names import printable_name
-from peerdisco_common.rest.messages import RELAY_PATH, UPLOAD_HEADER, BlobView, UploadView
+from peerdisco_common.rest.messages import (
+    LISTED_BLOBS_MAX,
+    RELAY_PATH,
+    UPLOAD_HEADER,
+    BlobList,
+    BlobView,
+    UploadView,
+)
 from peerdisco_dht import TAG_OWNER, Durability, Storage
 from peerdisco_dht.blobs.identity import CHUNK_BYTES
 from peerdisco_dht.blobs.moving import Piece
@@ -72,6 +80,7 @@ class BlobsApi:
         upload = "/api/v1/uploads/{name}"
         return (
             Route("POST", "/api/v1/blobs", self._put, Access.WRITE),
+            Route("GET", "/api/v1/blobs", self._list, Access.READ),
             Route("GET", "/api/v1/blobs/{id}", self._get, Access.READ),
             Route("GET", RELAY_PATH, self._relay, Access.WRITE),
             Route("POST", upload, self._interrupt, Access.WRITE),
@@ -127,6 +136,23 @@ class BlobsApi:
         offset = query_int(request, "offset", 0, most=OFFSET_MAX)
         blob = await self.uploads.resume(request.match_info["name"], offset, request)
         return json_response(blob, status=201)
+
+    async def _list(self, request: web.Request) -> web.Response:
+        """The sizes of up to 100 blobs, whose `ids` are separated by commas.
+
+        Blobs that cannot be found are left out.
+        """
+        ids = request.query.get("ids", "").split(",")
+        if len(ids) > LISTED_BLOBS_MAX:
+            raise BadRequest(f"too many ids: ask for at most {LISTED_BLOBS_MAX} blobs at a time")
+        found: dict[str, BlobView] = {}
+
+        async def look_up(blob: str) -> None:
+            with suppress(ApiError):
+                found[blob] = await self.stat(blob)
+
+        await each(ids, look_up)
+        return json_response(BlobList(blobs=tuple(found[blob] for blob in ids if blob in found)))
 
     async def _get(self, request: web.Request) -> web.StreamResponse:
         """The bytes of a blob, or one range of them; a browser saves them as `name`."""

@@ -123,7 +123,7 @@ def reads_partitions(
 
 
 def reads_row_groups(functions: Mapping[str, Any], stage: str) -> bool:
-    """Whether `parquet_reader` alone reads the inputs of a stage, and has no `split` yet."""
+    """Whether a Parquet reader alone reads the inputs of a stage, and has no `split` yet."""
     own = functions.get("stages", {}).get(stage, {})
     streams = own.get("input_stream") or (
         *functions.get(f"{stage}_input_stream", ()),
@@ -132,7 +132,8 @@ def reads_row_groups(functions: Mapping[str, Any], stage: str) -> bool:
     if any("split" in getattr(one, "keywords", ()) for one in streams):
         return False
     names = [_name(one) for one in streams if one is not None]
-    return [name for name in names if name != "task_input_stream"] == ["parquet_reader"]
+    readers = [name for name in names if name != "task_input_stream"]
+    return readers in (["parquet_reader"], ["delta_file_reader"])
 
 
 def _may_be_folder(url: str) -> bool:

@@ -13,7 +13,7 @@ import shutil
 import tempfile
 import time
 import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cached_property, partial
 from itertools import count
@@ -35,13 +35,14 @@ from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.session import Session
 from peerdisco.client.warnings import warn
-from peerdisco.coordination.state.grouping import InputGroup, TaskOutput, group
+from peerdisco.coordination.state.grouping import InputGroup, TaskOutput, group, group_inputs
 from peerdisco.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import WHOLE, Grouping, Input, JobSpec
 from peerdisco.spec.bad_records import TooManyBadRecords
 from peerdisco.spec.counters import visible
+from peerdisco.spec.file_groups import group_files
 from peerdisco.spec.job_options import AUTO, is_total
 from peerdisco.spec.sampling import STAGE_NAMES
 from peerdisco.spec.splits import split_inputs
@@ -141,10 +142,15 @@ class InlineJob:
                 self._commit(runner, spec, [one for some in made.values() for one in some])
                 stages.append(StageView(name=step.name, done=1))
                 break
-            groups = group(step.grouping, parts, predecessors=before)
+            if stage:
+                groups = group(step.grouping, parts, predecessors=before)
+            else:
+                groups = group_inputs(step.grouping, parts, inputs, spec.file_groups)
             tasks = [_LocalTask(one.label, _read_by(one, made)) for one in groups]
             scanned = scanned_by(spec.stages, stage, inputs, runner.contributions_before)
-            tasks += (_LocalTask(0, [inputs[number]], is_scan=True) for number in scanned)
+            tasks += _scan_tasks(spec, inputs, scanned)
+            if len(tasks) == len(groups) == 1 and step.grouping is Grouping.GROUP_LABEL:
+                tasks = [tasks[0]._replace(is_alone=True)]
             made = _run_stage(runner, stage, tasks)
             if runner.repeats():
                 made = _run_stage(runner, stage, tasks)
@@ -205,11 +211,25 @@ class _LocalTask(NamedTuple):
     inputs: Sequence[Input]
     is_scan: bool = False
     share: tuple[int, int] = WHOLE
+    is_alone: bool = False
 
     def run(self, runner: LocalRunner, stage: int, number: int) -> list[Input]:
         return runner.run(
-            stage, number, self.label, self.inputs, is_scan=self.is_scan, share=self.share
+            stage,
+            number,
+            self.label,
+            self.inputs,
+            is_scan=self.is_scan,
+            is_alone=self.is_alone,
+            share=self.share,
         )
+
+
+def _scan_tasks(
+    spec: JobSpec, inputs: Sequence[Input], numbers: Iterable[int]
+) -> Iterator[_LocalTask]:
+    for part in group_files(numbers, inputs, spec.file_groups):
+        yield _LocalTask(0, inputs[part.start : part.stop], is_scan=True)
 
 
 def _first_parts(spec: JobSpec, inputs: Sequence[Input]) -> list[TaskOutput]:
@@ -307,8 +327,9 @@ def _task_of(cluster: Cluster, spec: JobSpec, view: JobView, stage: int, number:
         if len(read) != view.inputs:  # nodes of earlier releases do not split
             read = list(split_inputs(read, spec))
         if known is not None and known.scanned is not None:
-            return _LocalTask(0, [read[known.scanned]], is_scan=True)
+            return next(_scan_tasks(spec, read, range(known.scanned, len(read))))
         parts = _first_parts(spec, read)
+        groups = group_inputs(step.grouping, parts, read, spec.file_groups)
         read = [read[part.producer] for part in parts]
     else:
         places = [(output_address(url), url) for url in cluster.stage_outputs(spec.name, stage - 1)]
@@ -318,7 +339,7 @@ def _task_of(cluster: Cluster, spec: JobSpec, view: JobView, stage: int, number:
             first, last = known.labels or (0, -1)
             read = [one for one in read if first <= one.label <= last]
             return _LocalTask(first, read, share=known.share or WHOLE)
-    groups = group(step.grouping, parts, predecessors=1)
+        groups = group(step.grouping, parts, predecessors=1)
     if not 0 <= number < len(groups):
         raise NotFound(
             404, f"stage {step.name} of job {spec.name} has {plural(len(groups), 'task')}, from 0"

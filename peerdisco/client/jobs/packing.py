@@ -41,7 +41,7 @@ from peerdisco.client.storage.chunks import CHUNK_BYTES
 from peerdisco.client.storage.folders import with_partition_types
 from peerdisco.client.transport.forking import ModuleLock
 from peerdisco.client.warnings import warn
-from peerdisco.messages import INPUTS_MAX, Cut, Grouping, JobSpec, Split
+from peerdisco.messages import INPUTS_MAX, Cut, FileGroups, Grouping, JobSpec, Split
 from peerdisco.spec.stage_inputs import read_later
 from peerdisco.spec.table_folders import name_in_table
 from peerdisco.spec.wire_versions import Feature
@@ -90,13 +90,11 @@ def packed(
         files = tuple(file for _, some in pushed for file in some.pushed)
         if spec.reuse is not None and spec.reuse.ranges:  # ranges must outlive the resumed job
             files += ((spec.reuse.ranges,),)
-        divided = [_splits(cluster, *one) for one in pushed]
+        spec = _with_tasks(cluster, spec, pushed, old)
         spec = msgspec.structs.replace(
             _with_inputs(spec, plan, pushed),
             temporary_tag=input_tag(name) if files else "",
             protected_tags=tuple(dict.fromkeys(protected)),
-            splits=tuple(split for splits, _ in divided for split in splits),
-            cuts=tuple(cut for _, cut in divided if cut != Cut(cut.name)),
         )
         pack = _build(spec, plan.functions, warnings)
         if packages is not None:
@@ -254,8 +252,44 @@ def _with_inputs(
     )
 
 
+def _with_tasks(
+    cluster: Cluster,
+    spec: JobSpec,
+    pushed: Sequence[tuple[_Source, PackInputs]],
+    old: ResumedJob | None,
+) -> JobSpec:
+    """Add to a spec how its small files are grouped, and how its large files are split."""
+    groups = [_file_groups(cluster, source, inputs, old) for source, inputs in pushed]
+    divided = [
+        _splits(cluster, source, inputs, grouped)
+        for (source, inputs), grouped in zip(pushed, groups, strict=True)
+    ]
+    return msgspec.structs.replace(
+        spec,
+        file_groups=tuple(filter(None, groups)),
+        splits=tuple(split for splits, _ in divided for split in splits),
+        cuts=tuple(cut for _, cut in divided if cut != Cut(cut.name)),
+    )
+
+
+def _file_groups(
+    cluster: Cluster, source: _Source, pushed: PackInputs, old: ResumedJob | None
+) -> FileGroups | None:
+    values = source.plan.values
+    # `max_failed_inputs` skips whole tasks, so each file needs its own task.
+    if source.name not in values.get("sql_inputs", ()) or values.get("max_failed_inputs"):
+        return None
+    from peerdisco.client.jobs import small_files  # Only datasets need it.
+
+    length = small_files.CACHED_LENGTH if "cache" in values else None
+    if old is not None:
+        length = next((rule.length for rule in old.spec.file_groups if rule.name == source.name), 1)
+    sizes = small_files.measure_files(cluster, pushed.inputs)
+    return small_files.choose_groups(cluster, source.name, sizes, length)
+
+
 def _splits(
-    cluster: Cluster, source: _Source, pushed: PackInputs
+    cluster: Cluster, source: _Source, pushed: PackInputs, groups: FileGroups | None
 ) -> tuple[list[tuple[str, str, Split]], Cut]:
     """Choose the Parquet files to divide among several tasks; also return the input's cut."""
     plan, cut = source.plan, pushed.cut
@@ -268,7 +302,9 @@ def _splits(
     from peerdisco.client.jobs.splitting import choose_splits  # slow to import
 
     schemes = plan.values.get("schemes", ())
-    chosen, size = choose_splits(cluster, pushed.inputs, size, schemes, cut.split_bytes)
+    candidates = [(url,) for url in groups.large] if groups else pushed.inputs
+    fraction = plan.values.get("sql_inputs", {}).get(source.name, 1.0)
+    chosen, size = choose_splits(cluster, candidates, size, schemes, cut.split_bytes, fraction)
     splits = [(source.name, url, split) for url, split in chosen.items()]
     return splits, msgspec.structs.replace(cut, split_bytes=size)
 

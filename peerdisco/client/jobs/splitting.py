@@ -27,6 +27,8 @@ from peerdisco_common.urls import BLOB, FILE, WEB, blob_id, file_path, is_foreig
 
 SPLIT_BYTES_MIN, SPLIT_BYTES_MAX = 16 << 20, 128 << 20
 """The bounds of a split's default size, which aims at one split for each slot."""
+FRACTION_MIN = 1 / 4
+"""Splits grow no further if tasks read a smaller fraction of their bytes than this."""
 FILES_MAX = 10_000
 """The maximum number of a job's files to examine: with more, it has enough tasks."""
 FILES_AT_ONCE = 16
@@ -46,11 +48,13 @@ def choose_splits(
     size: int | None,
     schemes: Container[str],
     default: int | None = None,
+    fraction: float = 1.0,
 ) -> tuple[dict[str, Split], int | None]:
     """Return the first `Split` of each file to divide, by URL, and the split size, if chosen.
 
     `size` is the option `split_size`; without it or a `default`, the size suits the cluster. URLs
-    with one of `schemes` are not split, since the job's own functions open them.
+    with one of `schemes` are not split, since the job's own functions open them. If tasks read
+    only a `fraction` of each file's bytes, the splits are larger.
     """
     urls: dict[str, None] = {}
     with suppress(PeerdiscoError):  # the coordinator reports a tag that cannot be read
@@ -62,13 +66,16 @@ def choose_splits(
             if is_one and not may_expire and entry[0].partition(":")[0] not in schemes:
                 urls[entry[0]] = None
     size = size or default
-    survey = _Survey(cluster, size or SPLIT_BYTES_MIN)
+    scale = 1 / max(FRACTION_MIN, fraction)
+    size_min = int(scale * SPLIT_BYTES_MIN)
+    size_max = int(scale * SPLIT_BYTES_MAX)
+    survey = _Survey(cluster, size or size_min)
     with ThreadPoolExecutor(FILES_AT_ONCE) as pool:
         found = dict(zip(urls, pool.map(survey.look_at, urls), strict=True))
     if not any(version for _, version in found.values()):
         return {}, size
     share = sum(length for length, _ in found.values()) // max(1, cluster.slots())
-    size = size or max(SPLIT_BYTES_MIN, min(SPLIT_BYTES_MAX, share + 1))
+    size = size or max(size_min, min(size_max, share + 1))
     chosen = {
         url: Split(-(-length // size), *version)
         for url, (length, version) in found.items()

@@ -776,6 +776,7 @@ class CoordinatorCore:
             findings=draft.findings_for(stage),
             is_repeated=bool(draft.stages[stage].findings),
             is_scan=draft.task(key).is_scan,
+            is_alone=draft.is_alone(key),
             share=draft.task(key).share,
             contributed=contributed_for(draft, stage),
             env=draft.spec.options.env,

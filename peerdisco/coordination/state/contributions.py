@@ -12,6 +12,7 @@ from functools import partial
 from peerdisco.coordination.state.grouping import InputGroup
 from peerdisco.coordination.state.state import JobState
 from peerdisco.spec.contributions import Contributed, Gathered, gathered, told
+from peerdisco.spec.file_groups import group_files
 from peerdisco.spec.stage_inputs import decided, scanned_by
 
 
@@ -41,7 +42,8 @@ def scan_groups(state: JobState, stage: int) -> list[InputGroup]:
     """The inputs of a stage's scan tasks, once the stage before is complete."""
     before = partial(contributions_before, state)
     numbers = scanned_by(state.steps, stage, state.inputs or (), before)
-    return [InputGroup(0, "", (), scanned=number) for number in numbers]
+    ranges = group_files(numbers, state.inputs or (), state.file_groups)
+    return [InputGroup(0, "", (), scanned=part.start, scanned_count=len(part)) for part in ranges]
 
 
 def decisions_of(state: JobState, stage: int) -> tuple[str, ...]:

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 
 from peerdisco.coordination.state.partitions import label_ranges
 from peerdisco.coordination.state.tasks import BY_NODE, JobTask, StageState
-from peerdisco.messages import WHOLE, Grouping, StageSpec
+from peerdisco.messages import WHOLE, FileGroups, Grouping, Input, StageSpec
+from peerdisco.spec.file_groups import group_files
 
 
 class TaskOutput(msgspec.Struct, frozen=True, gc=False):
@@ -43,7 +44,7 @@ class InputGroup:
         node: The common node, empty when the grouping ignores nodes.
         sources: (producer, label) of each part; none if the stage before is bundled.
         last_label: The last label, if the group has a range of labels that begins with `label`.
-        scanned, share: As in `JobTask`.
+        scanned, scanned_count, share: As in `JobTask`.
     """
 
     label: int
@@ -52,6 +53,7 @@ class InputGroup:
     last_label: int | None = None
     scanned: int | None = None
     share: tuple[int, int] = WHOLE
+    scanned_count: int = 1
 
     def task(self) -> JobTask:
         return JobTask(
@@ -61,6 +63,7 @@ class InputGroup:
             last_label=self.last_label,
             scanned=self.scanned,
             share=self.share,
+            scanned_count=self.scanned_count,
         )
 
 
@@ -88,6 +91,19 @@ def group(
             return group_all(parts, predecessors=predecessors)
         case _:
             assert_never(grouping)
+
+
+def group_inputs(
+    grouping: Grouping,
+    parts: Sequence[TaskOutput],
+    inputs: Sequence[Input],
+    rules: Sequence[FileGroups],
+) -> list[InputGroup]:
+    """Group the job's inputs into the tasks of its first stage, combining small files."""
+    if grouping is not Grouping.SPLIT or not rules:
+        return group(grouping, parts, predecessors=1)
+    ranges = group_files((part.producer for part in parts), inputs, rules)
+    return [InputGroup(0, "", tuple((number, 0) for number in numbers)) for numbers in ranges]
 
 
 def group_bundles(step: StageSpec, before: StageState, *, auto: bool) -> list[InputGroup]:

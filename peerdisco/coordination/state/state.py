@@ -49,6 +49,7 @@ from peerdisco.coordination.state.tasks import (
 )
 from peerdisco.messages import (
     LOGGED_BYTES_MAX,
+    FileGroups,
     Grouping,
     Input,
     JobSpec,
@@ -375,6 +376,22 @@ class JobState:
             and not any(map(len, self.idle[:stage]))
             and bool(self.idle[stage].untried)
         )
+
+    @property
+    def file_groups(self) -> tuple[FileGroups, ...]:
+        """The job's rules for grouping small files, if its nodes can follow them."""
+        is_supported = supports(self.wire, Feature.FEWER_TASKS)
+        return self.spec.file_groups if self.spec and is_supported else ()
+
+    def is_alone(self, key: TaskKey) -> bool:
+        """Whether a task receives all the data of its stage.
+
+        This changes only with the outputs of earlier stages, and the task then runs again.
+        """
+        stage, _ = key
+        is_shuffled = self.grouping(stage) is Grouping.GROUP_LABEL
+        is_only_task = len(self.stages[stage].tasks) == 1
+        return is_shuffled and is_only_task and not self.reads_job_inputs(key)
 
     def inputs_of(self, key: TaskKey) -> tuple[Input, ...]:
         """The current inputs of a ready task, unless they are bundled."""

@@ -123,7 +123,8 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
         stamp, made_by, findings: Copied from the `Finished` of the attempt that counts.
         counters: Those of the attempt that counts, packed by its stage's `counter_names`.
         lost_bytes: The size of the outputs that it had when it was re-opened.
-        scanned: The number of a scan task's input; such a task has no `sources`.
+        scanned: The number of a scan task's first input; such a task has no `sources`.
+        scanned_count: How many consecutive inputs a scan task reads.
         share: Its number among the tasks that read the same labels, and how many these are.
         is_skipped: Whether it has failed, and the job does without its input.
     """
@@ -165,6 +166,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
     scanned: int | None = None
     share: tuple[int, int] = WHOLE
     is_skipped: bool = False
+    scanned_count: int = 1
 
     @property
     def is_scan(self) -> bool:
@@ -173,7 +175,9 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def input_numbers(self) -> list[int]:
         """The numbers of the job's inputs that a scan task or a task of the first stage reads."""
-        return [number for number, _ in self.sources] if self.scanned is None else [self.scanned]
+        if self.scanned is None:
+            return [number for number, _ in self.sources]
+        return list(range(self.scanned, self.scanned + self.scanned_count))
 
     @property
     def labels(self) -> Iterable[int]:

@@ -17,6 +17,7 @@ from peerdisco.dataflow.columns.columns import Columns, uncopied
 from peerdisco.dataflow.columns.tables import as_table
 from peerdisco.dataset.earlier.csv import PARSERS
 from peerdisco.dataset.execution.evaluation import Evaluation
+from peerdisco.dataset.execution.inference import Bindings
 from peerdisco.dataset.execution.sending import Sender, as_part
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.spool import Spools, deserialize_table
@@ -28,6 +29,8 @@ from peerdisco.dataset.plan.python_steps import Settle
 from peerdisco.dataset.plan.sql_steps import KEY, Step
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.tables.rows import unpickle_rows
+from peerdisco.functions.findings import findings
+from peerdisco.functions.task import values_with
 
 
 @dataclass(frozen=True)
@@ -64,7 +67,8 @@ class DatasetStage:
         sender = Sender(program, interface, session, finish if is_last else None)
         with closing(Spools(int(interface.buffer_bytes * SPOOL_FRACTION))) as spools:
             task = DatasetTask(program, records, sender, spools)
-            task.run((0, 1), partial(_WithTables, program.graph, session))
+            bindings = Bindings(session.engine, program.graph, values_with, findings)
+            task.run((0, 1), partial(_WithTables, bindings, session))
 
     def _program(self) -> Program:
         converted: dict[Operator, Operator] = {}

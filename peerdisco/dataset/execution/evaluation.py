@@ -11,11 +11,12 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
-from itertools import chain, count, groupby
+from itertools import chain, count, groupby, islice
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
+from peerdisco.dataset.execution.direct_scans import DirectScan, open_direct_scan
 from peerdisco.dataset.execution.inference import (
     Bindings,
     apply_inferred_schema,
@@ -23,15 +24,18 @@ from peerdisco.dataset.execution.inference import (
     infer_table_types,
 )
 from peerdisco.dataset.execution.keys import count_keys
+from peerdisco.dataset.execution.row_counts import count_rows, counting_source_rows
 from peerdisco.dataset.execution.sampling import sample_source
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
+from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.plan.binding import Binding, bind
 from peerdisco.dataset.plan.exchanges import Exchange, SmallSide
 from peerdisco.dataset.plan.programs import Operator
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
+    Function,
     Limit,
     Read,
     RowFunction,
@@ -48,9 +52,8 @@ from peerdisco.dataset.tables.schemas import (
     narrow_schema,
     unify_schemas,
 )
+from peerdisco.errors import BadQuery
 from peerdisco.functions.bad_records import are_allowed, set_aside
-from peerdisco.functions.findings import findings
-from peerdisco.functions.task import values_with
 from peerdisco.worker.failed_record import VALUE_CHARACTERS_MAX, record_text
 from peerdisco.worker.inputs.reduce_input import ReduceInput
 
@@ -70,7 +73,7 @@ class Evaluation:
     Args:
         running: The operators that receive rows in this task.
         sent: The outgoing exchanges, whose rows the caller will request.
-        entries: The records from the reader of the task's source.
+        files: The records from the reader of the task's source, file by file.
         places: Tracks the file position of those records, for error messages.
         spools: Buffers with the tables that have arrived, keyed by exchange.
         ending: An exit stack that is closed when the task ends.
@@ -78,11 +81,11 @@ class Evaluation:
 
     def __init__(
         self,
-        graph: Sequence[Operator],
+        bindings: Bindings,
         session: Session,
         running: Sequence[Operator],
         sent: Sequence[Operator],
-        entries: Iterable[Any],
+        files: SourceFiles,
         places: ReduceInput,
         spools: Spools,
         ending: ExitStack,
@@ -90,27 +93,40 @@ class Evaluation:
         self._session = session
         self._spools = spools
         self._ending = ending
-        self._entries = entries
+        self._files = files
         self._places = places
-        self._bindings = Bindings(session.engine, graph, values_with, findings)
+        self._bindings = bindings
         self._running = set(running)
         self._readers = Counter(child for node in (*running, *sent) for child in node.inputs)
         self._held: set[Operator] = set()
+        self._counted: set[Operator] = set()
         self._views = count()
         self._row = 0
         """The index of the row being processed, within the source's current table."""
         self._fields: dict[Operator, dict[str, pa.Field]] = defaultdict(dict)
+        # Python functions and limits need the position of each row, which only Arrow provides.
+        self._may_scan = not any(isinstance(node.step, Function | Limit) for node in running)
+        self._scan: DirectScan | None = None
+        for source in (node for node in running if not node.inputs):
+            ending.enter_context(counting_source_rows(source, files.entries))
 
     def sent(self, exchange: Operator) -> Iterator[pa.Table]:
         """Yield the tables that this task sends to an outgoing exchange."""
         (node,) = exchange.inputs
-        for table in pickle_rows(self._read(node)) if node.gives_rows else self._read(node):
+        tables = pickle_rows(self._read(node)) if node.gives_rows else self._read(node)
+        for table in count_rows(node, tables) if self._claim_count(node) else tables:
             has_columns = node.is_typed and table.schema != PICKLES
             yield (
                 conformed(table, narrow_schema(table.schema, exchange.wanted))
                 if has_columns
                 else table
             )
+
+    def _claim_count(self, node: Operator) -> bool:
+        """Return True for exactly one of the exchanges that an operator feeds."""
+        is_first = bool(node.inputs) and node not in self._counted
+        self._counted.add(node)
+        return is_first
 
     def without_rows(self, exchange: Operator) -> pa.Table:
         """Return the empty table to send when this task has no rows for an exchange."""
@@ -152,7 +168,8 @@ class Evaluation:
     def _broadcast(self, node: Operator) -> pa.Table | None:
         """Return the whole table if `node` is the broadcast side of a join, otherwise None."""
         step = node.step
-        if not (isinstance(step, SmallSide) and is_broadcast(step.limits)):
+        is_buffered = node in self._spools.sizes
+        if is_buffered or not (isinstance(step, SmallSide) and is_broadcast(step.limits)):
             return None
         schema = self._schema(node)
 
@@ -188,7 +205,7 @@ class Evaluation:
                 return (
                     self._aggregate_during_inference(node)
                     if node.is_inferring
-                    else self._run(self._query(node))
+                    else self._run_sql(node)
                 )
             case RowFunction() if not node.gives_rows:
                 kept = self._calls(node).of_tables(
@@ -201,21 +218,28 @@ class Evaluation:
                 return self._calls(node).apply(self._rows(child), reject)
             case BatchFunction():
                 return step.apply(self._read(child), reject)
-            case Tabulate(is_irregular=True):
-                return infer_json_types(node, self._read(child))
             case Tabulate():
-                if child.gives_rows:
-                    tables = step.of_rows(
-                        self._read(child), node.wanted, reject, self._input_fields(child)
-                    )
-                else:
-                    tables = step.of_tables(self._read(child), node.wanted, reject)
-                return infer_table_types(node, tables) if node.is_inferring else tables
+                tabulate = partial(self._tabulate, node, step)
+                if isinstance(child.step, Read) and not child.is_typed and self._files.count > 1:
+                    # The inferred types must not depend on which files share a task.
+                    return chain.from_iterable(map(tabulate, self._decode_files(child.step)))
+                return tabulate(self._read(child))
             case Limit():
                 read = self._read(child)
                 return step.of_rows(read) if node.gives_rows else step.of_tables(read)
         tables = chain.from_iterable(map(self._read, node.inputs))
         return map(partial(conformed, schema=self._schema(node)), tables)
+
+    def _tabulate(self, node: Operator, step: Tabulate, read: Iterable[Any]) -> Iterator[pa.Table]:
+        if step.is_irregular:
+            return infer_json_types(node, read)
+        (child,) = node.inputs
+        reject = partial(self._reject, node)
+        if child.gives_rows:
+            tables = step.of_rows(read, node.wanted, reject, self._input_fields(child))
+        else:
+            tables = step.of_tables(read, node.wanted, reject)
+        return infer_table_types(node, tables) if node.is_inferring else tables
 
     def _calls(self, node: Operator) -> RowFunction | LimitedCalls:
         step = node.step
@@ -249,8 +273,12 @@ class Evaluation:
         return 0
 
     def _decode(self, step: Read) -> Iterable[Any]:
-        decoded = step.decode(iter(self._entries))
-        return sample_source(step, decoded, self._places.numbering) if step.draws else decoded
+        return chain.from_iterable(self._decode_files(step))
+
+    def _decode_files(self, step: Read) -> Iterator[Iterable[Any]]:
+        for records in self._files:
+            decoded = step.decode(records)
+            yield sample_source(step, decoded, self._places.numbering) if step.draws else decoded
 
     def _cast_source_table(self, node: Operator, step: Read, table: pa.Table) -> pa.Table:
         schema = self._schema(node)
@@ -306,16 +334,39 @@ class Evaluation:
         for stream in query.streams.values():
             deque(stream.tables, 0)
 
+    def _run_sql(self, node: Operator) -> Iterator[pa.Table]:
+        query = self._query(node)
+        if not query.has_scan:
+            yield from self._run(query)
+            return
+        assert self._scan is not None
+        tables = self._run(query)
+        try:
+            first = list(islice(tables, 1))
+        except (BadQuery, OSError):  # Let the Arrow reader decide whether the files are at fault.
+            self._may_scan = False
+            yield from self._run(self._query(node))
+            return
+        self._files.entries.count_read(self._scan.rows, self._scan.size)
+        with self._scan.naming_files():
+            yield from chain(first, tables)
+
     def _query(self, node: Operator) -> Query:
         """Build an operator's SQL query, inlining the inputs that no other operator reads."""
         binding = self._binding(node)
         inputs = list(map(self._subquery, node.inputs, binding.inputs))
+        if not node.allows_pushdown:
+            inputs = list(map(self._without_scan, node.inputs, inputs))
         # DuckDB holds the second side in memory, and cannot know the sizes of streams.
         is_mirrored = binding.mirrored and inputs[0].size < inputs[1].size
         statement = binding.mirrored if is_mirrored else binding.statement
         text = substitute_inputs(statement, [query.as_input for query in inputs])
         streams = {name: stream for query in inputs for name, stream in query.streams.items()}
-        return Query(binding.schema, text, streams)
+        return Query(binding.schema, text, streams, any(query.has_scan for query in inputs))
+
+    def _without_scan(self, node: Operator, query: Query) -> Query:
+        """If a query has a direct scan, replace it with a stream from a separate statement."""
+        return self._as_stream(node, query.schema) if query.has_scan else query
 
     def _subquery(self, node: Operator, schema: pa.Schema) -> Query:
         is_computed = node in self._running and node not in self._spools.sizes
@@ -326,6 +377,16 @@ class Evaluation:
             binding = self._binding(node)
             if binding.is_fusible and binding.schema.equals(schema):
                 return self._query(node)
+        if self._may_scan and self._is_as_stored(node, schema):
+            assert isinstance(node.step, Read)
+            self._scan = self._scan or open_direct_scan(
+                node.step, schema, self._files, self._ending
+            )
+            if self._scan:
+                return self._scan.query
+        return self._as_stream(node, schema)
+
+    def _as_stream(self, node: Operator, schema: pa.Schema) -> Query:
         name = f"t{next(self._views)}"
         stream = Stream(schema, iter(self._for_sql(node, schema)))
         table = self._broadcast(node)
@@ -338,15 +399,19 @@ class Evaluation:
     def _for_sql(self, node: Operator, schema: pa.Schema) -> Iterable[pa.Table]:
         """Return an operator's tables as input for DuckDB.
 
-        If only SQL reads a source, its tables keep their dictionary encoding.
+        If only SQL reads a source's single file, its tables keep their dictionary encoding.
         """
+        if self._files.count == 1 and self._is_as_stored(node, schema):
+            assert isinstance(node.step, Read)
+            return self._decode(node.step)
+        return self._read(node)
+
+    def _is_as_stored(self, node: Operator, schema: pa.Schema) -> bool:
+        """Return True for a source whose only consumer takes the columns without conversion."""
         step = node.step
         is_only_reader = node in self._running and self._readers[node] == 1
-        is_as_stored = isinstance(step, Read) and node.is_typed and not step.declared
-        if is_only_reader and is_as_stored and self._schema(node).equals(schema):
-            assert isinstance(step, Read)
-            return self._decode(step)
-        return self._read(node)
+        is_unconverted = isinstance(step, Read) and node.is_typed and not step.declared
+        return is_only_reader and is_unconverted and self._schema(node).equals(schema)
 
     def _top_k_per_group(self, node: Operator, step: Window) -> Iterator[pa.Table]:
         """Keep the top-k rows of each group, to reduce the data that is shuffled.

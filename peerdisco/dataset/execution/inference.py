@@ -20,7 +20,7 @@ import pyarrow as pa
 
 from peerdisco.dataset.plan.binding import Binding, bind
 from peerdisco.dataset.plan.nodes import walk
-from peerdisco.dataset.plan.programs import Operator
+from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Read, Tabulate
 from peerdisco.dataset.sql.engine import Engine
 from peerdisco.dataset.tables.json_shapes import Shape, shape_and_array
@@ -40,7 +40,8 @@ from peerdisco.dataset.tables.schemas import (
     narrow_schema,
     unify_schemas,
 )
-from peerdisco.functions.task import put
+from peerdisco.functions.findings import findings, report_finding
+from peerdisco.functions.task import Task, put
 
 SCHEMAS_MAX = 32
 """The number of inferred schemas that each process caches."""
@@ -93,6 +94,30 @@ class Bindings:
     def schema(self, node: Operator) -> pa.Schema | None:
         binding = self.of(node)
         return binding and binding.schema
+
+
+def own_notes(prefix: str) -> tuple[bytes, ...]:
+    """Return the types that this task has published, for a task that runs the whole query."""
+    published: dict[str, bytes] = Task.side_results
+    return tuple(sorted({note for key, note in published.items() if key.startswith(prefix)}))
+
+
+def is_rerun_requested() -> bool:
+    """Return True if this task has reported a schema update, so that its rows will be dropped."""
+    return bool(Task.unasked and Task.unasked.reported)
+
+
+def request_rerun_for_types(program: Program) -> bool:
+    """Request a rerun of the stage if an unknown column type may have caused the task's error.
+
+    Returns True if a rerun was requested.
+    """
+    steps = (node.step for node in program.inputs.values())
+    key = f"waiting in stage {program.number}"
+    if any(isinstance(step, Read) and step.unseen for step in steps) and findings(key) is None:
+        report_finding(key, b"")
+        return True
+    return False
 
 
 def infer_table_types(node: Operator, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:

@@ -6,11 +6,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
-from numbers import Real
 from typing import Any, NamedTuple
 
 import pyarrow as pa
@@ -29,21 +28,25 @@ from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.inference import Bindings
 from peerdisco.dataset.execution.limits import assign_call_limits
+from peerdisco.dataset.execution.planning import (
+    Choices,
+    choose,
+    find_sql_inputs,
+    is_upgraded,
+    map_sources,
+    plan_query,
+)
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.tasks import Process
 from peerdisco.dataset.plan.describing import Description
 from peerdisco.dataset.plan.exchanges import Exchange, Sharing
-from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
+from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.order import push_limit_before_calls
-from peerdisco.dataset.plan.partitions import skip_folders
 from peerdisco.dataset.plan.programs import NO_ROWS
 from peerdisco.dataset.plan.python_steps import Read, RowFunction
-from peerdisco.dataset.plan.rules import optimize
 from peerdisco.dataset.plan.sql_steps import Group
-from peerdisco.dataset.plan.stages import PhysicalPlan, Stage, lower
+from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.dataset.sources import decoding
-from peerdisco.dataset.sources.files import list_files
 from peerdisco.dataset.sources.listing import Lister, Listing, table_id
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.sources.statistics import statistics_from_size
@@ -58,6 +61,7 @@ from peerdisco.spec.written_output import shown
 LIBRARIES = ("duckdb", "numpy", "pyarrow")
 OPTIONS = (
     *("name", "peer", "show", "runner", "owner", "partitions", "split_size", "profile"),
+    "single_task",
     *("cache", "cache_for", "resume", "recompute_from", "resumable_for"),
     *("packages", "wheels", "required_files", "required_modules", "isolated", "secrets", "env"),
     *("cpus", "gpus", "memory", "labels", "max_cores", "priority", "backups"),
@@ -92,47 +96,9 @@ class Result(NamedTuple):
         )
 
 
-def plan_query(
-    query: Node, cluster: Cluster, *, has_failure_fraction: bool = False
-) -> PhysicalPlan:
-    """Optimize a logical plan and convert it to job stages.
-
-    Set `has_failure_fraction` if `max_bad_records` or `max_failed_inputs` is a fraction. This
-    disables the optimizations that read less data, because they would change the number of failures
-    allowed. Raises BadQuery if the query is invalid.
-    """
-    rewritten_plan = optimize(_with_statistics(query, cluster), keeps_reading=has_failure_fraction)
-    if not has_failure_fraction:
-        rewritten_plan = skip_folders(
-            rewritten_plan, lambda source: list_files(cluster, source.inputs)
-        )
-    return lower(rewritten_plan, allows_runtime_filters=not has_failure_fraction)
-
-
 def explain_query(query: Node, cluster: Cluster) -> str:
     """Plan a query and return a readable description of its stages."""
-    return str(Description(plan_query(push_limit_before_calls(query), cluster)))
-
-
-def _with_statistics(query: Node, cluster: Cluster) -> Node:
-    """Attach size and column statistics to the sources of a query that contains joins."""
-    nodes = walk(query)
-    if not any(isinstance(node.step, Join) for node in nodes):
-        return query
-    sides = ((node.step, side) for node in nodes for side in range(len(node.inputs)))
-    compared = lowercase_names(name for step, side in sides for name in step.reads(side))
-    return map_sources(query, lambda source: source.with_statistics(cluster, compared))
-
-
-def map_sources(query: Node, change: Callable[[Source], Source]) -> Node:
-    """Return a copy of the query with `change` applied to each source."""
-
-    def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
-        if node.source is None:
-            return node.over(*inputs)
-        return replace(node, source=change(node.source))
-
-    return rewrite_plan(query, rewrite)
+    return Run(cluster, {}).explain(query)
 
 
 def pin_listings(query: Node, cluster: Cluster, target: str | None) -> tuple[Node, list[Listing]]:
@@ -161,6 +127,8 @@ class Run:
             raise TypeError(f"a dataset has no option {name!r}{did_you_mean(name, OPTIONS)}")
         self._options = {key: value for key, value in options.items() if value is not None}
         self._options["partitions"] = self._options.get("partitions", "auto") or 1
+        if not isinstance(self._options.get("single_task", True), bool):
+            raise TypeError(f"single_task is True or False; got {options['single_task']!r}")
         self._name = self._options.pop("name", "dataset")
         self._show = self._options.pop("show", None)
         self._peer = self._options.pop("peer", peer)
@@ -173,19 +141,20 @@ class Run:
         if isinstance(packages, list | tuple | set):
             self._options["packages"] = [*packages, *_missing_libraries(packages)]
 
-    def result(self, query: Node, layout: Layout | None = None, **output: Any) -> Result:
+    def result(
+        self, query: Node, layout: Layout | None = None, *, is_reused: bool = False, **output: Any
+    ) -> Result:
         """Run a query and wait for its result.
 
-        `output` contains the job's output options, if the rows are written to a target. Raises
-        BadQuery, or any exception that `Job.result` raises.
+        `output` contains the job's output options, if the rows are written to a target. Set
+        `is_reused` if the user will run further queries on the result. Raises BadQuery, or any
+        exception that `Job.result` raises.
         """
-        limits = (self._options.get(name) for name in ("max_bad_records", "max_failed_inputs"))
-        has_failure_fraction = any(
-            isinstance(limit, Real) and 0 < float(limit) < 1 for limit in limits
-        )
-        query = map_sources(query, lambda source: source.with_fixed_files(self.cluster))
-        query = self._with_limits(query, output.get("output", ""))
-        plan = plan_query(query, self.cluster, has_failure_fraction=has_failure_fraction)
+        query = self._with_limits(self._prepare(query), output.get("output", ""))
+        choices = replace(self._choices(), keeps_parts=is_reused or "output" in output)
+        if not self._is_inline:
+            choices = replace(choices, is_upgraded=partial(is_upgraded, self.cluster))
+        plan = plan_query(query, self.cluster, choices)
         job = Job(self._name, self._peer)
         arguments = self._arguments(plan, output.get("output", ""), layout) | output
         job._submit_job(collect_arguments(job, arguments))  # noqa: SLF001 - for internal options
@@ -198,12 +167,30 @@ class Run:
         schema = Bindings(planning_engine(), [plan.root], notes, schema_updates).schema(plan.root)
         return Result(job, job.results()[1], schema)
 
+    def explain(self, query: Node) -> str:
+        """Plan a query as `result` would, and return a readable description of its stages."""
+        return str(Description(plan_query(self._prepare(query), self.cluster, self._choices())))
+
+    def _prepare(self, query: Node) -> Node:
+        query = map_sources(query, lambda source: source.with_fixed_files(self.cluster))
+        has_limits = any(node.limits for node in walk(query))
+        # With `max_bad_records`, extra rows may be needed to replace bad records.
+        if has_limits and not self._options.get("max_bad_records"):
+            return push_limit_before_calls(query)
+        return query
+
+    def _choices(self) -> Choices:
+        resumed = self._options.get("resume")
+        name = getattr(resumed, "name", resumed)
+        if self._is_inline or not isinstance(name, str):
+            return choose(self._options)
+        from peerdisco.client.jobs.resumed_job import ended_job_spec  # Few actions need it.
+
+        return choose(self._options, ended_job_spec(self.cluster, name))
+
     def _with_limits(self, query: Node, target: str) -> Node:
         if not any(node.limits for node in walk(query)):
             return query
-        # Otherwise, extra rows may be needed to replace bad records.
-        if not self._options.get("max_bad_records"):
-            query = push_limit_before_calls(query)
         before = getattr(self._previous_job, "name", self._previous_job)
         spent = spent_by(self.cluster, before) if isinstance(before, str) else {}
         files = files_sent(self._options.get("required_files"), self._options.get("env"))
@@ -219,7 +206,9 @@ class Run:
             "pipeline": list(self._pipeline(plan, inputs, target, layout)),
             "inputs": {name: source.inputs for name, source in inputs.items()},
             "encoding": {name: source.encoding or None for name, source in inputs.items()},
+            "sql_inputs": find_sql_inputs(plan),
         }
+        arguments.pop("single_task", None)
         if all(source.stored is None for source in inputs.values()):
             arguments["split_size"] = None
         return arguments
@@ -254,7 +243,8 @@ class Run:
                 **(stage.resources or {}),
                 _spec=spec,
             )
-            yield "split" if is_first or stage.is_shuffled is False else "group_label", job_stage
+            grouping = "split" if is_first or stage.is_shuffled is False else "group_label"
+            yield "group_all" if plan.is_single_task else grouping, job_stage
 
     def _inputs(self, plan: PhysicalPlan) -> Iterator[tuple[str, Source]]:
         """Yield the name and source of each job input, set to read only the required columns."""

@@ -61,7 +61,7 @@ def contribute_small_side(side: SmallSide, tables: Iterable[pa.Table]) -> Iterat
     if not buffered:
         return
     if is_broadcast(limits) and size <= bytes_max:
-        data = _encode_tables(buffered)
+        data = encode_tables(buffered)
         if _fits(data):
             contribute(limits.rows_name, size, data, sum(map(len, buffered)))
             # A runtime filter would have to download these rows to get their keys.
@@ -100,16 +100,21 @@ def _fits(data: bytes | bytearray) -> bool:
     return len(data) + RESERVED_BYTES <= room()
 
 
-def _encode_tables(tables: Iterable[pa.Table]) -> bytes:
+def encode_tables(tables: Iterable[pa.Table]) -> bytes:
     """Serialize tables that may have different schemas, as happens during schema inference."""
     runs = (pa.concat_tables(run) for _, run in groupby(tables, attrgetter("schema")))
     return msgspec.msgpack.encode([serialize_table(run.combine_chunks()) for run in runs])
 
 
+def decode_tables(data: bytes) -> Iterator[pa.Table]:
+    """Yield the tables that `encode_tables` has serialized."""
+    return map(deserialize_table, msgspec.msgpack.decode(data, type=list[bytes]))
+
+
 def contributed_tables(limits: Limits) -> Iterator[pa.Table]:
     """Yield the tables that the tasks of a join's small side have published for broadcast."""
     for data in filter(None, contributions(limits.rows_name)):
-        yield from map(deserialize_table, msgspec.msgpack.decode(data, type=list[bytes]))
+        yield from decode_tables(data)
 
 
 class KeyFilter:

@@ -64,6 +64,11 @@ class Spools:
             else:
                 yield entry
 
+    def discard(self, key: Hashable) -> None:
+        """Drop a buffer, and make its memory available to other buffers."""
+        self._room += self.sizes.pop(key, 0)
+        self._tables.pop(key, None)
+
     def close(self) -> None:
         self._tables.clear()
         if self._file is not None:

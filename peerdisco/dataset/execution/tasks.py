@@ -1,19 +1,18 @@
 """The entry point of a dataset task.
 
-A task reads either one input of a source, or tables from exchanges. It forwards the tables that are
+A task reads either files of one source, or tables from exchanges. It forwards the tables that are
 destined for a later stage. For all other rows, it runs every operator that they reach, up to the
 next exchanges. `evaluation.py` computes the rows, and `sending.py` writes them.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
-from operator import attrgetter
+from operator import itemgetter
 from typing import Any
 
 import pyarrow as pa
@@ -22,18 +21,21 @@ from peerdisco.dataflow.columns.columns import uncopied
 from peerdisco.dataflow.heavy_keys import HeavyKeys
 from peerdisco.dataset.execution.evaluation import Evaluation
 from peerdisco.dataset.execution.folders import Layout
+from peerdisco.dataset.execution.inference import Bindings, own_notes, request_rerun_for_types
+from peerdisco.dataset.execution.rounds import NamedTables, Rounds, try_hand_over
 from peerdisco.dataset.execution.sending import Sender, as_part, as_result
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
+from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Sharing, SmallSide
-from peerdisco.dataset.plan.programs import NO_ROWS, Operator, Program
-from peerdisco.dataset.plan.python_steps import Function, Read
+from peerdisco.dataset.plan.programs import HAND_OVER, NO_ROWS, Operator, Program, find_reachable
+from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.plan.sql_steps import EVERY, describe_keys
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
-from peerdisco.functions.findings import findings, report_finding
-from peerdisco.functions.task import Task
+from peerdisco.functions.findings import findings
+from peerdisco.functions.task import Task, values_with
 
 SPOOL_FRACTION = 1 / 2
 """The fraction of a task's buffer memory that may be used for buffered tables."""
@@ -52,6 +54,9 @@ class Process:
     is_written: bool
     session: Callable[[int], Session]
     layout: Layout | None = None
+
+    peerdisco_ignores_labels = True
+    """One call receives all inputs of a task, even if they come from different partitions."""
 
     @property
     def peerdisco_spans_stages(self) -> bool:
@@ -76,15 +81,27 @@ class Process:
             )
             for node in (*program.inputs.values(), *program.operators)
         ]
-        return operators, [node.number for node in program.bypassable], program.shuffles
+        trait = operators, [node.number for node in program.bypassable], program.shuffles
+        return (trait, HAND_OVER) if program.may_hand_over else trait
 
     def __call__(self, interface: Any, _state: None, _label: int, records: Any) -> None:
         session = self.session(interface.memory_bytes)
         finish = (as_part if self.is_written else as_result) if self.is_last else None
         sender = Sender(self.program, interface, session, finish, self.layout)
+        is_whole_query = bool(self.program.rounds) and not self.program.number
+        notes = own_notes if is_whole_query else values_with
+        bindings = Bindings(session.engine, self.program.graph, notes, findings)
+        evaluation = partial(Evaluation, bindings, session)
+        name = next(iter(records.source_files.names), "")
         with closing(Spools(int(interface.buffer_bytes * SPOOL_FRACTION))) as spools:
-            task = DatasetTask(self.program, records, sender, spools)
-            task.run(interface.share, partial(Evaluation, self.program.graph, session))
+            if is_whole_query or name.startswith(HAND_OVER):
+                rounds = Rounds(self.program, records, sender, spools)
+                if not is_whole_query:
+                    rounds.take_over(name)
+                rounds.run(evaluation)
+            else:
+                task = DatasetTask(self.program, records, sender, spools)
+                task.run(interface.share, evaluation, is_alone=interface.is_alone)
 
 
 class DatasetTask:
@@ -101,29 +118,34 @@ class DatasetTask:
             if isinstance(node.step, LargeSide) and is_broadcast(node.step.limits)
         ]
 
-    def run(self, share: tuple[int, int], evaluation: Callable[..., Evaluation]) -> None:
+    def run(
+        self,
+        share: tuple[int, int],
+        evaluation: Callable[..., Evaluation],
+        *,
+        is_alone: bool = False,
+    ) -> None:
         """Run the task.
 
         If a skewed partition is split among tasks, `share` is this task's index and the number of
-        those tasks. Otherwise it is `(0, 1)`.
+        those tasks. Otherwise it is `(0, 1)`. `is_alone` is True if the stage has no other task.
         """
         assert Task.unasked is not None
         self._records.point_at(None)
         name = Task.unasked.input_name()
-        entry_nodes = self._open_input(name) if name else self._receive(share)
-        running, sent = self._find_reachable(entry_nodes)
-        entries = () if name.endswith(NO_ROWS) else self._records
+        entry_nodes = self._open_input(name) if name else self._receive(share, is_alone)
+        running, sent = find_reachable(self._program.operators, entry_nodes, self._bypassed)
+        files = SourceFiles(self._records.source_files, "" if name.endswith(NO_ROWS) else name)
         try:
             with ExitStack() as ending:
-                rows = evaluation(running, sent, entries, self._records, self._spools, ending)
+                rows = evaluation(running, sent, files, self._records, self._spools, ending)
                 for node in sent:
                     empty = partial(rows.without_rows, node)
                     self._sender.send(node.exchange, rows.sent(node), empty)
         except BadQuery:
-            if not self._request_rerun_for_types():
+            if not request_rerun_for_types(self._program):
                 raise
-            # Drain the reader, so that it reports the types in the rest of the input.
-            deque(entries if name else (), 0)
+            files.drain()
         except MemoryError as error:
             error.add_note(
                 " ".join([*self._heavy_keys(entry_nodes), "Give the query more memory=."])
@@ -137,16 +159,19 @@ class DatasetTask:
             return []
         return [node]
 
-    def _receive(self, share: tuple[int, int]) -> list[Operator]:
+    def _receive(self, share: tuple[int, int], is_alone: bool) -> list[Operator]:
         """Buffer the incoming tables that this stage needs, and forward all other tables.
 
         Returns the exchanges whose tables were buffered.
         """
         entry_nodes: dict[Operator, None] = {}
         number, count = share
-        for name, parts in groupby(self._records.arriving(), attrgetter("name")):
+        arriving: NamedTables = ((part.name, part.table) for part in self._records.arriving())
+        if is_alone and self._program.may_hand_over:
+            arriving = try_hand_over(self._program, arriving)
+        for name, pairs in groupby(arriving, itemgetter(0)):
             node = self._program.inputs[name]
-            tables = (part.table for part in parts)
+            tables = (table for _, table in pairs)
             step = node.exchange
             ends_here = step.arrival == self._program.number
             if number and not (ends_here and step.sharing is not Sharing.FIRST):
@@ -163,33 +188,6 @@ class DatasetTask:
             else:
                 self._sender.carry(step, tables)
         return list(entry_nodes)
-
-    def _find_reachable(
-        self, entry_nodes: Iterable[Operator]
-    ) -> tuple[list[Operator], list[Operator]]:
-        """Return the operators downstream of `entry_nodes`, and the exchanges that they feed."""
-        running = dict.fromkeys(entry_nodes)
-        sent = []
-        for node in self._program.operators:
-            if not any(child in running for child in node.inputs):
-                continue
-            if isinstance(node.step, Exchange) and node not in self._bypassed:
-                sent.append(node)
-            else:
-                running[node] = None
-        return list(running), sent
-
-    def _request_rerun_for_types(self) -> bool:
-        """Request a rerun of the stage if an unknown column type may have caused the task's error.
-
-        Returns True if a rerun was requested.
-        """
-        steps = (node.step for node in self._program.inputs.values())
-        key = f"waiting in stage {self._program.number}"
-        if any(isinstance(step, Read) and step.unseen for step in steps) and findings(key) is None:
-            report_finding(key, b"")
-            return True
-        return False
 
     def _heavy_keys(self, entry_nodes: Iterable[Operator]) -> Iterator[str]:
         for node in entry_nodes:

@@ -7,7 +7,7 @@ call that caused them. Tasks bind the remaining nodes after schema inference.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import cache
 from operator import attrgetter
@@ -157,7 +157,7 @@ def _bind_sql(
         columns = output_columns(engine, statement, *typed)
         if isinstance(step, Aggregate) and step.division:
             statement = step.merge_statement(engine, *typed)
-        named = step.named(*written_for)
+        named = _index_inputs(step, step.named(*written_for))
         results = {
             field.name: _bind_output_column(step, field, sql_type, named)
             for field, sql_type in columns
@@ -217,8 +217,37 @@ def _add_referenced_columns(step: Step, side: int, schema: pa.Schema) -> pa.Sche
     return schema
 
 
+class _Inputs(NamedTuple):
+    """The input columns of a step, indexed so that each output column is bound in constant time.
+
+    Attributes:
+        positions: The indexes into `fields`, by lowercase name.
+        types: The distinct types within the columns that the step reads.
+    """
+
+    fields: list[pa.Field]
+    positions: dict[str, list[int]]
+    types: list[pa.DataType]
+
+    def find(self, names: Iterable[str]) -> list[pa.Field]:
+        found = (index for name in lowercase_names(names) for index in self.positions.get(name, ()))
+        return [self.fields[index] for index in sorted(found)]
+
+
+def _index_inputs(step: SqlStep, schemas: Sequence[pa.Schema]) -> _Inputs:
+    inputs = _Inputs([field for schema in schemas for field in schema], {}, [])
+    for index, field in enumerate(inputs.fields):
+        inputs.positions.setdefault(field.name.lower(), []).append(index)
+    # An expression may reach any column that the step reads, through an earlier result.
+    for field in inputs.find(name for side in range(len(schemas)) for name in step.reads(side)):
+        inputs.types.extend(
+            inner for inner in types_within(field.type) if inner not in inputs.types
+        )
+    return inputs
+
+
 def _bind_output_column(
-    step: SqlStep, output: pa.Field, sql_type: DuckDBPyType, inputs: Sequence[pa.Schema]
+    step: SqlStep, output: pa.Field, sql_type: DuckDBPyType, inputs: _Inputs
 ) -> tuple[pa.Field, str]:
     """Return the Arrow field of an output column, and the SQL that casts the column to it.
 
@@ -226,32 +255,22 @@ def _bind_output_column(
     """
     name = quoted(output.name)
     origin = step.origin(output.name)
-    type_name = str(sql_type)
-    used = lowercase_names(origin.columns)
-    fields = [field for schema in inputs for field in schema]
-    sources = [field for field in fields if field.name.lower() in used]
+    sources = inputs.find(origin.columns)
     if origin.is_column and sources:
         return sources[0].with_name(output.name), name
+    type_name = str(sql_type)
     if type_name.endswith("HUGEINT"):  # DuckDB uses this type for sums of integers.
         if isinstance(step, PartialAggregate):
             return output, f"{name}::DECIMAL(38, 0)"
         return output.with_type(pa.int64()), f"{name}::BIGINT"
-    # An expression may reach any column that the step reads, through an earlier result.
-    reached = lowercase_names(name for side in range(len(inputs)) for name in step.reads(side))
-    input_types = [
-        inner
-        for field in fields
-        if field.name.lower() in reached
-        for inner in types_within(field.type)
-    ]
     if (
         type_name.startswith(AS_TEXT)
         and not type_name.endswith("]")
-        and not (type_name == "JSON" and JSON in input_types)
+        and not (type_name == "JSON" and JSON in inputs.types)
     ):
         mark = {WAS_ENUM: b""} if type_name.startswith("ENUM") else None
         return pa.field(output.name, pa.string(), metadata=mark), f"{name}::VARCHAR"
-    output = pa.field(output.name, result_type(output.type, sql_type, input_types))
+    output = pa.field(output.name, result_type(output.type, sql_type, inputs.types))
     zones = [source.type.tz for source in sources if getattr(source.type, "tz", None)]
     if zones and getattr(output.type, "tz", None):
         return output.with_type(pa.timestamp(output.type.unit, zones[0])), name

@@ -13,6 +13,7 @@ from peerdisco.dataset.plan.exchanges import (
     SmallSide,
 )
 from peerdisco.dataset.plan.join_step import Join
+from peerdisco.dataset.plan.programs import hand_over_name
 from peerdisco.dataset.plan.python_steps import Read, Settle
 from peerdisco.dataset.plan.sql_steps import describe_keys
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
@@ -45,6 +46,8 @@ class Description:
 
     def lines(self, stage: Stage) -> Iterator[str]:
         """Yield one line per step of a stage, with indented lines that say where the rows go."""
+        if self._plan.is_single_task:
+            yield "the inputs are small, so one task runs all steps"
         reads = (node for node in stage.program.inputs.values() if isinstance(node.step, Read))
         for name in dict.fromkeys(self._homes[node] for node in reads if node not in stage.nodes):
             yield f"after a broadcast, begin with the steps from stage {name} on"
@@ -54,10 +57,12 @@ class Description:
                 yield read.source.describe(node.wanted)
                 yield from map(str, node.step.draws if isinstance(node.step, Read) else ())
             elif isinstance(node.step, Exchange):
-                if not isinstance(node.step, Result):
+                if not (isinstance(node.step, Result) or self._plan.is_single_task):
                     yield f"  {self._destination(node.step)}"
             elif text := str(node.step):
-                yield text
+                is_partial = text.endswith(", within each task")
+                if not (is_partial and self._plan.is_single_task):
+                    yield text
         for node in stage.program.inputs.values():
             is_last_hop = getattr(node.step, "arrival", None) == stage.program.number + 1
             if isinstance(node.step, Ranges) and is_last_hop:
@@ -66,8 +71,11 @@ class Description:
                 yield f"pass on the rows of stage {self._homes[node]}"
 
     def decisions(self, stage: Stage) -> Iterator[Decision]:
-        """Yield the broadcast-or-shuffle decisions that are made when the stage finishes."""
-        for node in stage.nodes:
+        """Yield the run-time decisions that are made when the stage finishes."""
+        if stage.program.may_hand_over:
+            text = f"only {{size}} remain, so one task of stage {self.names[-1]} runs the rest"
+            yield Decision(hand_over_name(stage.program.number), 0, "", text)
+        for node in () if self._plan.is_single_task else stage.nodes:
             step = node.step
             if isinstance(step, SmallSide) and step.limits.rows is not None:
                 join = self._joins[node]

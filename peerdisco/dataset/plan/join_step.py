@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -139,8 +140,8 @@ class Join(SqlStep):
         if self.only_filters:
             used = lowercase_names(self.where.columns if self.where else ())
             added = {old: new for old, new in added.items() if new.lower() in used}
-        new = [name.lower() for name in added.values()]
-        clashes = [n for n in added.values() if n.lower() in taken or new.count(n.lower()) > 1]
+        counts = Counter(map(str.lower, added.values()))
+        clashes = [n for n in added.values() if n.lower() in taken or counts[n.lower()] > 1]
         if clashes:
             remedy = "another suffix=" if self.suffix else 'suffix="_r"'
             raise BadQuery(

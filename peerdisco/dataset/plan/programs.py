@@ -5,15 +5,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from peerdisco.dataset.plan.binding import Binding
-from peerdisco.dataset.plan.exchanges import Exchange
+from peerdisco.dataset.plan.exchanges import Exchange, Limits
 from peerdisco.dataset.plan.nodes import Node
 
 NO_ROWS = " (no rows)"
 """The name suffix of a placeholder input, which ensures that an empty source gets a task."""
+HAND_OVER = "hand-over"
 
 
 @dataclass(frozen=True, eq=False, repr=False)
@@ -26,11 +27,13 @@ class Operator(Node):
         number: The index of the operator within its job.
         binding: The schema and SQL, or None if the schema is unknown or the rows are Python
             objects.
+        allows_pushdown: Whether the step may share a statement with a direct scan.
     """
 
     inputs: tuple[Operator, ...] = ()
     number: int = 0
     binding: Binding | None = None
+    allows_pushdown: bool = False
 
     @property
     def name(self) -> str:
@@ -53,6 +56,10 @@ class Program:
         bypassable: The exchanges that tasks skip if the other side of their join is broadcast.
         shuffles: Whether the stage's output is shuffled. If not, each task of the next stage reads
             the output of one task.
+        rounds: For a task that runs several stages, the operators at which each round starts. See
+            `shortcuts.py`.
+        may_hand_over: Whether a task that is alone may pass its input to the last stage.
+        pending_joins: If so, the limits of the joins in this stage and in later stages.
     """
 
     number: int
@@ -61,3 +68,29 @@ class Program:
     operators: Sequence[Operator]
     bypassable: Sequence[Operator]
     shuffles: bool
+    rounds: Sequence[Sequence[Operator]] = ()
+    may_hand_over: bool = False
+    pending_joins: Sequence[Limits] = ()
+
+
+def hand_over_name(stage: int) -> str:
+    """Return the name of the data, the decision and the job input for a stage's hand-over."""
+    return f"{HAND_OVER}{stage}"
+
+
+def find_reachable(
+    operators: Sequence[Operator],
+    entry_nodes: Iterable[Operator],
+    bypassed: Container[Operator] = (),
+) -> tuple[list[Operator], list[Operator]]:
+    """Return the operators downstream of `entry_nodes`, and the exchanges that they feed."""
+    running = dict.fromkeys(entry_nodes)
+    sent = []
+    for node in operators:
+        if not any(child in running for child in node.inputs):
+            continue
+        if isinstance(node.step, Exchange) and node not in bypassed:
+            sent.append(node)
+        else:
+            running[node] = None
+    return list(running), sent

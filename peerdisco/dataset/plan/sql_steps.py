@@ -215,9 +215,8 @@ class Project(SqlStep):
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
         passed = [name for name in schemas[0].names if self.keeps_others and name not in self.drops]
-        others = [
-            quoted(name) for name in passed if name.lower() not in lowercase_names(self.results)
-        ]
+        replaced = lowercase_names(self.results)
+        others = [quoted(name) for name in passed if name.lower() not in replaced]
         computed = [f"{value.text} AS {quoted(name)}" for name, value in self.results.items()]
         # The inner query lets a result refer to earlier results. The outer query keeps each
         # replaced column in its original position.

@@ -45,6 +45,7 @@ from peerdisco.dataset.plan.fragments import Fragment, Fragments
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Read, Settle, Union
+from peerdisco.dataset.plan.scan_fusion import allows_pushdown
 from peerdisco.dataset.plan.sql_steps import Step
 from peerdisco.messages import StageInput
 
@@ -89,6 +90,7 @@ class PhysicalPlan:
     stages: Sequence[Stage]
     root: Operator
     reads: Mapping[str, Node]
+    is_single_task: bool = False
 
 
 def lower(root: Node, *, allows_runtime_filters: bool = True) -> PhysicalPlan:
@@ -203,7 +205,12 @@ class _Lowering:
         inputs = tuple(self._operators[child] for child in node.inputs)
         operator = Operator(self._step_with_stages(node), inputs, wanted=node.wanted, number=number)
         binding = bind_on_client(operator)
-        return replace(operator, binding=binding, schema=binding and binding.schema)
+        return replace(
+            operator,
+            binding=binding,
+            schema=binding and binding.schema,
+            allows_pushdown=allows_pushdown(operator),
+        )
 
     def _step_with_stages(self, node: Node) -> Step:
         """Return a node's step, filling in the stage numbers if it is an exchange."""

@@ -38,21 +38,22 @@ def plan_projection(node: Node, definitions: Results, *, keeps_others: bool) -> 
     """Add computed columns to a plan. Each column may refer to the columns before it."""
     windows = Windows()
     results: dict[str, Expression] = {}
+    input_names = node.names
+    new_columns: dict[str, str | Sql] = {}
+    new_names: set[str] = set()
     for name, sql in definitions.items():
         before = windows.columns
         result = column(name) if sql is None else windows.extract(sql)
-        new_columns = {
-            earlier: definitions[earlier]
-            for earlier in results
-            if definitions[earlier] is not None and earlier.lower() not in node.names
-        }
-        used = lowercase_names(new_columns) & (windows.columns - before)
+        used = new_names & (windows.columns - before)
         if used:
             node = _add_columns_first(node, new_columns, min(used))
             return plan_projection(
                 node, {**definitions, **dict.fromkeys(new_columns)}, keeps_others=keeps_others
             )
         results[name] = result
+        if sql is not None and name.lower() not in input_names:
+            new_columns[name] = sql
+            new_names.add(name.lower())
     if windows.calls:
         _check_unnested([*results.values()])
     step = Project(results, keeps_others, _hidden_columns(windows))

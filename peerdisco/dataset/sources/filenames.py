@@ -17,7 +17,7 @@ from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.rows import Chunk
 from peerdisco.dataset.tables.schemas import VALUE
 from peerdisco.errors import BadQuery
-from peerdisco.functions.task import this_inputs
+from peerdisco.functions.task import Task
 from peerdisco.spec.written_output import shown
 from peerdisco_common.urls import has_scheme
 
@@ -73,8 +73,10 @@ def _decode(decode: Decode, column: str, entries: Iterator[Any]) -> Iterator[Any
 
 
 def _current_file() -> str:
-    """Return the name of the task's input file, without credentials or `/./` markers."""
-    (name,) = this_inputs()
+    """Return the name of the file being read, without credentials or `/./` markers."""
+    assert Task.unasked is not None
+    Task.unasked.asked["inputs"] = None  # The cache must know that the rows depend on the name.
+    name = Task.unasked.file_name()
     if has_scheme(name):
         name = shown(name)
     return name.replace("/./", "/").removeprefix("./")

@@ -17,6 +17,7 @@ from duckdb.sqltypes import DuckDBPyType
 
 from peerdisco.dataset.sql.types import (
     CODED_TEXT,
+    TYPES_MAX,
     from_duckdb_array,
     from_duckdb_name,
     to_duckdb_array,
@@ -25,7 +26,7 @@ from peerdisco.dataset.sql.types import (
     to_duckdb_type,
     with_encodings,
 )
-from peerdisco.dataset.tables.schemas import conformed, empty_table, report_invalid_values
+from peerdisco.dataset.tables.schemas import conformed, report_invalid_values
 from peerdisco.errors import BadQuery
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco_common.bounded import BoundedDict
@@ -53,6 +54,8 @@ _Columns = list[tuple[pa.Field, DuckDBPyType]]
 
 _OPTIMIZERS = "expression_rewriter unused_columns column_lifetime common_subexpressions top_n"
 """The DuckDB optimizers that stay enabled. Others could reorder steps or scan a stream twice."""
+_SCAN_OPTIMIZERS = "filter_pushdown join_filter_pushdown"
+"""The additional optimizers for a statement that reads Parquet files."""
 _LOOPS = ("asof_loop_join_threshold", "nested_loop_join_threshold", "merge_join_threshold")
 """Thresholds that are set to 0, since DuckDB assumes streams are tiny and would pick loop joins."""
 _MACROS = """
@@ -76,15 +79,19 @@ class Stream(NamedTuple):
 
 
 class Query(NamedTuple):
-    """A SQL statement, its result schema, and the input streams that it reads by name."""
+    """A SQL statement, its result schema, and the input streams that it reads by name.
+
+    `has_scan` is True if the statement also reads Parquet files directly.
+    """
 
     schema: pa.Schema
     text: str
     streams: Mapping[str, Stream]
+    has_scan: bool = False
 
     @property
     def size(self) -> float:
-        return sum(stream.size for stream in self.streams.values())
+        return math.inf if self.has_scan else sum(stream.size for stream in self.streams.values())
 
     @property
     def as_input(self) -> str:
@@ -149,13 +156,24 @@ class Engine:
         self._folder = os.curdir
         self._rows_max = BATCH_ROWS
         self._known_columns: BoundedDict[Hashable, _Columns] = BoundedDict(STATEMENTS_MAX)
+        self._arrow_types: BoundedDict[str, pa.DataType] = BoundedDict(TYPES_MAX)
         self._database = duckdb.connect(config=settings)
-        known = (name for (name,) in self._database.execute("FROM duckdb_optimizers()").fetchall())
-        others = ",".join(name for name in known if name not in _OPTIMIZERS.split())
+        known = self._database.execute("FROM duckdb_optimizers()").fetchall()
+        self._optimizers = [name for (name,) in known]
+        self._enabled = ""
+        self._enable_optimizers(_OPTIMIZERS)
         self._database.execute(
             "".join(f"SET GLOBAL {name} = 0; " for name in _LOOPS)
-            + f"SET GLOBAL disabled_optimizers = '{others}'; SET GLOBAL TimeZone = 'UTC'; {_MACROS}"
+            + "SET GLOBAL parquet_metadata_cache = true; "
+            + "SET GLOBAL enable_external_file_cache = false; "
+            + f"SET GLOBAL TimeZone = 'UTC'; {_MACROS}"
         )
+
+    def _enable_optimizers(self, names: str) -> None:
+        if names != self._enabled:
+            others = ",".join(name for name in self._optimizers if name not in names.split())
+            self._database.execute(f"SET GLOBAL disabled_optimizers = '{others}'")
+            self._enabled = names
 
     def limit(self, memory_bytes: int, folder: str) -> None:
         """Set DuckDB's memory limit and spill folder. The folder cannot change after first use."""
@@ -171,13 +189,7 @@ class Engine:
 
     def columns(self, text: str, schemas: Mapping[str, pa.Schema]) -> _Columns:
         """Return the Arrow field and DuckDB type of each column that a statement produces."""
-        key = (
-            text,
-            tuple(
-                (name, to_duckdb_schema(schema).serialize().to_pybytes())
-                for name, schema in schemas.items()
-            ),
-        )
+        key = text, *((name, schema.serialize().to_pybytes()) for name, schema in schemas.items())
         columns = self._known_columns.get(key)
         if columns is None:
             columns = self._columns(text, schemas)
@@ -187,11 +199,18 @@ class Engine:
     def _columns(self, text: str, schemas: Mapping[str, pa.Schema]) -> _Columns:
         with self._cursor() as cursor:
             for name, schema in schemas.items():
-                cursor.register(name, empty_table(to_duckdb_schema(schema)).to_reader())
+                reader = pa.RecordBatchReader.from_batches(to_duckdb_schema(schema), [])
+                cursor.register(name, _OpaqueStream(reader))
             relation = cursor.sql(text)
             kinds = relation.types
-            schema = relation.limit(0).to_arrow_table().schema
-            fields = (field.with_name(from_duckdb_name(field.name)) for field in schema)
+            names = relation.columns
+            arrow_types = [self._arrow_types.get(str(kind)) for kind in kinds]
+            # Running a statement takes longer than binding it, so run it only for new types.
+            if any(known is None for known in arrow_types):
+                arrow_types = relation.limit(0).to_arrow_table().schema.types
+                for kind, arrow_type in zip(kinds, arrow_types, strict=True):
+                    self._arrow_types.put(str(kind), arrow_type)
+            fields = map(pa.field, map(from_duckdb_name, names), arrow_types)
             return list(zip(fields, kinds, strict=True))
 
     def run(self, query: Query) -> Iterator[pa.Table]:
@@ -208,7 +227,9 @@ class Engine:
         try:
             with self._cursor() as cursor:
                 for name, reader in readers.items():
-                    cursor.register(name, reader)
+                    cursor.register(name, _OpaqueStream(reader))
+                further = f" {_SCAN_OPTIMIZERS}" if query.has_scan else ""
+                self._enable_optimizers(_OPTIMIZERS + further)
                 for batch in cursor.sql(query.text).to_arrow_reader(rows):
                     yield _restore_types(batch, query.schema)
         except Exception:
@@ -237,6 +258,19 @@ class Engine:
             if message.startswith("Out of Memory") or "bad_alloc" in message:
                 raise MemoryError(message.partition("\n")[0]) from None
             raise (OSError if message.startswith("IO Error") else BadQuery)(message) from None
+
+
+class _OpaqueStream:
+    """Hides the class of an Arrow reader, so that DuckDB never lets pyarrow evaluate a filter."""
+
+    def __init__(self, reader: pa.RecordBatchReader) -> None:
+        self._reader = reader
+
+    def __arrow_c_schema__(self) -> object:
+        return self._reader.schema.__arrow_c_schema__()
+
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        return self._reader.__arrow_c_stream__(requested_schema)
 
 
 def _reader(

@@ -52,6 +52,7 @@ def is_wanted(name: str, wanted: RequiredColumns) -> bool:
 
 def narrow_schema(schema: pa.Schema, wanted: RequiredColumns) -> pa.Schema:
     """Return a schema with only the `wanted` columns, or a placeholder column if none remain."""
+    wanted = None if wanted is None else frozenset(wanted)
     fields = [
         field
         for field in schema
@@ -62,6 +63,9 @@ def narrow_schema(schema: pa.Schema, wanted: RequiredColumns) -> pa.Schema:
 
 def find_field(schema: pa.Schema, name: str) -> pa.Field:
     """Look up a column case-insensitively, raising BadQuery if it does not exist."""
+    index = schema.get_field_index(name)
+    if index >= 0:
+        return schema.field(index)
     for field in schema:
         if field.name.lower() == name.lower():
             return field

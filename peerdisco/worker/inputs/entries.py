@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from itertools import chain, compress, islice, repeat, takewhile
 from operator import length_hint
@@ -111,6 +111,10 @@ class EntryCounter:
     def note_table(self, rows: int) -> None:
         """Note that one of the counted items is a table."""
         self._further_rows += rows - 1
+
+    def note_rows(self, rows: int) -> None:
+        """Count rows that belong to no item."""
+        self._further_rows += rows
 
     def add(self, count: int) -> None:
         """Count items that passed elsewhere; iterators made earlier stop counting."""
@@ -239,6 +243,55 @@ class Entries:
     def close(self) -> None:
         self._opening.close()
 
+    def by_file(self, name: str) -> Iterator[Iterator[Any]]:
+        """Yield the counted entries of each file of a named input, for reading in this order."""
+        for local in self._inputs:
+            if local.name == name:
+                self._opening.close()
+                self._named.enter([local])
+                self._opening = self._opened(self._entries, [local])
+                yield self._counter.through(chain.from_iterable(self._followed(self._opening)))
+
+    def reader_of(self, name: str) -> Reader | None:
+        """Return the reader of a named input."""
+        return self._named.readers.get(name)
+
+    def open_local(self, name: str, ending: ExitStack) -> list[tuple[LocalInput, BinaryIO]]:
+        """Open all files of a named input, or none unless all are on this machine's disk.
+
+        Closing `ending` closes the files, and raises InputError if a file has changed. The caller
+        reports what it has read with `count_read`.
+        """
+        inputs = [local for local in self._inputs if local.name == name]
+        if any(local.stream or not local.path for local in inputs):
+            return []
+        opened = []
+        for local in inputs:
+            raw = ending.enter_context(open_input(self._files, local))
+            watching = _one_version(local, raw, self._remote.versions, may_grow=False)
+            opened.append((local, ending.enter_context(watching)))
+        return opened
+
+    def count_read(self, rows: int, size: int) -> None:
+        """Add to the numbers of rows and bytes that the task has read."""
+        self._counter.note_rows(rows)
+        self.bytes_in += size
+
+    @property
+    def records(self) -> int:
+        """The number of rows that the task has read so far."""
+        return self._counter.records
+
+    @property
+    def names(self) -> list[str]:
+        """The input name of each file, or nothing if the task reads an earlier stage."""
+        return [local.name for local in self._inputs if local.name]
+
+    @property
+    def file_name(self) -> str:
+        """The name of the file that was opened last."""
+        return origin_of(self._position.name)[0]
+
     def batches(self) -> Iterator[Batch]:
         """All inputs as batches of records, for sorting. `count` does not include them."""
         if self._begun is not None:
@@ -318,7 +371,7 @@ class Entries:
                     self.gauge.follow_file(raw, _size(local, file))
                 yield read(local, *identify(file, _name(local)))
         self.url = ""
-        self._named.enter(self._inputs)
+        self._named.enter(inputs or self._inputs)
 
     def _batches(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Batch]:
         if self._is_record_stream(local, form):

@@ -58,6 +58,9 @@ class Position:
             self._first_row = int
         elif function is parquet_reader and not options.get("skip_unless"):
             self._first_row = cache(lambda: _rows_before(file, *options.get("split", (0, 1))))
+        elif hasattr(function, "peerdisco_rows_before") and not options.get("skip_unless"):
+            count = function.peerdisco_rows_before  # The reader leaves out deleted rows.
+            self._first_row = cache(lambda: count(file, self.name, options))
 
     def through(
         self, entries: Iterator[Any], count: Callable[[int], None]

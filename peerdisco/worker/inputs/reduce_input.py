@@ -125,6 +125,11 @@ class ReduceInput:
         """The tables one by one as they arrive, with their names and keys; none is held."""
         return self._entries.tables()
 
+    @property
+    def source_files(self) -> Entries:
+        """For datasets: the task's inputs, which can be read one file at a time."""
+        return self._entries
+
     def point_at(self, row: int | None) -> None:
         """Say which row of the last entry errors are about; None if they are about none."""
         self._entries.pointed = -1 if row is None else row

@@ -3,7 +3,13 @@
 from __future__ import annotations
 
 from peerdisco.coordination.state.contributions import scan_groups
-from peerdisco.coordination.state.grouping import TaskOutput, group, group_bundles, grow
+from peerdisco.coordination.state.grouping import (
+    TaskOutput,
+    group,
+    group_bundles,
+    group_inputs,
+    grow,
+)
 from peerdisco.coordination.state.log_events import (
     OutputsSummed,
     StageOpened,
@@ -51,9 +57,12 @@ def on_opened(state: JobState, event: StageOpened) -> None:
     step = state.steps[event.stage]
     if state.stages and state.stages[-1].is_bundled:
         groups = group_bundles(step, state.stages[-1], auto=state.has_auto_partitions)
-    else:
-        predecessors = len(state.stages[-1].tasks) if state.stages else 1
+    elif state.stages:
+        predecessors = len(state.stages[-1].tasks)
         groups = group(step.grouping, _parts_to_group(state), predecessors=predecessors)
+    else:
+        inputs = state.inputs or ()
+        groups = group_inputs(step.grouping, _parts_to_group(state), inputs, state.file_groups)
     tasks = [found.task() for found in (*groups, *scan_groups(state, event.stage))]
     if event.stage == state.commit.stage:
         tasks = state.commit.tasks()

@@ -1,0 +1,84 @@
+"""Chooses how many small files each task of a dataset reads. See `spec/file_groups.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import PeerdiscoError
+from peerdisco.client.tagging.walking import expand
+from peerdisco.messages import FileGroups
+from peerdisco.stores.urls import locate
+from peerdisco_common.rest.file_names import readable
+from peerdisco_common.rest.messages import LISTED_BLOBS_MAX, BlobList
+from peerdisco_common.urls import BLOB, FILE, blob_id, file_path, is_foreign
+
+SMALL_BYTES = 4 << 20
+"""A larger file is never grouped with other files."""
+FILES_MIN = 32
+FILES_MAX = 100_000
+"""Files are grouped only if their number is within these limits."""
+LARGE_FILES_MAX = 2_000
+"""The job lists the files that stay alone, so an input with more of them is not grouped."""
+GROUP_BYTES = 32 << 20
+LENGTH_MAX = 128
+"""The limits on the average size of a group, in bytes and in files."""
+CACHED_LENGTH = 16
+"""The average length of a group with `cache`, where it must not change from one day to the next."""
+TASKS_PER_SLOT = 2
+"""Groups differ in length, so each slot gets several of them."""
+
+
+def measure_files(cluster: Cluster, inputs: Sequence[Sequence[str]]) -> dict[str, int | None]:
+    """Return the size of each file by URL, or nothing if the files should not be grouped.
+
+    A size is None if this machine cannot find it cheaply.
+    """
+    try:
+        entries = islice(expand(cluster, inputs, ignore_missing=True), FILES_MAX + 1)
+        replicas = [readable(entry) for entry in entries if entry]
+    except PeerdiscoError:  # The coordinator reports a tag that cannot be read.
+        return {}
+    has_mirrors = any(len(urls) > 1 and not urls[0].startswith(BLOB) for urls in replicas)
+    if has_mirrors or not FILES_MIN <= len(replicas) <= FILES_MAX:
+        return {}
+    sizes: dict[str, int | None] = dict.fromkeys(urls[0] for urls in replicas)
+    # Stop at the first failure, because each further file could cost a timeout. The errors of
+    # fsspec have no common base class.
+    with suppress(Exception):
+        sizes.update(_find_sizes(cluster, list(sizes)))
+    return sizes
+
+
+def _find_sizes(cluster: Cluster, urls: Sequence[str]) -> Iterator[tuple[str, int | None]]:
+    blobs = [blob_id(url) for url in urls if url.startswith(BLOB)]
+    for start in range(0, len(blobs), LISTED_BLOBS_MAX):
+        query = {"ids": ",".join(blobs[start : start + LISTED_BLOBS_MAX])}
+        listed = cluster.session.call("GET", "/api/v1/blobs", BlobList, query=query)
+        yield from ((blob.url, blob.size) for blob in listed.blobs)
+    for url in urls:
+        if url.startswith(FILE):
+            yield url, Path(file_path(url)).stat().st_size
+        elif is_foreign(url):
+            system, name = locate(url)
+            yield url, system.size(name)  # The listing of a pattern has usually cached this.
+
+
+def choose_groups(
+    cluster: Cluster, name: str, sizes: Mapping[str, int | None], length: int | None
+) -> FileGroups | None:
+    """Return the grouping of an input's files, or None if each file should get its own task.
+
+    If `length` is None, the average length of the groups is chosen to suit the cluster.
+    """
+    small = {url: size for url, size in sizes.items() if size is not None and size <= SMALL_BYTES}
+    large = tuple(url for url in sizes if url not in small)
+    if len(small) < FILES_MIN or len(large) > LARGE_FILES_MAX:
+        return None
+    if length is None:
+        tasks = max(1, TASKS_PER_SLOT * cluster.slots(), sum(small.values()) // GROUP_BYTES)
+        length = min(LENGTH_MAX, len(small) // tasks)
+    return FileGroups(name, length, large) if length > 1 else None

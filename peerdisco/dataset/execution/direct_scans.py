@@ -1,0 +1,162 @@
+"""Direct scans: DuckDB reads local Parquet files itself, instead of receiving Arrow tables.
+
+DuckDB can then decode the columns of a filter or a join key first, and skip most of the other
+columns. A direct scan is used only where both readers return the same values: for flat columns
+that each file stores under their exact names and types.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from hashlib import blake2b
+from pathlib import Path
+from typing import Any, BinaryIO, NamedTuple
+
+import pyarrow as pa
+from pyarrow import types
+
+from peerdisco.dataflow.columns.footers import footer_of, parsed
+from peerdisco.dataflow.columns.parquet import row_groups
+from peerdisco.dataflow.columns.statistics import may_hold
+from peerdisco.dataset.execution.source_files import SourceFiles
+from peerdisco.dataset.plan.python_steps import Read
+from peerdisco.dataset.sources import decoding
+from peerdisco.dataset.sql.engine import Query, literal, quoted
+from peerdisco.dataset.sql.types import is_hidden, to_duckdb_name
+from peerdisco.dataset.tables.schemas import lowercase_names
+from peerdisco.errors import BadQuery
+from peerdisco.functions.readers import parquet_reader
+from peerdisco.worker.messages import LocalInput
+from peerdisco_common.display import few
+
+ROWS_MIN = 50_000
+FILES_MIN = 4
+"""A direct scan takes longer to start, so it needs this many rows or this many files."""
+DESCRIPTORS = Path("/proc/self/fd")
+ROW_NUMBER = "file_row_number"
+
+_PLAIN_TYPES = (pa.bool_(), pa.float32(), pa.float64(), pa.string(), pa.date32())
+
+
+class DirectScan(NamedTuple):
+    """A query that reads files, with the amount of input that the task should report.
+
+    `names` maps the paths in the query to the file names that the user knows.
+    """
+
+    query: Query
+    rows: int
+    size: int
+    names: dict[str, str]
+
+    @contextmanager
+    def naming_files(self) -> Iterator[None]:
+        """Add the names of the files to any error that the `with` block raises."""
+        try:
+            yield
+        except (BadQuery, OSError) as error:
+            blamed = [name for path, name in self.names.items() if path in str(error)]
+            error.add_note(f"The task was reading {few(blamed or list(self.names.values()))}.")
+            raise
+
+
+def open_direct_scan(
+    step: Read, schema: pa.Schema, files: SourceFiles, ending: ExitStack
+) -> DirectScan | None:
+    """Open a task's files until `ending` is closed, or return None if Arrow must read them."""
+    reader: Any = files.entries.reader_of(files.name)
+    is_parquet = getattr(reader, "func", None) is parquet_reader and step.decode is decoding.tables
+    if not is_parquet or step.guess or step.declared or step.draws:
+        return None
+    if not all(map(_is_plain, schema)) or not DESCRIPTORS.is_dir():
+        return None
+    opened = files.entries.open_local(files.name, ending)
+    try:
+        footers = [footer_of(file) for _, file in opened]
+        if not footers or not all(footers):
+            return None
+        return _scan(schema, opened, footers, reader.keywords.get("skip_unless", ()), ending)
+    except (OSError, pa.ArrowException):  # The Arrow reader will describe the problem.
+        return None
+
+
+def _scan(
+    schema: pa.Schema,
+    opened: Sequence[tuple[LocalInput, BinaryIO]],
+    footers: Sequence[bytes],
+    bounds: Sequence[tuple[str, str, Any]],
+    ending: ExitStack,
+) -> DirectScan | None:
+    layout = parsed(footers[0]).schema
+    if not _has_exact_columns(layout, schema):
+        return None
+    rows = size = 0
+    condition = ""
+    for (local, file), footer in zip(opened, footers, strict=True):
+        metadata = parsed(footer)
+        if not metadata.schema.equals(layout):
+            return None
+        number, count = (local.split.number, local.split.count) if local.split else (0, 1)
+        first, indexes = row_groups(metadata, number, count)
+        groups = list(map(metadata.row_group, indexes))
+        rows += sum(group.num_rows for group in groups if not bounds or may_hold(bounds, {}, group))
+        size += os.fstat(file.fileno()).st_size // count
+        if local.split:
+            assert len(opened) == 1, "a split is never grouped with other files"
+            end = first + sum(group.num_rows for group in groups)
+            condition = f"WHERE {ROW_NUMBER} >= {first} AND {ROW_NUMBER} < {end}"
+    if rows < ROWS_MIN and len(opened) < FILES_MIN:
+        return None
+    paths = [
+        _link_file(file, footers[number], number, ending) for number, (_, file) in enumerate(opened)
+    ]
+    listed = ", ".join(map(literal, paths))
+    table = f"read_parquet([{listed}], hive_partitioning = false, can_have_nan = true)"
+    text = f"SELECT {', '.join(map(quoted, schema.names))} FROM {table} {condition}"  # noqa: S608
+    names = [local.origin or local.url for local, _ in opened]
+    query = Query(schema, text, {}, has_scan=True)
+    return DirectScan(query, rows, size, dict(zip(paths, names, strict=True)))
+
+
+def _link_file(file: BinaryIO, footer: bytes, number: int, ending: ExitStack) -> str:
+    """Return a path to an open file, which stays valid if the file is replaced or removed.
+
+    DuckDB caches footers by path, so the path contains a hash of the footer.
+    """
+    link = Path(f"scan-{number}-{blake2b(footer, digest_size=16).hexdigest()}")
+    link.symlink_to(DESCRIPTORS / str(file.fileno()))
+    ending.callback(link.unlink)
+    return str(link)
+
+
+def _is_plain(field: pa.Field) -> bool:
+    data_type = field.type
+    if field.name != to_duckdb_name(field.name) or is_hidden(data_type):
+        return False
+    if types.is_timestamp(data_type):
+        return bool(data_type.unit == "us")
+    is_number = types.is_integer(data_type) or types.is_decimal128(data_type)
+    return is_number or data_type in _PLAIN_TYPES
+
+
+def _has_exact_columns(layout: Any, schema: pa.Schema) -> bool:
+    """Return True if a Parquet schema has each wanted column, with exactly the wanted type."""
+    stored = layout.to_arrow_schema()
+    names = lowercase_names(stored.names)
+    if len(names) < len(stored) or ROW_NUMBER in names:
+        return False
+    annotations = {column.path: column.logical_type.type for column in layout}
+    stored_types = dict(zip(stored.names, stored.types, strict=True))
+    for field in schema:
+        annotation = annotations.get(field.name)
+        if field.type == pa.string():
+            is_exact = annotation == "STRING"
+        elif types.is_timestamp(field.type) and annotation != "TIMESTAMP":
+            is_exact = False
+        else:
+            is_exact = annotation is not None and stored_types.get(field.name) == field.type
+        if not is_exact:
+            return False
+    return True

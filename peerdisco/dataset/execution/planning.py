@@ -1,0 +1,165 @@
+"""Planning of a dataset action on the client, from the logical plan and the user's options."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
+from numbers import Real
+from pathlib import Path
+from typing import Any
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadInput, Refused
+from peerdisco.client.runs.current import read_recorded
+from peerdisco.dataset.plan import shortcuts
+from peerdisco.dataset.plan.join_step import Join
+from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
+from peerdisco.dataset.plan.partitions import skip_folders
+from peerdisco.dataset.plan.programs import HAND_OVER
+from peerdisco.dataset.plan.rules import optimize
+from peerdisco.dataset.plan.stages import PhysicalPlan, lower
+from peerdisco.dataset.sources.files import File, list_files
+from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.sources.statistics import FILES_MAX, statistics_from_files
+from peerdisco.dataset.tables.schemas import is_wanted, lowercase_names
+from peerdisco.messages import Grouping, JobSpec
+from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco_common.urls import BLOB, FILE, file_path, is_foreign
+
+SINGLE_TASK_BYTES = 4 << 20
+SINGLE_TASK_FILES = 2 * FILES_MAX
+"""A query runs as a single task up to this total input size, and this many files per source."""
+SINGLE_TASK_DEFAULT = True
+
+
+@dataclass(frozen=True)
+class Choices:
+    """What the options of an action allow the planner to do.
+
+    Attributes:
+        may_read_less: False if `max_bad_records` or `max_failed_inputs` is a fraction. Reading
+            fewer records would then change the number of failures that are allowed.
+        may_use_one_task, may_hand_over: Whether to use each shortcut of `plan/shortcuts.py`.
+        keeps_parts: Whether the result is stored for later queries, whose parallelism depends on
+            its number of files.
+        is_upgraded: Returns whether the nodes can run a whole query in one task.
+    """
+
+    may_read_less: bool = True
+    may_use_one_task: bool = False
+    may_hand_over: bool = False
+    keeps_parts: bool = False
+    is_upgraded: Callable[[], bool] = lambda: True
+
+
+def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choices:
+    """Derive the planner's choices from an action's options, and from any job that it resumes."""
+    limits = (options.get(name) for name in ("max_bad_records", "max_failed_inputs"))
+    has_fraction = any(isinstance(limit, Real) and 0 < float(limit) < 1 for limit in limits)
+    # These options apply to individual tasks, so the user must get the usual tasks.
+    needs_tasks = options.get("cache") or options.get("partitions", "auto") != "auto"
+    may_hand_over = options.get("single_task", SINGLE_TASK_DEFAULT) and not needs_tasks
+    counts_inputs = has_fraction or options.get("max_failed_inputs") or options.get("split_size")
+    may_use_one_task = may_hand_over and not counts_inputs
+    if resumed is not None:  # Its finished tasks fit only the same kind of plan.
+        may_use_one_task &= resumed.stages[0].grouping is Grouping.GROUP_ALL
+        names = (decision.name for stage in resumed.stages for decision in stage.decisions)
+        may_hand_over = any(name.startswith(HAND_OVER) for name in names)
+    return Choices(not has_fraction, may_use_one_task, may_hand_over)
+
+
+def is_upgraded(cluster: Cluster) -> bool:
+    """Return True if all nodes of a cluster can run a whole query in one task."""
+    wire = read_recorded("find the wire version", (), lambda: cluster.status().facts.wire)
+    return supports(wire, Feature.FEWER_TASKS)
+
+
+def plan_query(query: Node, cluster: Cluster, choices: Choices | None = None) -> PhysicalPlan:
+    """Optimize a logical plan and convert it to job stages. Raises BadQuery if it is invalid."""
+    choices = choices or Choices()
+    query = optimize(_with_statistics(query, cluster), keeps_reading=not choices.may_read_less)
+    if choices.may_read_less:
+        query = skip_folders(query, lambda source: list_files(cluster, source.inputs))
+    plan = lower(query, allows_runtime_filters=choices.may_read_less)
+    if _fits_one_task(plan, cluster, choices):
+        return shortcuts.as_single_task(plan)
+    if choices.may_hand_over:
+        shortcuts.allow_hand_overs(plan)
+    return plan
+
+
+def _fits_one_task(plan: PhysicalPlan, cluster: Cluster, choices: Choices) -> bool:
+    if not choices.may_use_one_task or len(shortcuts.find_combinable_inputs(plan)) < len(
+        plan.reads
+    ):
+        return False
+    if choices.keeps_parts and shortcuts.has_part_per_input(plan):
+        return False
+    sources = [node.source for node in plan.reads.values() if node.source]
+    return _are_small(sources, cluster) and choices.is_upgraded()
+
+
+def _are_small(sources: Iterable[Source], cluster: Cluster) -> bool:
+    total = 0.0
+    for source in sources:
+        total += _measure(source, cluster)
+        if total > SINGLE_TASK_BYTES:
+            return False
+    return True
+
+
+def _measure(source: Source, cluster: Cluster) -> float:
+    """Return the size of a source in bytes, or infinity if that is not cheap to find."""
+    if not source.is_files:
+        return source.statistics.file_bytes if source.statistics else math.inf
+    try:
+        files = list_files(cluster, source.inputs, SINGLE_TASK_FILES + 1)
+    except (BadInput, Refused):  # The job reports this error.
+        return math.inf
+    if len(files) > SINGLE_TASK_FILES or not all(map(_is_stored, files)):
+        return math.inf
+    batches = (files[start : start + FILES_MAX] for start in range(0, len(files), FILES_MAX))
+    return sum(statistics_from_files(cluster, batch).file_bytes for batch in batches)
+
+
+def _is_stored(file: File) -> bool:
+    """Return False for inputs such as pipes and web pages, which opening them might use up."""
+    if isinstance(file.place, Path):
+        return not file.place.is_fifo()
+    url = file.place[0]
+    if url.startswith(FILE):
+        return not Path(file_path(url)).is_fifo()
+    return url.startswith(BLOB) or is_foreign(url)
+
+
+def find_sql_inputs(plan: PhysicalPlan) -> dict[str, float]:
+    """Return the inputs that only SQL reads, each with the fraction of its columns that is used."""
+    fractions = {}
+    for name in () if plan.is_single_task else shortcuts.find_combinable_inputs(plan):
+        node = plan.reads[name]
+        stored = node.source.stored if node.source else None
+        used = [is_wanted(field.name, node.wanted) for field in stored or ()]
+        fractions[name] = sum(used) / len(used) if used else 1.0
+    return fractions
+
+
+def _with_statistics(query: Node, cluster: Cluster) -> Node:
+    """Attach size and column statistics to the sources of a query that contains joins."""
+    nodes = walk(query)
+    if not any(isinstance(node.step, Join) for node in nodes):
+        return query
+    sides = ((node.step, side) for node in nodes for side in range(len(node.inputs)))
+    compared = lowercase_names(name for step, side in sides for name in step.reads(side))
+    return map_sources(query, lambda source: source.with_statistics(cluster, compared))
+
+
+def map_sources(query: Node, change: Callable[[Source], Source]) -> Node:
+    """Return a copy of the query with `change` applied to each source."""
+
+    def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
+        if node.source is None:
+            return node.over(*inputs)
+        return replace(node, source=change(node.source))
+
+    return rewrite_plan(query, rewrite)

@@ -1,0 +1,39 @@
+"""The files that one task reads from one source."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from typing import Any
+
+from peerdisco.worker.inputs.entries import Entries
+
+
+class SourceFiles:
+    """An iterator that yields the reader's records of each file in turn.
+
+    Attributes:
+        entries: All inputs of the task.
+        name: The name of the job input, or an empty string if the task reads no source.
+        count: The number of files.
+    """
+
+    def __init__(self, entries: Entries, name: str) -> None:
+        self.entries = entries
+        self.name = name
+        self.count = entries.names.count(name)
+        self._files = entries.by_file(name) if name else iter(())
+        self._current: Iterator[Any] = iter(())
+
+    def __iter__(self) -> SourceFiles:
+        return self
+
+    def __next__(self) -> Iterator[Any]:
+        self._current = next(self._files)
+        return self._current
+
+    def drain(self) -> None:
+        """Read all remaining records, so that the reader reports the types that they need."""
+        deque(self._current, 0)
+        for records in self:
+            deque(records, 0)

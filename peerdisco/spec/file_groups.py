@@ -1,0 +1,54 @@
+"""File groups: one task of a dataset reads several consecutive small files. Pure.
+
+The client measures the files (`client/jobs/small_files.py`), and the coordinator forms the groups.
+A hash of each file's name decides whether a group ends after that file. Adding or removing a file
+therefore changes only the groups around it, and all other groups stay in the cache.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from hashlib import blake2b
+
+from peerdisco.messages import FileGroups, Input
+
+LONGEST_FACTOR = 2
+"""A group ends at this multiple of the average length, whatever the names of its files are."""
+
+
+def group_files(
+    numbers: Iterable[int], inputs: Sequence[Input], rules: Sequence[FileGroups]
+) -> Iterator[range]:
+    """Divide the ascending `numbers` of some job inputs into one range per task."""
+    lengths = {rule.name: rule.length for rule in rules}
+    large = {url for rule in rules for url in rule.large}
+
+    def average_length(file: Input) -> int:
+        is_small = bool(file.urls) and file.split is None and file.urls[0] not in large
+        return max(1, lengths.get(file.name, 1)) if is_small else 1
+
+    def may_extend(group: range, number: int) -> bool:
+        if not rules or number != group.stop:
+            return False
+        last = inputs[number - 1]
+        following = inputs[number]
+        length = min(average_length(last), average_length(following))
+        if length == 1 or last.name != following.name:
+            return False
+        return len(group) < LONGEST_FACTOR * length and _hash_name(last) % length != 0
+
+    group = range(0)
+    for number in numbers:
+        if group and may_extend(group, number):
+            group = range(group.start, number + 1)
+            continue
+        if group:
+            yield group
+        group = range(number, number + 1)
+    if group:
+        yield group
+
+
+def _hash_name(file: Input) -> int:
+    name = (file.origin or file.urls[0]).encode(errors="surrogatepass")
+    return int.from_bytes(blake2b(name, digest_size=4).digest())
