@@ -57,9 +57,12 @@ if TYPE_CHECKING:
     from peerdisco.client.runs.run import run_program as run_program
     from peerdisco.dataflow.columns.columns import Columns
     from peerdisco.dataflow.texts.csv_rows import csv_reader
+    from peerdisco.dataset.databases.address import secret as secret
     from peerdisco.dataset.dataset import Dataset as Dataset
     from peerdisco.dataset.dataset import from_items as from_items
     from peerdisco.dataset.dataset import read as read
+    from peerdisco.dataset.dataset import read_sql as read_sql
+    from peerdisco.dataset.query.api import query as query
     from peerdisco.dataset.sql.expressions import sql as sql
     from peerdisco.errors import BadQuery as BadQuery
     from peerdisco.functions.commands import Command
@@ -106,6 +109,9 @@ _NOT_STARRED = [
     "increment_counter",
     "shared",
     "read",
+    "read_sql",
+    "secret",
+    "query",
     "from_items",
     "sql",
     "Dataset",
@@ -119,9 +125,11 @@ _NOT_STARRED = [
 """Public too, but `import *` must not hide a builtin, or a name that programs have used."""
 
 _HOMES = {
-    **dict.fromkeys(("read", "from_items", "Dataset"), "peerdisco.dataset.dataset"),
+    **dict.fromkeys(("read", "read_sql", "from_items", "Dataset"), "peerdisco.dataset.dataset"),
     **dict.fromkeys(("run_program", "Run"), "peerdisco.client.runs.run"),
     **dict.fromkeys(("run_time", "run_interval"), "peerdisco.client.runs.current"),
+    "secret": "peerdisco.dataset.databases.address",
+    "query": "peerdisco.dataset.query.api",
     "sql": "peerdisco.dataset.sql.expressions",
     "BadQuery": "peerdisco.errors",
     "Backups": "peerdisco.client.backup.backups",

@@ -227,6 +227,10 @@ def build(
             is_named(f"peerdisco.dataset.{one}", pickles[:1])
             for one in ("sources.filenames", "sources.json_files", "plan.repeatable")
         ),
+        Feature.CONNECTORS: any(
+            is_named(f"peerdisco.dataset.{one}", pickles[:1])
+            for one in ("databases", "sources.delta")
+        ),
         Feature.SHOWN_RESULTS: is_named("peerdisco.dataflow.remembered", pickles[:1])
         and is_named("shown_rows", pickles[:1]),
         Feature.ENVIRONMENTS: spec.environment is not None,

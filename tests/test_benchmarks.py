@@ -15,6 +15,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests import postgres
 from tests.minio import PROGRAMS
 
 BENCHMARKS = Path(__file__).parent.parent / "benchmarks"
@@ -44,6 +45,12 @@ def has_commit(commit):
         ),
         ("calls", "--size 0.002 --rounds 1", ("async_x_loop", "rate_used", "lookup_growth")),
         ("programs", "--size 0.05 --rounds 1", ("restart_s",)),
+        pytest.param(
+            "databases",
+            "--size 0.001 --rounds 1",
+            ("read_x_copy", "write_x_copy", "worker_mb"),
+            marks=pytest.mark.skipif(not postgres.IS_INSTALLED, reason=postgres.MISSING),
+        ),
         ("reuse", "--size 0.0002 --rounds 1", ("first_x_plain", "resumed_x_first")),
         (
             "pages",

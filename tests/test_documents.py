@@ -31,6 +31,7 @@ COMPUTED = {
     "peerdisco.client.packages.cache": (),  # those of uv and pip
     "peerdisco.client.packages.requests": (),  # those that a requirements file names
     "peerdisco.client.packages.tools": (),
+    "peerdisco.dataset.databases.address": (),  # the secret that a job names
     "peerdisco.disco.settings": DEFAULTS,
     "peerdisco.worker.process.environment": (),  # those that a job names
     "peerdisco.worker.process.subprocesses": INHERITED,

@@ -1,4 +1,4 @@
-"""The public dataset API: `read`, `from_items`, `Dataset` and `Groups`.
+"""The public dataset API: `read`, `read_sql`, `from_items`, `Dataset` and `Groups`.
 
 Each transformation validates its arguments and adds steps to an immutable logical plan (see
 `plan/nodes.py`). Each action passes that plan to `execution/running.py`.
@@ -50,6 +50,10 @@ from peerdisco.dataset.arguments import (
     constants_to_sql,
     flatten_arguments,
 )
+from peerdisco.dataset.databases.address import Secret
+from peerdisco.dataset.databases.reading import database_source
+from peerdisco.dataset.databases.target import build_target
+from peerdisco.dataset.databases.writing import write_to_database
 from peerdisco.dataset.execution.running import Run, explain_query, map_sources, pin_listings
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv, rewrite_plan, walk
@@ -130,7 +134,7 @@ _EXECUTED_NODES: WeakSet[Node] = WeakSet()
 
 def read(
     source: Input | Iterable[Input],
-    format: Literal["text", "csv", "json", "jsonl", "parquet", "files"] | None = None,
+    format: Literal["text", "csv", "json", "jsonl", "parquet", "files", "delta"] | None = None,
     *,
     schema: Columns | None = None,
     encoding: str | None = None,
@@ -149,7 +153,7 @@ def read(
 
     Args:
         source: A path, glob pattern, Parquet folder, tag or URL, or a list of these. Any job input
-            is accepted.
+            is accepted, and so is the folder of one Delta table.
         format: The file format. By default, it is chosen from the file names. `text` produces one
             row per line, in the column `value`. `files` produces one row per file, with the columns
             `name` and `content`. `json` accepts JSON lines or one array of objects, and `jsonl`
@@ -167,7 +171,7 @@ def read(
         quoting: Pass False to treat quotes in CSV as ordinary characters.
         filename: Pass True to add the column `filename`, which contains the path, URL or stored
             name of each row's file. Pass a string to give that column another name.
-        version: The version of a tag to read, as listed by `peerdisco ddfs history`.
+        version: The version of a Delta table, or of a tag as listed by `peerdisco ddfs history`.
         peer: The cluster to use. See `connect`.
 
     Returns:
@@ -207,6 +211,47 @@ def read(
     if resolved.is_from_csv:
         resolved = replace(resolved, with_strings=with_strings)
     return _dataset_from_source(resolved, peer, schema if resolved.schema is None else None)
+
+
+def read_sql(
+    query: str,
+    connection: str | Secret | Callable[[], Any],
+    *,
+    params: Sequence[Any] | Mapping[str, Any] | None = None,
+    schema: Columns | None = None,
+    **options: Any,
+) -> Dataset:
+    """Run a query in a database now, and return its rows as a dataset.
+
+    One task streams the rows into the cluster, where they stay until their job is purged. Every
+    action on the dataset therefore sees the same snapshot. Call `read_sql` again for newer rows.
+
+    Args:
+        query: One SELECT statement in the database's own dialect.
+        connection: A PostgreSQL URL without a password, a `secret` that holds a PostgreSQL URL, or
+            a function that returns a DB-API connection. Only the nodes connect to the database.
+        params: The values of the statement's placeholders. For PostgreSQL, pass a list for `%s` or
+            a dictionary for `%(name)s`.
+        schema: Types that override those of some columns, as in `read`.
+        options: Job options such as `name`, `peer`, `labels`, `packages`, `secrets`, `retries` and
+            `timeout`. There is no `cache` or `resume`.
+
+    Returns:
+        A dataset with the statement's rows, in the statement's order.
+
+    Raises:
+        BadInput: If the connection is invalid or contains a password.
+        BadQuery: If PostgreSQL refuses the login or the statement, or a value would change.
+
+    Example:
+        >>> import peerdisco, sqlite3
+        >>> def connect():
+        ...     return sqlite3.connect(":memory:")
+        >>> peerdisco.read_sql("select ? + 1 as n", connect, params=[2]).take(1)
+        [{'n': 3}]
+    """
+    source = database_source(query, connection, params, schema, options)
+    return _dataset_from_source(source, options.get("peer"))
 
 
 def from_items(
@@ -768,6 +813,41 @@ class Dataset:
             str(target), format, partition_by, mode, key, replace_where, evolve_schema
         )
         return write(self._table, self._peer, request, options)
+
+    def write_sql(
+        self,
+        table: str | tuple[str, ...],
+        connection: str | Secret,
+        *,
+        mode: Literal["append", "replace", "upsert"] = "append",
+        key: str | Sequence[str] | None = None,
+        **options: Any,
+    ) -> Job:
+        """Run the query and write its rows to a PostgreSQL table, in one transaction.
+
+        The write is applied exactly once, even if it is retried or resumed. For that purpose, it is
+        recorded in the table `peerdisco_writes` in the target's schema.
+
+        Args:
+            table: A case-sensitive name such as `"totals"` or `"reports.totals"`, or a tuple of the
+                schema and the name. A missing table is created.
+            connection: A PostgreSQL URL without a password, or a `secret` that holds a URL.
+            mode: `append` keeps the existing rows, and `replace` deletes them. `upsert` updates the
+                rows that have the same key as a new row, and inserts the other new rows.
+            key: For an upsert, the columns of the table's primary key or of a unique index.
+            options: The job options that all actions accept. See `Dataset`.
+
+        Returns:
+            The finished job.
+
+        Raises:
+            BadInput: If the connection is invalid or contains a password.
+            BadQuery: If PostgreSQL refuses the write, or a value does not fit its column. The
+                table is left unchanged.
+        """
+        _warn_if_random_step_repeats(self._table)
+        target = build_target(table, connection, mode, key)
+        return write_to_database(self._table, self._peer, target, options)
 
     def collect(self, **options: Any) -> Rows:
         """Run the query and return all its rows.

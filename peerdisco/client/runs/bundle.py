@@ -16,9 +16,14 @@ from peerdisco.jobpack import PACK_BYTES_MAX
 from peerdisco.program.files import PACKAGE_BYTES_MAX, PACKAGE_FILES_MAX, package_files
 from peerdisco.program.modules import OURS, installed_among
 
-DATASET_NAMES = frozenset({"read", "from_items", "Dataset", "parquet_reader", "Columns"})
+DATASET_NAMES = frozenset(
+    {"read", "read_sql", "query", "from_items", "Dataset", "parquet_reader", "Columns"}
+)
 DATASET_LIBRARIES = ("duckdb", "numpy", "pyarrow")
 """What peerdisco imports when a program uses one of the `DATASET_NAMES`."""
+DATABASE_NAMES = frozenset({"read_sql", "write_sql"})
+DATABASE_LIBRARIES = ("psycopg", "psycopg_binary")
+"""What tasks may import when a program uses one of the `DATABASE_NAMES`."""
 
 
 class Bundle:
@@ -145,5 +150,7 @@ def _find_imports(source: bytes) -> Iterator[str]:
                 yield from (f"{module}.{name}" for name in names)
                 if module.startswith("peerdisco") and not DATASET_NAMES.isdisjoint(names):
                     yield from DATASET_LIBRARIES
+            case ast.Attribute(attr=name) | ast.Name(id=name) if name in DATABASE_NAMES:
+                yield from filter(find_spec, (*DATASET_LIBRARIES, *DATABASE_LIBRARIES))
             case ast.Attribute(value=ast.Name(id="peerdisco"), attr=name) if name in DATASET_NAMES:
                 yield from DATASET_LIBRARIES

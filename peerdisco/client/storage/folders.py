@@ -124,9 +124,10 @@ def table_files(folder: str, names: Iterable[str]) -> list[str]:
     """
     paths = [name.split("/") for name in sorted(names)]
     if log := next((LOGS[path[0]] for path in paths if path[0] in LOGS), None):
-        raise BadInput(
-            f"{folder} is a table of {log}, whose log says which files count: export it as Parquet"
-        )
+        remedy = "export it as Parquet"
+        if log == LOGS["_delta_log"]:
+            remedy += ", or read it as a dataset with read(folder, 'delta')"
+        raise BadInput(f"{folder} is a table of {log}, whose log says which files count: {remedy}")
     data = [path for path in paths if not any(map(_is_hidden, path))]
     is_parquet = all(path[-1].endswith(PARQUET) for path in data)
     deepest = max(data, key=len, default=[])

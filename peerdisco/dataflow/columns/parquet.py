@@ -73,7 +73,7 @@ def read_parquet(
             warn(f"{COLUMN_LEFT_OUT}, since {problem}. Check the names in `columns`")
             columns = [column for column in columns if column not in unknown]
             stored = [column for column in stored if column not in unknown]
-    first, groups = _row_groups(file.metadata, *split)
+    first, groups = row_groups(file.metadata, *split)
     has_index = index and (stored is None or index.name in stored)
     if is_needed is not None:
         needed = [group for group in groups if is_needed(file.metadata.row_group(group))]
@@ -96,7 +96,7 @@ def read_parquet(
 
 def first_row(fd: Any, number: int, count: int) -> int:
     """The number of rows before a split."""
-    return _row_groups(metadata_of(fd), number, count)[0]
+    return row_groups(metadata_of(fd), number, count)[0]
 
 
 def row_count(fd: BinaryIO) -> int:
@@ -113,7 +113,7 @@ def _nested_names(file: Any) -> Iterator[str]:
         yield from accumulate(column.path.split("."), "{}.{}".format)
 
 
-def _row_groups(metadata: Any, number: int, count: int) -> tuple[int, list[int]]:
+def row_groups(metadata: Any, number: int, count: int) -> tuple[int, list[int]]:
     """The first row of a split, and its row groups: those that begin in its share of the rows.
 
     Unlike the offsets of row groups, their numbers of rows are right in the files of all writers.

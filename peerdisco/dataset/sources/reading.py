@@ -23,6 +23,7 @@ from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.csv.source import csv_source
 from peerdisco.dataset.sources.declared import Columns, declared_schema, types_of
+from peerdisco.dataset.sources.delta.source import delta_source, is_delta_table
 from peerdisco.dataset.sources.files import File, list_files, warn_of_folders
 from peerdisco.dataset.sources.json_files import with_documents
 from peerdisco.dataset.sources.json_lines import json_tables
@@ -35,8 +36,9 @@ from peerdisco.host.storage.folder_shelf import FolderShelf, folder_of
 from peerdisco.spec.remembered import CODE
 from peerdisco.spec.written_output import shown
 from peerdisco_common.plural import plural
-from peerdisco_common.urls import TAG, WEB
+from peerdisco_common.urls import TAG, WEB, is_foreign
 
+DELTA = "delta"
 FORMATS = {
     "text": ("txt", "text", "log", "md"),
     "csv": ("csv", "tsv"),
@@ -44,6 +46,7 @@ FORMATS = {
     "jsonl": ("jsonl", "ndjson"),
     "parquet": ("parquet", "parq", "pq"),
     "files": (),
+    DELTA: (),
 }
 """The file name extensions of each format."""
 
@@ -89,6 +92,10 @@ def build_source(
         raise BadInput(f"{url} is for other libraries: read the tag, as in 'tag://{tag}'")
     is_single = len(inputs) == 1 and isinstance(inputs[0], str | Path)
     name = shown(str(inputs[0])).partition("?")[0] if is_single else plural(len(inputs), "input")
+    if file_format == DELTA or (is_single and not file_format and _is_delta(str(inputs[0]))):
+        if dialect or encoding or not is_single:
+            raise BadInput("read a Delta table from one folder, without an encoding or CSV options")
+        return delta_source(str(inputs[0]), version, types_of(columns or {}))
     listings = []
     if version is not None:
         entries, listing = list_version(cluster, inputs[0] if is_single else inputs, version)
@@ -124,6 +131,13 @@ def build_source(
         return replace(source, read=Read(decoding.lines, True), schema=pa.schema({VALUE: "string"}))
     schema = pa.schema({"name": "string", "content": "binary"})
     return replace(source, read=Read(decoding.files, True), reader=file_reader, schema=schema)
+
+
+def _is_delta(location: str) -> bool:
+    """Look for a Delta log, except below a remote file, where that would only cost a request."""
+    extension = location.rpartition(".")[2].lower()
+    is_file = is_foreign(location) and any(extension in known for known in FORMATS.values())
+    return not is_file and is_delta_table(location)
 
 
 def _json_lines_source(source: Source, columns: Columns | None) -> Source:

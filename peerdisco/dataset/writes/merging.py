@@ -14,7 +14,6 @@ affected folders. The client then looks into those parts. If none can match, it 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -24,17 +23,15 @@ import pyarrow as pa
 
 from peerdisco.client.errors import WriteConflict
 from peerdisco.client.job import Job
-from peerdisco.client.jobs.resumed_job import ended_job_spec
 from peerdisco.client.resolve import Peer
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.columns.folders import noted
 from peerdisco.dataset.execution.folders import Layout
-from peerdisco.dataset.execution.running import Result, Run
+from peerdisco.dataset.execution.running import Result
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column
 from peerdisco.dataset.plan.python_steps import Read, Union
 from peerdisco.dataset.plan.sql_steps import Filter, Sort
-from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.filenames import with_filename
 from peerdisco.dataset.sources.listing import Listing
@@ -42,29 +39,19 @@ from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.evolution import fit_batches, missing_columns
 from peerdisco.dataset.tables.schemas import HIDDEN, UNKNOWN, lowercase_names
 from peerdisco.dataset.writes.committing import add_partition_step, build_snapshot, commit, conflict
+from peerdisco.dataset.writes.jobs import WriteJobs
 from peerdisco.dataset.writes.matching import Match, aggregate, match_condition, match_keys
 from peerdisco.dataset.writes.notices import warn_of_missing_columns
 from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.table import Table
-from peerdisco.errors import BadQuery, CommError
+from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import parquet_reader
-from peerdisco.messages import TableChange, TableSnapshot
-from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX
+from peerdisco.messages import TableSnapshot
 from peerdisco.spec.table_changes import in_partitions, parsed
-from peerdisco.spec.wire_versions import Feature
 
 COMMITS_MAX = 8
 """The maximum number of commit attempts while other writes are changing unrelated files."""
-SHARED_OPTIONS = (
-    *("peer", "show", "runner", "owner", "partitions", "split_size", "packages", "wheels"),
-    *("memory", "labels", "max_cores", "priority", "backups", "retries", "resumable_for"),
-)
-"""The options that apply to every job of a merge.
 
-`max_failed_inputs` is excluded, because skipping a file during the rewrite would lose its rows.
-"""
-
-_ROWS = "-rows"
 _CHECK = "-check"
 _FIND = "-find"
 _FILE = HIDDEN + "file"
@@ -78,7 +65,7 @@ def merge(
     listings: Sequence[Listing],
 ) -> Job:
     """Run an upsert or `replace_where` write, raising WriteConflict if another write interferes."""
-    jobs = _Jobs(peer, request.mode, options)
+    jobs = WriteJobs(peer, request.mode, options)
     read = build_snapshot(
         request.target, [listing for listing in listings if listing.version is None]
     )
@@ -94,9 +81,7 @@ def merge(
         return staged.job  # there are no rows to add or remove, and no columns to create
     order = rows.step if isinstance(rows.step, Sort) else None
     job = _Merge(jobs, request, table, staged, order).run(read)
-    status = staged.job.status()
-    if not (status.bad_records or status.counters or options.get("max_failed_inputs")):
-        jobs.discard(staged.job.name)
+    jobs.discard_staged(staged)
     return job
 
 
@@ -119,50 +104,6 @@ def _new_schema(request: Request, layout: Layout, rows: pa.Schema) -> pa.Schema:
     return schema
 
 
-class _Jobs:
-    """Submits the jobs of one upsert or `replace_where` write.
-
-    Each job records the failed jobs that this write resumes. The write therefore keeps its ID
-    whichever job is resumed next, and the tag applies the write only once.
-    """
-
-    def __init__(self, peer: Peer, mode: str, options: Mapping[str, Any]) -> None:
-        self._peer = peer
-        self._options = dict(options)
-        self.cluster = Run(peer, options).cluster
-        self.earlier: tuple[str, ...] = ()
-        resumed = options.get("resume")
-        if resumed:
-            spec = ended_job_spec(self.cluster, getattr(resumed, "name", resumed))
-            self.earlier = (*(spec.output_change or TableChange()).earlier, spec.name)
-            if not spec.name.partition("@")[0].endswith(_ROWS):
-                self._options.update(resume=None, recompute_from=None)
-        self._label = TableChange(mode, earlier=self.earlier, wire=Feature.SAFE_WRITES.since)
-
-    def stage(self, rows: Node) -> Result:
-        run = Run(self._peer, self._options | {"name": self._name(_ROWS)})
-        return run.result(rows, output_change=self._label)
-
-    def run(self, suffix: str = "") -> Run:
-        options = {name: self._options.get(name) for name in SHARED_OPTIONS}
-        return Run(self._peer, options | {"name": self._name(suffix)})
-
-    def compute(self, suffix: str, query: Node) -> pa.Table:
-        result = self.run(suffix).result(query, output_change=self._label)
-        table = Rows(result.urls, result.schema, result.job).to_arrow()
-        self.discard(result.job.name)
-        return table
-
-    def discard(self, job: str) -> None:
-        if not self._options.get("runner"):
-            with suppress(CommError):  # a job that is left over only takes space
-                self.cluster.purge(job)
-
-    def _name(self, suffix: str) -> str:
-        name: str = self._options.get("name") or "dataset"
-        return name[: PREFIX_CHARACTERS_MAX - len(suffix)] + suffix
-
-
 class _Merge:
     """Applies an upsert or `replace_where` write to a table.
 
@@ -171,7 +112,7 @@ class _Merge:
     """
 
     def __init__(
-        self, jobs: _Jobs, request: Request, table: Table, staged: Result, order: Sort | None
+        self, jobs: WriteJobs, request: Request, table: Table, staged: Result, order: Sort | None
     ) -> None:
         self._jobs = jobs
         self._request = request

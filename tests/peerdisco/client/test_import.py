@@ -61,7 +61,8 @@ def test_the_version_is_that_of_the_package():
 
 
 def test_completion_and_help_show_public_names_and_real_defaults():
-    names = {*dir(peerdisco)} - {"read", "from_items", "sql", "Dataset"}  # these need an extra
+    need_extra = {"read", "read_sql", "secret", "query", "from_items", "sql", "Dataset"}
+    names = {*dir(peerdisco)} - need_extra
     assert {
         *peerdisco.__all__,
         "BadQuery",

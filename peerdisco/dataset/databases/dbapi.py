@@ -1,0 +1,66 @@
+"""Reads the result of a statement through any DB-API driver, inferring types from the values."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
+from typing import Any
+
+import pyarrow as pa
+
+from peerdisco.dataflow.columns.conversion import array_as
+from peerdisco.dataset.databases.statement import BATCH_BYTES, Statement
+from peerdisco.dataset.tables.rows import chunk_to_table, rows_to_chunk
+from peerdisco.dataset.tables.schemas import report_invalid_values, unify_schemas
+from peerdisco.errors import BadQuery
+
+FIRST_BATCH_ROWS = 512
+BATCH_ROWS_MAX = 16_384
+
+
+def read_rows(
+    connect: Callable[[], Any], statement: Statement, store: Callable[[pa.Table], None]
+) -> pa.Schema:
+    """Pass the statement's rows to `store` in batches, and return a schema that fits them all.
+
+    The connection is closed without a commit.
+    """
+    connection = connect()
+    if not hasattr(connection, "cursor"):
+        raise BadQuery(
+            "the connection function must return a DB-API connection, which has a cursor() "
+            f"method; got a {type(connection).__name__}. With SQLAlchemy, use raw_connection()"
+        )
+    with closing(connection):
+        cursor = connection.cursor()
+        if type(connection).__module__ == "sqlite3":
+            cursor.execute("PRAGMA query_only = ON")
+        if statement.parameters is None:
+            cursor.execute(statement.text)
+        else:
+            cursor.execute(statement.text, statement.parameters)
+        names = [column[0] for column in cursor.description or ()]
+        statement.check_columns(names)
+        schema = pa.schema({name: statement.declared.get(name, pa.null()) for name in names})
+        count = FIRST_BATCH_ROWS
+        while rows := cursor.fetchmany(count):
+            table = _build_table(names, rows, statement.declared)
+            schema = unify_schemas([schema, table.schema])
+            store(table)
+            count = min(BATCH_ROWS_MAX, 1 + len(rows) * BATCH_BYTES // max(1, table.nbytes))
+        return schema
+
+
+def _build_table(
+    names: Sequence[str], rows: Sequence[Any], declared: Mapping[str, pa.DataType]
+) -> pa.Table:
+    if isinstance(rows[0], Mapping):
+        rows = [[row[name] for name in names] for row in rows]
+    columns = {}
+    for name, values in zip(names, zip(*rows, strict=True), strict=True):
+        if name in declared:
+            with report_invalid_values(pa.field(name, declared[name])):
+                columns[name] = array_as(list(values), declared[name])
+        else:
+            columns[name] = chunk_to_table(rows_to_chunk([{name: value} for value in values]))[name]
+    return pa.table(columns)

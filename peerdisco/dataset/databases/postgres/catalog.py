@@ -1,0 +1,100 @@
+"""Finds, creates and inspects the PostgreSQL tables that a write uses."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache, partial
+from hashlib import blake2b
+
+from peerdisco.dataset.databases.postgres.column_types import ColumnType, look_up_type
+from peerdisco.dataset.databases.postgres.session import Connection
+from peerdisco.dataset.sql.engine import quoted
+from peerdisco.errors import BadQuery
+
+_FIND_SCHEMA = """
+    SELECT coalesce(
+        (SELECT nspname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+            WHERE c.oid = to_regclass(%s)),
+        current_schema())
+"""
+_FIND_KIND = """
+    SELECT relkind FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE nspname = %s AND relname = %s
+"""
+_LIST_COLUMNS = """
+    SELECT attname, atttypid, atttypmod FROM pg_attribute
+    WHERE attrelid = %s::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum
+"""
+_FIND_CASCADES = """
+    WITH RECURSIVE family(member) AS (
+        SELECT %s::regclass::oid
+        UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = member)
+    SELECT conname, conrelid::regclass::text FROM pg_constraint
+    WHERE contype = 'f' AND confdeltype IN ('c', 'n', 'd')
+        AND confrelid IN (TABLE family) AND conrelid NOT IN (TABLE family)
+"""
+
+
+class DatabaseTable:
+    """A table that may not exist yet. Its string form is its quoted, qualified name."""
+
+    def __init__(self, connection: Connection, path: Sequence[str]) -> None:
+        self._connection = connection
+        self.name = path[-1]
+        self.schema = path[0]
+        if len(path) == 1:
+            ((self.schema,),) = connection.execute(_FIND_SCHEMA, [quoted(self.name)])
+        if self.schema is None:
+            raise BadQuery(
+                f"the user's search_path has no schema for the table {self.name}: name one, as in "
+                f"'public.{self.name}'"
+            )
+
+    def __str__(self) -> str:
+        return f"{quoted(self.schema)}.{quoted(self.name)}"
+
+    def exists(self) -> bool:
+        """Return True if the table exists, or raise BadQuery if the name is something else."""
+        kind = self._connection.execute(_FIND_KIND, [self.schema, self.name]).fetchone()
+        if kind and kind[0] not in "rp":
+            raise BadQuery(
+                f"{self} is a view, a foreign table or another object that write_sql cannot "
+                "change. Write to an ordinary or a partitioned table"
+            )
+        return kind is not None
+
+    def create(self, definition: str) -> None:
+        """Create the table, unless a concurrent write creates it first.
+
+        `IF NOT EXISTS` would fail if the other write has not committed yet.
+        """
+        digest = blake2b(f"peerdisco {self}".encode(), digest_size=8).digest()
+        lock = int.from_bytes(digest, signed=True)
+        self._connection.execute("SELECT pg_advisory_xact_lock(%s::bigint)", [lock])
+        if not self.exists():
+            self._connection.execute(f"CREATE TABLE {self} ({definition})")
+
+    def match_columns(self, names: Sequence[str]) -> dict[str, ColumnType]:
+        """Return the table's column for each name, ignoring letter case if that is unambiguous."""
+        listed = self._connection.execute(_LIST_COLUMNS, [str(self)])
+        existing = {name: (oid, modifier) for name, oid, modifier in listed}
+        look_up = cache(partial(look_up_type, self._connection))
+        columns = {}
+        for name in names:
+            similar = [other for other in existing if other.lower() == name.lower()]
+            if name not in existing and len(similar) != 1:
+                raise BadQuery(
+                    f"the table {self} has no column {name!r}: it has {', '.join(existing)}. Drop "
+                    "or rename the dataset's column, or add it with ALTER TABLE"
+                )
+            match = name if name in existing else similar[0]
+            columns[match] = look_up(*existing[match])
+        return columns
+
+    def refuse_cascades(self) -> None:
+        """Raise BadQuery if deleting the table's rows would change another table."""
+        for constraint, other in self._connection.execute(_FIND_CASCADES, [str(self)]):
+            raise BadQuery(
+                f"cannot replace the rows of {self}, because the foreign key {constraint} would "
+                f"delete or change rows of {other}. Nothing was written. Use mode='upsert'"
+            )

@@ -1,0 +1,157 @@
+"""Converts Arrow values to the CSV that `COPY ... FROM STDIN` reads.
+
+The server would silently round numbers and times to fit a column, so each value is first converted
+to the column's type by the lossless rules of `dataflow/columns/conversion.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from decimal import Decimal, InvalidOperation
+
+import pyarrow as pa
+from pyarrow import compute, csv, types
+
+from peerdisco.dataflow.columns.conversion import Misfit, converted
+from peerdisco.dataflow.columns.json_types import JSON
+from peerdisco.dataflow.columns.nesting import is_list, with_inner_arrays
+from peerdisco.dataflow.errors import shown
+from peerdisco.dataset.databases.postgres.column_types import MODIFIER_OFFSET, ColumnType
+from peerdisco.dataset.databases.target import IDENTIFIER_BYTES_MAX
+from peerdisco.errors import BadQuery
+
+_BYTES_MAX = {"name": IDENTIFIER_BYTES_MAX, "char": 1}
+_MICROSECONDS = {
+    "minute": 60 * 10**6,
+    "hour": 3600 * 10**6,
+    "day": 86_400 * 10**6,
+    "month": (1 << 63) - 1,
+    "year": (1 << 63) - 1,
+}
+"""The resolution of types such as `interval day to minute`, by their last word."""
+
+
+def format_rows(table: pa.Table, columns: Mapping[str, ColumnType]) -> memoryview:
+    """Return a table as CSV for the given columns, or raise BadQuery if a value would change."""
+    arrays = []
+    for values, (name, column_type) in zip(table.columns, columns.items(), strict=True):
+        try:
+            arrays.append(_format(values.combine_chunks(), column_type))
+        except Misfit as misfit:
+            raise BadQuery(
+                f"{misfit.within(name, column_type.shown)}. Nothing was written. Round or cast the "
+                "value with with_columns, or change the column's type in the database"
+            ) from None
+    output = pa.BufferOutputStream()
+    # Arrow quotes every string, which distinguishes an empty string from null.
+    csv.write_csv(
+        pa.table(arrays, names=list(columns)), output, csv.WriteOptions(include_header=False)
+    )
+    return memoryview(output.getvalue())
+
+
+def _format(values: pa.Array, column_type: ColumnType) -> pa.Array:
+    """Return an array whose values Arrow prints in a form that PostgreSQL reads exactly."""
+    if values.null_count == len(values):
+        return pa.nulls(len(values), pa.string())
+    if column_type.element:
+        return _format_arrays(values, column_type.element)
+    name = column_type.name
+    is_unrestricted_interval = name == "interval" and column_type.modifier < 0
+    if values.type == pa.string() and (column_type.arrow_type == JSON or is_unrestricted_interval):
+        return _check_text(values, column_type)
+    if name == "money" and values.type != pa.string():
+        reason = ValueError("the server's locale decides how money is parsed and rounded")
+        raise Misfit(shown(values.drop_null()[0].as_py()), str(values.type), reason)
+    fitted = converted(values, column_type.arrow_type)
+    match name:
+        case "json" | "jsonb":
+            return fitted.storage
+        case "bytea":
+            return pa.array(
+                [None if data is None else "\\x" + data.hex() for data in fitted.to_pylist()]
+            )
+        case "float4" if values.type != fitted.type:
+            _check_single_precision(converted(values, pa.float64()), fitted)
+        case "time" | "timestamp" | "timestamptz" | "interval":
+            return _format_times(fitted, column_type)
+    return _check_text(fitted, column_type) if fitted.type == pa.string() else fitted
+
+
+def _refuse(values: pa.Array, is_invalid: pa.Array, reason: str) -> None:
+    """Raise Misfit for the first value that the mask selects, if there is one."""
+    if is_invalid.true_count:
+        value = values.filter(is_invalid)[0].as_py()
+        text = str(value) if types.is_temporal(values.type) else shown(value)
+        raise Misfit(text, str(values.type), ValueError(reason))
+
+
+def _check_single_precision(doubles: pa.Array, singles: pa.Array) -> None:
+    """Accept the numbers that a `real` either stores exactly or prints unchanged, such as 0.1."""
+    is_inexact = compute.not_equal(doubles, singles.cast(pa.float64()))
+    is_misprinted = compute.not_equal(doubles, singles.cast(pa.string()).cast(pa.float64()))
+    is_rounded = compute.and_(compute.and_(is_inexact, is_misprinted), compute.is_finite(doubles))
+    _refuse(doubles, is_rounded, "it would be rounded")
+
+
+def _check_text(texts: pa.Array, column_type: ColumnType) -> pa.Array:
+    if b"\0" in bytes(texts.buffers()[2] or b""):
+        has_null = compute.match_substring(texts, "\0")
+        _refuse(texts, has_null, "PostgreSQL cannot store a null character")
+    if column_type.name == "varchar" and column_type.modifier >= 0:
+        limit = column_type.modifier - MODIFIER_OFFSET
+        _refuse(texts, compute.greater(compute.utf8_length(texts), limit), "it is too long")
+    elif column_type.name in _BYTES_MAX:
+        limit = _BYTES_MAX[column_type.name]
+        _refuse(texts, compute.greater(compute.binary_length(texts), limit), "it is too long")
+    elif column_type.digits:
+        scale = column_type.digits[1]
+        is_rounded = [_exceeds_scale(text or "0", scale) for text in texts.to_pylist()]
+        _refuse(texts, pa.array(is_rounded), "it would be rounded")
+    return texts
+
+
+def _exceeds_scale(text: str, scale: int) -> bool:
+    try:
+        _, digits, exponent = Decimal(text).as_tuple()
+    except InvalidOperation:  # The server reports text that is not a number.
+        return False
+    return isinstance(exponent, int) and exponent + scale < 0 and any(digits[exponent + scale :])
+
+
+def _format_times(values: pa.Array, column_type: ColumnType) -> pa.Array:
+    counts = values.view(pa.int64())
+    if column_type.modifier >= 0:
+        digits = min(6, column_type.modifier & 0xFFFF)
+        step = _MICROSECONDS.get(column_type.shown.split()[-1], 10 ** (6 - digits))
+        truncated = compute.multiply(compute.divide(counts, step), step)
+        _refuse(values, compute.not_equal(counts, truncated), "it would be rounded")
+    if column_type.name == "timestamptz":
+        return _concatenate(counts.view(pa.timestamp("us")), "+00")
+    if column_type.name == "interval":
+        # Before PostgreSQL 15, each of these numbers must fit into 32 bits.
+        pieces = []
+        for unit, length in ((" days ", _MICROSECONDS["day"]), (" seconds ", 10**6)):
+            whole = compute.divide(counts, length)
+            counts = compute.subtract(counts, compute.multiply(whole, length))
+            pieces += [whole, unit]
+        return _concatenate(*pieces, counts, " microseconds")
+    return values
+
+
+def _format_arrays(values: pa.Array, element: ColumnType) -> pa.Array:
+    if not is_list(values.type):
+        values = converted(values, pa.list_(element.arrow_type))
+    if is_list(values.type.value_type) and element.arrow_type != JSON and not element.element:
+        _refuse(values, values.is_valid(), "only arrays of one dimension can be written")
+    texts = _format(values.flatten(), element).cast(pa.string())
+    for special in ("\\", '"'):
+        texts = compute.replace_substring(texts, special, "\\" + special)
+    quoted = _concatenate('"', texts, '"').fill_null("NULL")
+    lists = with_inner_arrays(values, [quoted], pa.list_(pa.string()))
+    return _concatenate("{", compute.binary_join(lists, ","), "}")
+
+
+def _concatenate(*pieces: pa.Array | str) -> pa.Array:
+    texts = (piece if isinstance(piece, str) else piece.cast(pa.string()) for piece in pieces)
+    return compute.binary_join_element_wise(*texts, "")

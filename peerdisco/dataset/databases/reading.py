@@ -1,0 +1,132 @@
+"""The job behind `read_sql`, which stores the result of one statement in the cluster.
+
+Queries read the stored rows, as they do after `persist`. They therefore all see one snapshot, and
+neither a retry nor a second use of the dataset reaches the database.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
+
+import pyarrow as pa
+
+from peerdisco.client.errors import BadInput
+from peerdisco.client.jobs.side_results import values_of_job
+from peerdisco.client.warnings import did_you_mean
+from peerdisco.dataflow.columns.columns import uncopied
+from peerdisco.dataset.databases import dbapi
+from peerdisco.dataset.databases.address import Address, check_address
+from peerdisco.dataset.databases.jobs import OPTIONS, run_database_job
+from peerdisco.dataset.databases.statement import Parameters, Statement
+from peerdisco.dataset.execution.running import Result
+from peerdisco.dataset.sources import decoding
+from peerdisco.dataset.sources.declared import Columns, arrow_type, types_of
+from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.tables.schemas import common_column_type, conformed, empty_table
+from peerdisco.functions.task import put
+
+FIRST_PARTS = 8
+PART_ROWS_MIN = 64
+"""The first batch is divided into parts, so that a small result is processed in parallel too."""
+PART_FRACTION = 1 / 3
+PART_BYTES_MAX = 64 << 20
+"""The size of the result is unknown, so each part is a fraction of all earlier parts together."""
+SCHEMA_KEY = "schema"
+
+
+def database_source(
+    query: str,
+    connection: object,
+    parameters: Parameters,
+    columns: Columns | None,
+    options: Mapping[str, Any],
+) -> Source:
+    """Run a statement in a job, and return a source that reads its stored rows."""
+    for name in options.keys() - set(OPTIONS):
+        raise TypeError(f"read_sql has no option {name!r}{did_you_mean(name, OPTIONS)}")
+    if not isinstance(query, str) or "://" in query.strip().partition(" ")[0]:
+        raise TypeError("read_sql takes a SQL string first, and then the connection")
+    if isinstance(parameters, str | bytes) or not isinstance(parameters, Sequence | Mapping | None):
+        raise TypeError("params is a list or a dictionary of values, as in params=[5]")
+    declared = {
+        name: common_column_type(name, [arrow_type(name, given)])
+        for name, given in types_of(columns or {}).items()
+    }
+    database = _check_connection(connection)
+    job = run_database_job(
+        "read",
+        query.strip(),
+        ReadTask(database, Statement(query, parameters, declared)),
+        None if callable(database) else database,
+        {**options, "name": options.get("name") or "read_sql"},
+    )
+    (serialized,) = values_of_job(job, SCHEMA_KEY)
+    schema = pa.ipc.read_schema(pa.py_buffer(serialized))
+    source = Result(job, job.results()[1], schema).source()
+    return replace(source, read=replace(source.read, decode=partial(decode_tables, schema)))
+
+
+def _check_connection(connection: object) -> Address | Callable[[], Any]:
+    if not callable(connection) or hasattr(connection, "cursor"):  # SQLite's is callable.
+        return check_address(connection)
+    if isinstance(connection, partial) and {"password", "passwd"} & connection.keywords.keys():
+        raise BadInput(
+            "the connection function contains a password, and every user of the cluster can read "
+            "a job. Pass secrets=['NAME'], and read os.environ['NAME'] inside the function"
+        )
+    return connection
+
+
+def decode_tables(schema: pa.Schema, entries: Iterator[pa.RecordBatch]) -> Iterator[pa.Table]:
+    """Cast stored batches to the final schema, which was known only after the last batch."""
+    return (conformed(table, schema) for table in decoding.tables(entries))
+
+
+@dataclass(frozen=True)
+class ReadTask:
+    """The task that runs a statement, and stores its rows in several parts."""
+
+    database: Address | Callable[[], Any]
+    statement: Statement
+
+    def __call__(self, interface: Any, _state: None, _label: int, _records: Any) -> None:
+        parts = _Parts(interface)
+        if callable(self.database):
+            schema = dbapi.read_rows(self.database, self.statement, parts.add)
+        else:
+            from peerdisco.dataset.databases.postgres.exporting import read_rows
+
+            schema = read_rows(self.database, self.statement, parts.add)
+        if parts.is_empty:
+            parts.add(empty_table(schema))
+        put(SCHEMA_KEY, schema.serialize().to_pybytes())
+
+
+class _Parts:
+    """Writes consecutive rows to consecutive outputs, which preserves their order."""
+
+    def __init__(self, interface: Any) -> None:
+        self._interface = interface
+        self._label = 0
+        self._part_bytes = 0
+        self._earlier_bytes = 0
+        self.is_empty = True
+
+    def add(self, table: pa.Table) -> None:
+        for piece in self._divide(table) if self.is_empty else [table]:
+            self._interface.output(self._label).add(uncopied(piece, (), ""))
+            self._part_bytes += piece.nbytes
+            limit = min(PART_BYTES_MAX, PART_FRACTION * self._earlier_bytes)
+            if self.is_empty or self._part_bytes >= limit:
+                self._label += 1
+                self._earlier_bytes += self._part_bytes
+                self._part_bytes = 0
+        self.is_empty = False
+
+    @staticmethod
+    def _divide(table: pa.Table) -> Iterable[pa.Table]:
+        rows = max(PART_ROWS_MIN, -(-len(table) // FIRST_PARTS))
+        return (table.slice(start, rows) for start in range(0, max(1, len(table)), rows))

@@ -1,0 +1,77 @@
+"""Validation of the arguments of `Dataset.write_sql`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import pyarrow as pa
+
+from peerdisco.client.errors import BadJob
+from peerdisco.dataset.arguments import check_column_names
+from peerdisco.dataset.databases.address import Address, check_address
+from peerdisco.dataset.tables.schemas import lowercase_names
+from peerdisco.errors import BadQuery
+from peerdisco.spec.table_changes import APPEND, REPLACE, UPSERT
+
+MODES = (APPEND, REPLACE, UPSERT)
+IDENTIFIER_BYTES_MAX = 63
+"""PostgreSQL silently truncates longer names."""
+
+
+@dataclass(frozen=True)
+class Target:
+    """A PostgreSQL table, and how a write changes it.
+
+    `path` is the table's name, optionally preceded by the name of its schema.
+    """
+
+    address: Address
+    path: tuple[str, ...]
+    mode: str
+    key: tuple[str, ...]
+
+    def __str__(self) -> str:
+        return ".".join(self.path)
+
+    def check_columns(self, schema: pa.Schema) -> None:
+        """Raise BadQuery if rows of this schema cannot be written to any table."""
+        for name in schema.names:
+            _check_identifier(name)
+        for name in self.key if schema else ():
+            if name.lower() not in lowercase_names(schema.names):
+                raise BadQuery(
+                    f"the key {name!r} is not a column. The rows have {', '.join(schema.names)}"
+                )
+
+
+def build_target(
+    table: object, connection: object, mode: str, key: str | Sequence[str] | None
+) -> Target:
+    """Validate the arguments of `Dataset.write_sql`, and return them as a `Target`."""
+    address = check_address(connection)
+    path = tuple(table.split(".")) if isinstance(table, str) else table
+    is_valid = isinstance(path, tuple) and all(isinstance(name, str) for name in path)
+    has_quotes = isinstance(table, str) and '"' in table
+    if not (isinstance(path, tuple) and is_valid and len(path) in (1, 2)) or has_quotes:
+        raise BadJob(
+            "name the table as 'totals' or 'reports.totals', without SQL quotes. If a name itself "
+            "contains a dot or a quote, pass a tuple such as ('reports', 'totals.2026')"
+        )
+    for name in path:
+        _check_identifier(name)
+    if mode not in MODES:
+        raise BadJob(f"unknown mode {mode!r:.100}: use one of {', '.join(MODES)}")
+    if mode == UPSERT and not key:
+        raise BadJob("mode='upsert' needs the columns that identify a row, as in key=['id']")
+    if key is not None and mode != UPSERT:
+        raise BadJob("key= is only for upserts: pass mode='upsert', or leave out the key")
+    return Target(address, path, mode, tuple(check_column_names("key", key)) if key else ())
+
+
+def _check_identifier(name: str) -> None:
+    if not 0 < len(name.encode()) <= IDENTIFIER_BYTES_MAX or "\0" in name:
+        raise BadQuery(
+            f"PostgreSQL cannot store the name {name!r}: use 1 to {IDENTIFIER_BYTES_MAX} bytes, "
+            "without null characters"
+        )

@@ -1,0 +1,100 @@
+"""The jobs behind `Dataset.write_sql`, of which only the last changes the database.
+
+1. `NAME-check` logs in and inspects the table, so that mistakes are reported before any work.
+2. `NAME-rows` computes the rows and stores them in the cluster.
+3. `NAME` loads them in one transaction; see `postgres/loading.py`.
+
+The write's ID is the name of its `NAME-rows` job. A resumed write keeps the earlier ID, and a
+restarted run reattaches to the same job, so the database recognizes both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import pyarrow as pa
+from msgspec.structs import replace
+
+from peerdisco.client.errors import BadJob
+from peerdisco.client.job import Job
+from peerdisco.client.jobs.side_results import values_of_job
+from peerdisco.client.resolve import Peer
+from peerdisco.client.runs.current import current_run
+from peerdisco.client.warnings import warn
+from peerdisco.dataset.databases.jobs import run_database_job
+from peerdisco.dataset.databases.target import Target
+from peerdisco.dataset.plan.nodes import Node, has_unsampled_column
+from peerdisco.dataset.sources import decoding
+from peerdisco.dataset.tables.schemas import conformed, visible_names
+from peerdisco.dataset.writes.jobs import WriteJobs
+from peerdisco.functions.task import put
+
+REPEATED_KEY = "repeated"
+
+
+def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[str, Any]) -> Job:
+    """Write a query's rows to a PostgreSQL table, and return the job that loaded them."""
+    if options.get("runner") and current_run():
+        raise BadJob(
+            f"a restart of this run would write {target} twice. Remove runner='inline' from the job"
+        )
+    options = {
+        **options,
+        "name": options.get("name") or "write_sql",
+        "peer": options.get("peer") or peer,
+    }
+    jobs = WriteJobs(peer, target.mode, options)
+    description = f"{target.mode} in the PostgreSQL table {target}"
+    expected = _check_columns(target, None if has_unsampled_column(rows) else rows.schema)
+    check = run_database_job(
+        "check",
+        description,
+        WriteTask(target, expected, None),
+        target.address,
+        {**options, "name": jobs.name("-check")},
+        change=jobs.label,
+    )
+    jobs.discard(check.name)
+    staged = jobs.stage(rows)
+    earlier = (*jobs.earlier, staged.job.name)
+    job = run_database_job(
+        "write",
+        description,
+        WriteTask(target, _check_columns(target, staged.schema), earlier[0]),
+        target.address,
+        options,
+        staged.urls,
+        replace(jobs.label, earlier=earlier),
+    )
+    if jobs.earlier and values_of_job(job, REPEATED_KEY):
+        warn(f"the resumed write to {target} had already been committed, so it was not repeated")
+    jobs.discard_staged(staged)
+    return job
+
+
+def _check_columns(target: Target, schema: pa.Schema | None) -> pa.Schema:
+    """Validate and return the columns to write. There are none if the schema is unknown."""
+    columns = pa.schema([] if schema is None else map(schema.field, visible_names(schema)))
+    target.check_columns(columns)
+    return columns
+
+
+@dataclass(frozen=True)
+class WriteTask:
+    """The task that loads rows into a table. Without a `write_id`, it only checks the table."""
+
+    target: Target
+    schema: pa.Schema
+    write_id: str | None
+
+    def __call__(self, _interface: Any, _state: None, _label: int, records: Any) -> None:
+        from peerdisco.dataset.databases.postgres import loading
+
+        if self.write_id is None:
+            loading.check_write(self.target, self.schema)
+            return
+        tables = (conformed(table, self.schema) for table in decoding.tables(iter(records)))
+        if not loading.write_once(self.target, self.schema, tables, self.write_id):
+            put(REPEATED_KEY, b"yes")

@@ -1,0 +1,80 @@
+"""The jobs of a write that first stores its new rows, and then applies them to the target."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+import pyarrow as pa
+
+from peerdisco.client.jobs.resumed_job import ended_job_spec
+from peerdisco.client.resolve import Peer
+from peerdisco.dataset.execution.running import Result, Run
+from peerdisco.dataset.plan.nodes import Node
+from peerdisco.dataset.results import Rows
+from peerdisco.errors import CommError
+from peerdisco.messages import TableChange
+from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX
+from peerdisco.spec.wire_versions import Feature
+
+SHARED_OPTIONS = (
+    *("peer", "show", "runner", "owner", "partitions", "split_size", "packages", "wheels"),
+    *("memory", "labels", "max_cores", "priority", "backups", "retries", "resumable_for"),
+)
+"""The options that apply to every job of a merge.
+
+`max_failed_inputs` is excluded, because skipping a file during the rewrite would lose its rows.
+"""
+
+_ROWS = "-rows"
+
+
+class WriteJobs:
+    """Submits the jobs of one upsert, `replace_where` write or database write.
+
+    Each job records the failed jobs that this write resumes. The write therefore keeps its ID
+    whichever job is resumed next, and the target applies the write only once.
+    """
+
+    def __init__(self, peer: Peer, mode: str, options: Mapping[str, Any]) -> None:
+        self._peer = peer
+        self._options = dict(options)
+        self.cluster = Run(peer, options).cluster
+        self.earlier: tuple[str, ...] = ()
+        resumed = options.get("resume")
+        if resumed:
+            spec = ended_job_spec(self.cluster, getattr(resumed, "name", resumed))
+            self.earlier = (*(spec.output_change or TableChange()).earlier, spec.name)
+            if not spec.name.partition("@")[0].endswith(_ROWS):
+                self._options.update(resume=None, recompute_from=None)
+        self.label = TableChange(mode, earlier=self.earlier, wire=Feature.SAFE_WRITES.since)
+
+    def stage(self, rows: Node) -> Result:
+        run = Run(self._peer, self._options | {"name": self.name(_ROWS)})
+        return run.result(rows, output_change=self.label)
+
+    def run(self, suffix: str = "") -> Run:
+        options = {name: self._options.get(name) for name in SHARED_OPTIONS}
+        return Run(self._peer, options | {"name": self.name(suffix)})
+
+    def compute(self, suffix: str, query: Node) -> pa.Table:
+        result = self.run(suffix).result(query, output_change=self.label)
+        table = Rows(result.urls, result.schema, result.job).to_arrow()
+        self.discard(result.job.name)
+        return table
+
+    def discard(self, job: str) -> None:
+        if not self._options.get("runner"):
+            with suppress(CommError):  # a job that is left over only takes space
+                self.cluster.purge(job)
+
+    def discard_staged(self, staged: Result) -> None:
+        """Purge the job that computed the rows, unless it has something to report."""
+        status = staged.job.status()
+        if not (status.bad_records or status.counters or self._options.get("max_failed_inputs")):
+            self.discard(staged.job.name)
+
+    def name(self, suffix: str) -> str:
+        name: str = self._options.get("name") or "dataset"
+        return name[: PREFIX_CHARACTERS_MAX - len(suffix)] + suffix

@@ -1,0 +1,178 @@
+"""Values cross between PostgreSQL and datasets unchanged, or the error names them."""
+
+import json
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from peerdisco import BadQuery
+from tests.peerdisco.databases.inline import read, rows_of, write
+
+pytestmark = pytest.mark.slow
+
+AWKWARD = ["", " ", "NULL", "\\N", "\\.", "\n\\.\n", '"', "a,b", "{x}", "\r\n", "\\", "\ufeffx"]
+TEXTS = st.sampled_from(AWKWARD) | st.text(st.characters(codec="utf-8", min_codepoint=1))
+DOCUMENTS = st.recursive(
+    st.none() | st.booleans() | st.integers() | TEXTS,
+    lambda inner: st.lists(inner) | st.dictionaries(TEXTS, inner),
+    max_leaves=3,
+).map(json.dumps)
+VALUES = {
+    "text": TEXTS,
+    "bool": st.booleans(),
+    "int2": st.integers(-(2**15), 2**15 - 1),
+    "int4": st.integers(-(2**31), 2**31 - 1),
+    "int8": st.integers(-(2**63), 2**63 - 1),
+    "float4": st.floats(width=32),
+    "float8": st.floats(),
+    "numeric(9,2)": st.decimals(-(10**6), 10**6, places=2),
+    "numeric(38,10)": st.decimals(-(10**27), 10**27, places=10),
+    "numeric(50,-2)": st.integers(-(10**30), 10**30).map(lambda number: Decimal(100 * number)),
+    "numeric": st.integers(0, 18).flatmap(lambda n: st.decimals(-(10**19), 10**19, places=n)),
+    "date": st.dates(),
+    "time": st.times(),
+    "timestamp": st.datetimes(),
+    "timestamptz": st.datetimes(timezones=st.just(UTC)),
+    "interval": st.timedeltas(timedelta(-(10**6)), timedelta(10**6)),
+    "uuid": st.uuids().map(str),
+    "json": DOCUMENTS,
+    "jsonb": DOCUMENTS,
+    "bytea": st.binary(),
+    "mood": st.sampled_from(["sad", "so, so", ""]),
+    "price": st.decimals(0, 99, places=1),
+    "inet": st.ip_addresses(v=4).map(str),
+}
+COLUMNS = VALUES | {
+    f"{name}[]": st.lists(values | st.none(), max_size=3) for name, values in VALUES.items()
+}
+ROWS = st.lists(st.tuples(*(values | st.none() for values in COLUMNS.values())), max_size=4)
+
+
+def test_every_type_crosses_in_both_directions(database):
+    definition = ", ".join(f'"{name}" {name}' for name in COLUMNS)
+    placeholders = ", ".join(f"%s::{name}" for name in COLUMNS)
+    comparable = ", ".join(
+        f'"{name}"::{name.replace("jsonb", "json").replace("json", "jsonb")}' for name in COLUMNS
+    )
+    database.run(
+        "create type mood as enum ('sad', 'so, so', ''); create domain price as numeric(3,1);"
+        f"create table original ({definition}); create table copied (like original)"
+    )
+
+    @settings(max_examples=15, suppress_health_check=list(HealthCheck))
+    @given(ROWS)
+    def check(rows):
+        database.run("truncate original; drop table if exists created")
+        for row in rows:
+            database.run(f"insert into original values ({placeholders})", row)
+        dataset = read("select * from original")
+        for row, found in zip(rows, rows_of(dataset), strict=True):
+            for name, value in zip(COLUMNS, row, strict=True):
+                if "json" not in name:
+                    assert value == found[name] or repr(value) == repr(found[name]), name
+        for table in ("copied", "created"):
+            write(dataset, table, mode="replace")
+            missing = (
+                f"select {comparable} from original except all select {comparable} from {table}"
+            )
+            assert [(0,)] == database.run(f"select count(*) from ({missing}) missing")
+            assert [(len(rows),)] == database.run(f"select count(*) from {table}")
+
+    check()
+
+
+def test_a_single_text_column_keeps_nulls_and_awkward_strings(database):
+    values = [*reversed(AWKWARD), None, None]
+    write(values)
+    assert values == [value for (value,) in database.run("select * from t")]
+    assert values == rows_of(read("select * from t"))
+
+
+def test_the_scale_of_a_numeric_column_comes_from_all_batches(database, monkeypatch):
+    monkeypatch.setattr("peerdisco.dataset.databases.postgres.exporting.BATCH_BYTES", 1)
+    numbers = read("select unnest('{NULL,1,-0.125,20.5}'::numeric[]) as value")
+    assert [Decimal("21.375")] == rows_of(numbers.group_by().agg(value="sum(value)"))
+    write(numbers)
+    write([Decimal("0.00001")])  # The created column must not have that scale.
+    assert [(Decimal("21.37501"),)] == database.run("select sum(value) from t")
+
+
+def test_the_last_instant_of_the_year_9999_is_read_in_any_time_zone(database):
+    for moment in (datetime.max.replace(tzinfo=UTC), datetime.min.replace(tzinfo=UTC)):
+        assert [moment] == rows_of(read("select %s as value", params=[moment]))
+
+
+@pytest.mark.parametrize(
+    ("text", "sql_type"),
+    [
+        ("infinity", "date"),
+        ("-infinity", "timestamptz"),
+        ("0044-03-15 BC", "date"),
+        ("0044-03-15 12:00:00 BC", "timestamp"),
+        ("24:00:00", "time"),
+        ("1 mon", "interval"),
+        ("NaN", "numeric"),
+        ("NaN", "numeric(5,2)"),
+        ("1" * 39, "numeric"),
+        ("{{1,2},{3,4}}", "int[]"),
+        ("[0:1]={1,2}", "int[]"),
+    ],
+)
+def test_a_value_that_a_dataset_cannot_hold_is_refused_or_read_as_text(database, text, sql_type):
+    statement = f"select '{text}'::{sql_type} as odd"
+    with pytest.raises(BadQuery, match="the column 'odd'") as refusal:
+        read(statement)
+    assert text in str(refusal.value)
+    assert [{"odd": text}] == rows_of(read(statement, schema={"odd": str}))
+
+
+@pytest.mark.parametrize(
+    ("value", "sql_type", "shown"),
+    [
+        (1.005, "numeric(9,2)", "1.005"),
+        ([1.005], "numeric(9,2)[]", "1.005"),
+        (1.005, "numeric(60,2)", "1.005"),
+        (1.005, "money", "1.005"),
+        (150, "numeric(5,-2)", "150"),
+        (5.5, "bigint", "5.5"),
+        (40_000, "smallint", "40000"),
+        (2**53 + 1, "float8", "9007199254740993"),
+        (0.123456789012, "real", "0.123456789012"),
+        (2, "bool", "2"),
+        (datetime(2026, 1, 2, 3, tzinfo=UTC), "date", "2026"),
+        (datetime(2026, 1, 2, 3, 4, 5, 600, UTC), "timestamptz(3)", "05.000600"),
+        (time(1, 2, 3, 4), "time(0)", "03.000004"),
+        (timedelta(seconds=90), "interval day to minute", "0:01:30"),
+        ("ab  ", "varchar(2)", "'ab  '"),
+        ("a\0b", "text", r"a\x00b"),
+        ([["a"]], "text[]", "[['a']]"),
+    ],
+)
+def test_a_value_that_the_server_would_change_is_refused(database, value, sql_type, shown):
+    database.run(f"create table t (odd {sql_type})")
+    with pytest.raises(BadQuery, match="the column 'odd'") as refusal:
+        write([{"odd": None}, {"odd": value}])
+    assert shown in str(refusal.value)
+    assert [] == database.run("select 1 from t")
+
+
+def test_values_of_other_types_are_converted_if_nothing_is_lost(database):
+    cases = {
+        "float8": (5, "5"),
+        "bigint": (5.0, "5"),
+        "real": (0.1, "0.1"),
+        "numeric(9,2)": (0.1, "0.10"),
+        "date": ("2026-03-04", "2026-03-04"),
+        "timestamp": (date(2026, 3, 4), "2026-03-04 00:00"),
+        "timestamptz": (datetime.fromisoformat("2026-03-04 05:00"), "2026-03-04 05:00Z"),
+        "interval": ("1 mon", "1 mon"),
+        "jsonb": ({"a": [1, None]}, '{"a": [1, null]}'),
+    }
+    columns = ", ".join(f'"{name}" {name}' for name in cases)
+    database.run(f"create table t ({columns})")
+    write([{name: value for name, (value, _) in cases.items()}])
+    for name, (_, text) in cases.items():
+        assert [(True,)] == database.run(f'select "{name}" = %s from t', [text]), name
