@@ -385,11 +385,13 @@ class FileGroups(Message, frozen=True, array_like=True):
     Attributes:
         length: The average number of files in a group.
         large: The URLs of the files that are not grouped.
+        files: How many small files the client has found.
     """
 
     name: str
     length: int
     large: tuple[str, ...] = ()
+    files: int = 0
 
 
 class TableSnapshot(Message, frozen=True, array_like=True):

@@ -23,7 +23,7 @@ from peerdisco.client.warnings import warn
 from peerdisco.messages import EARLIER_MAX, WIRE, ErrorKind, JobSpec, Reuse, StageSpec
 from peerdisco.spec.auto_labels import label_count
 from peerdisco.spec.earlier_queries import is_earlier_query
-from peerdisco.spec.wire_versions import Feature, outputs_wire
+from peerdisco.spec.wire_versions import Feature, outputs_wire, supports
 from peerdisco_common.display import moment
 from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import blob_id
@@ -68,7 +68,8 @@ class ResumedJob:
         if misfit := next(_misfits(self.spec, spec, count, taken), ""):
             raise _refusal(self.spec.name, misfit)
         before = self.spec.reuse or Reuse()
-        labels = before.labels or label_count(self._view.inputs)
+        groups = self.spec.file_groups if supports(self._view.wire, Feature.FEWER_TASKS) else ()
+        labels = before.labels or label_count(self._view.inputs, groups)
         reuse = replace(
             spec.reuse or Reuse(),
             resumes=self.spec.name,

@@ -81,4 +81,4 @@ def choose_groups(
     if length is None:
         tasks = max(1, TASKS_PER_SLOT * cluster.slots(), sum(small.values()) // GROUP_BYTES)
         length = min(LENGTH_MAX, len(small) // tasks)
-    return FileGroups(name, length, large) if length > 1 else None
+    return FileGroups(name, length, large, len(small)) if length > 1 else None

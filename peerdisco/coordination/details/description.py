@@ -28,6 +28,7 @@ def described(spec: JobSpec | None, request: DescriptionRequest) -> Description:
         input_names=page(spec.input_names),
         labels=page(spec.labels),
         splits=(),
+        file_groups=(),
         cuts=(),
         traits=(),
         blocks=None if spec.blocks is None else (),

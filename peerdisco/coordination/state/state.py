@@ -236,7 +236,8 @@ class JobState:
     def grows(self) -> bool:
         """Whether each input is one task, so the first stage begins before all are listed."""
         is_split = self.grouping(0) is Grouping.SPLIT and not self.sampling.is_active
-        return is_split and isinstance(self.inputs, InputList) and not read_later(self.steps)
+        is_regrouped = read_later(self.steps) or self.file_groups
+        return is_split and isinstance(self.inputs, InputList) and not is_regrouped
 
     @property
     def steps(self) -> tuple[StageSpec, ...]:
@@ -253,7 +254,8 @@ class JobState:
         assert self.spec is not None
         if not self.has_auto_partitions:
             return self.spec.partitions
-        return (self.reuse and self.reuse.labels) or label_count(len(self.inputs or ()))
+        fixed = self.reuse and self.reuse.labels
+        return fixed or label_count(len(self.inputs or ()), self.file_groups)
 
     @property
     def is_kept(self) -> bool:

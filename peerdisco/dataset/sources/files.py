@@ -149,7 +149,7 @@ def _inspect_concurrently(
 
     pool = ThreadPoolExecutor(FILES_AT_ONCE)
     try:
-        return list(pool.map(open_and_inspect, files))
+        return list((pool.map if len(files) > 1 else map)(open_and_inspect, files))
     except (BadRow, CorruptRecords, NoText, UnreadableKind) as error:
         raise BadInput(str(error)) from None
     except Exception as error:  # fsspec's exceptions have no common base class.

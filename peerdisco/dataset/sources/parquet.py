@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import groupby, islice
+from operator import itemgetter
 from typing import Any
 
 import pyarrow as pa
@@ -22,6 +24,7 @@ from peerdisco.dataset.sources.declared import Columns, check_declared, declared
 from peerdisco.dataset.sources.drift import Drift, fingerprint_files
 from peerdisco.dataset.sources.far_times import Nanoseconds
 from peerdisco.dataset.sources.files import File, inspect_files, warn_of_folders
+from peerdisco.dataset.sources.footers import inspect_columns
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import lowercase_names, unify_schemas, visible_names
 from peerdisco.dataset.tables.uniting import unite_files
@@ -60,26 +63,22 @@ def _with_columns(
     ]
     reader = partial(reader, text_partitions=string_partitions, allow_missing_columns=True)
 
-    def inspect(content: Any, file: File) -> tuple[pa.Schema, dict[str, dict[str, Any]]]:
+    def inspect(content: Any, file: File) -> tuple[pa.Schema, dict[str, Any]]:
         # This fails if the file is not seekable. Then only a task can read it.
         content.seek(0, io.SEEK_END)
         constants = partition_values(file.name, string_partitions)
-        partitions: dict[str, dict[str, Any]] = {}
-
-        def note(added: Mapping[str, Any]) -> None:
-            partitions[file.name] = dict(added)
-
-        read = partial(read_parquet, is_needed=lambda _: False, on_added=note)
+        partitions: dict[str, Any] = {}
+        read = partial(read_parquet, is_needed=lambda _: False, on_added=partitions.update)
         return next(read(content, file.name, None, constants, 1)).schema, partitions
 
-    inspected = inspect_files(cluster, files, inspect)
+    inspected = inspect_columns(cluster, files, inspect)
     overrides = declared_schema(declared)
     if isinstance(inspected, Exception):
         schema = overrides if declared else None
         read = Read(decoding.tables, False, schema, declared=tuple(declared))
         return replace(source, read=read, reader=reader, schema=schema)
-    schemas = [file_schema for file_schema, _ in inspected]
-    folders = {name: values for _, partitions in inspected for name, values in partitions.items()}
+    schemas, groups = _group_by_schema(files, [file_schema for file_schema, _ in inspected])
+    folders = {file.name: values for file, (_, values) in zip(files, inspected, strict=True)}
     known = list(dict.fromkeys(name for file_schema in schemas for name in file_schema.names))
     check_declared(source.name, declared, known)
     # Names that differ only in case are one column, named as in the first file that has it.
@@ -95,7 +94,7 @@ def _with_columns(
             overrides.field(field.name) if field.name in declared else field for field in fields
         )
 
-    find_empty_columns = partial(_find_empty_columns, cluster, files)
+    find_empty_columns = partial(_find_empty_columns, cluster, groups)
     schema = unite_files(list(map(normalize, schemas)), find_empty_columns)
     schema = unify_schemas([schema, overrides]) if declared else schema
     stored = pa.schema(field for field in schema if field.name not in declared)
@@ -120,9 +119,20 @@ def _with_columns(
     )
 
 
-def _find_empty_columns(cluster: Cluster, files: Sequence[File]) -> list[set[str]]:
-    """Return the names of the columns that contain only nulls, for each Parquet file."""
+def _group_by_schema(
+    files: Sequence[File], schemas: Sequence[pa.Schema]
+) -> tuple[list[pa.Schema], list[list[File]]]:
+    """Return the schema and the files of each run of consecutive files with equal schemas."""
+    runs = groupby(zip(schemas, files, strict=True), itemgetter(0))
+    grouped = [(schema, [file for _, file in pairs]) for schema, pairs in runs]
+    return [schema for schema, _ in grouped], [group for _, group in grouped]
+
+
+def _find_empty_columns(cluster: Cluster, groups: Sequence[Sequence[File]]) -> list[set[str]]:
+    """Return the names of the columns that contain only nulls, for each group of Parquet files."""
+    files = [file for group in groups for file in group]
     empty = inspect_files(cluster, files, lambda content, _: empty_columns(metadata_of(content)))
     if isinstance(empty, Exception):
         raise empty
-    return empty
+    remaining = iter(empty)
+    return [set.intersection(*islice(remaining, len(group))) for group in groups]

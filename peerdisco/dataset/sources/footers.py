@@ -1,0 +1,63 @@
+"""Inspection of the footers of many Parquet files, opening as few of them as possible."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable, Hashable, Sequence
+from typing import Any, TypeVar
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadInput
+from peerdisco.dataflow.errors import BadRow
+from peerdisco.dataset.sources.files import File, inspect_files
+from peerdisco.spec.splits import MAGIC, footer_size
+from peerdisco.spec.table_changes import parsed
+from peerdisco_common.range_file import reading_at
+
+T = TypeVar("T")
+
+OPENED_FILES_MAX = 4
+"""A source with no more files than this has all of them opened."""
+
+
+def inspect_columns(
+    cluster: Cluster, files: Sequence[File], inspect: Callable[[Any, File], T]
+) -> list[T] | Exception:
+    """Like `inspect_files`, for a function that depends only on a file's schema and folder.
+
+    The name of each part that peerdisco has written contains an ID of its schema. One footer
+    therefore serves for all parts with the same ID.
+    """
+    schema_ids = [_schema_id(file) for file in files]
+    if len(files) <= OPENED_FILES_MAX or None in schema_ids:
+        return inspect_files(cluster, files, inspect)
+    samples = dict(zip(schema_ids, files, strict=True))
+    footers = inspect_files(cluster, list(samples.values()), _read_footer)
+    if isinstance(footers, Exception):
+        return footers
+    if not all(footers):  # Let the error name the damaged file.
+        return inspect_files(cluster, files, inspect)
+    footer_of = dict(zip(samples, footers, strict=True))
+    known: dict[Hashable, T] = {}
+    results = []
+    for schema_id, file in zip(schema_ids, files, strict=True):
+        key = schema_id, file.name.rpartition("/")[0]
+        if key not in known:
+            try:
+                known[key] = inspect(io.BytesIO(MAGIC + footer_of[schema_id]), file)
+            except BadRow as error:
+                raise BadInput(str(error)) from None
+        results.append(known[key])
+    return results
+
+
+def _schema_id(file: File) -> str | None:
+    part = parsed(file.name.rpartition("/")[2])
+    return part.kind if part else None
+
+
+def _read_footer(content: Any, _file: File) -> bytes:
+    size = content.seek(0, io.SEEK_END)
+    read_at = reading_at(content)
+    length = footer_size(read_at, size)
+    return read_at(size - length, length)
