@@ -132,12 +132,15 @@ def _draw(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     from rich.text import Text
 
     lines = [[escape_line(str(cell)) for cell in row] for row in rows]
+    headers = list(map(escape_line, headers))
     console = Console()
     gaps = 2 * (len(headers) - 1)
     widths = _widths([headers, *lines], console.width - gaps)
     # A terminal breaks lines that are too long; rich would cut names that are to be copied.
     console.width = max(console.width, sum(widths) + gaps)
-    columns = (Column(header, width=width) for header, width in zip(headers, widths, strict=True))
+    columns = (
+        Column(Text(header), width=width) for header, width in zip(headers, widths, strict=True)
+    )
     table = Table(
         *columns, box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0), show_edge=False, pad_edge=False
     )
@@ -155,7 +158,7 @@ def _widths(lines: Sequence[Sequence[str]], width: int) -> list[int]:
 
     columns = list(zip(*lines, strict=True))
     widths = [max(map(cell_len, column)) for column in columns]
-    words = [max(map(cell_len, " ".join(column).split())) for column in columns]
+    words = [max(map(cell_len, " ".join(column).split()), default=0) for column in columns]
     spare = [
         width - (ID_CELLS_MIN if header == "Id" else word)
         for header, width, word in zip(lines[0], widths, words, strict=True)

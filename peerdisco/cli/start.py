@@ -23,6 +23,7 @@ COMMANDS = {
     "job": ("peerdisco.cli.job:job", "Submit, watch and stop jobs."),
     "run": ("peerdisco.cli.run:run_command", "Run a whole Python program on the cluster."),
     "map": ("peerdisco.cli.map:map_command", "Run a shell command for each argument."),
+    "sql": ("peerdisco.cli.sql:sql_command", "Run a SQL query over files and tags."),
     "worker": ("peerdisco.cli.worker:worker", "Run and test workers in other languages."),
     "ddfs": ("peerdisco.cli.ddfs:ddfs", "Store files in the cluster and read them back."),
     "cache": ("peerdisco.cli.cache:cache", "List and delete cached task outputs."),

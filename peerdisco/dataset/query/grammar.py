@@ -94,7 +94,7 @@ _REFUSALS = {
     "PERCENTAGE": ("LIMIT with a percentage", "give a number of rows, or call Dataset.sample"),
     "PIVOT": ("PIVOT and UNPIVOT", "use aggregates with FILTER, or UNION ALL"),
     "POSITIONAL": ("POSITIONAL JOIN", "join on row_number() OVER (ORDER BY ...)"),
-    "POSITIONAL_REFERENCE": ("column positions such as #1", "use the column's name"),
+    "POSITIONAL_REFERENCE": ("ARRAY(SELECT ...) or positions like #1", "use list(x), or a name"),
     "RECURSIVE_CTE_NODE": ("WITH RECURSIVE", "loop in Python, and call persist() in each round"),
     "SHOW_REF": ("DESCRIBE, SHOW and SUMMARIZE", "use Dataset.schema or Dataset.describe"),
     "WITH_ORDINALITY": ("WITH ORDINALITY", "select unnest(x) and generate_subscripts(x, 1)"),

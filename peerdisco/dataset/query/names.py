@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import chain, count
 
+from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.trees import column_name, reference
 from peerdisco.dataset.sql.expressions import Tree, reads_clock, walk_tree
 from peerdisco.dataset.sql.types import to_duckdb_name
@@ -43,6 +44,9 @@ def number_duplicates(names: Iterable[str]) -> list[str]:
     """Make names unique as DuckDB does for the columns of a subquery: `a`, `a_1`, `a_2`."""
     unique: dict[str, str] = {}
     for name in names:
+        earlier = unique.get(name.lower(), name)
+        if earlier.encode().lower() != name.encode().lower():  # DuckDB folds only ASCII letters.
+            refuse(f"both {earlier!r} and {name!r} as column names", "rename one of them")
         candidates = chain([name], (f"{name}_{number}" for number in count(1)))
         unused = next(option for option in candidates if option.lower() not in unique)
         unique[unused.lower()] = unused

@@ -64,7 +64,7 @@ def _explain_parse_error(text: str) -> None:
     except duckdb.Error as error:
         raise BadQuery(str(error)) from None
     # DuckDB expands a PIVOT to several statements, which create types and then select.
-    if "SELECT" in kinds and "pivot" in text.lower():
+    if "MULTI" in kinds and "pivot" in text.lower():
         refuse("PIVOT and UNPIVOT", "use aggregates with FILTER, or UNION ALL")
     kind = next((kind for kind in kinds if kind != "SELECT"), "PRAGMA")
     refuse(f"{kind} statements", "write one SELECT, and then write or explain its dataset")

@@ -11,8 +11,9 @@ from peerdisco.dataset.query.analysis.queries import analyze_query
 from peerdisco.dataset.query.analysis.scopes import Context
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.names import Names, number_duplicates
+from peerdisco.dataset.query.planning.nodes import arrow_type
 from peerdisco.dataset.query.planning.planner import Planner
-from peerdisco.dataset.query.planning.steps import StepBuilder, arrow_type
+from peerdisco.dataset.query.planning.steps import StepBuilder
 from peerdisco.dataset.query.relations import Columns, Scan
 from peerdisco.dataset.query.statements import ResultColumn, bind_statement, parameter_names
 from peerdisco.dataset.query.tables import Tables, single_row_table
@@ -36,11 +37,15 @@ def translate(statement: Tree, source: Sql, tables: Tables) -> Node:
         refuse("unnest of a struct", "name each field, or call Dataset.unnest")
     columns = [field.column for field in fields]
     steps = StepBuilder(names, source.values)
-    node = Planner(steps).plan(relation, Columns(columns))
-    _check_types(steps, node, columns, expected)
     # DuckDB saw the values of parameters, and would put them into the names of expressions.
     named = fields if parameter_names(statement) else expected
     titles = number_duplicates(output.name for output in named)
+    planner = Planner(steps)
+    if titles == columns:
+        node = planner.plan_exactly(relation, columns)
+    else:
+        node = planner.plan(relation, Columns(columns))
+    _check_types(steps, node, columns, expected)
     return steps.select(node, dict(zip(titles, map(reference, columns), strict=True)))
 
 

@@ -414,18 +414,25 @@ def tree_to_sql(tree: Tree) -> str:
     """Convert an expression's syntax tree back to SQL."""
     statement = _frame()["statements"][0]
     statement = statement | {"node": statement["node"] | {"select_list": [tree | {"alias": ""}]}}
-    whole = json.dumps(_frame() | {"statements": [statement]})
-    text: str = planning_engine().rows("SELECT json_deserialize_sql(?)", whole)[0][0]
-    return text.removeprefix("SELECT ")
+    return _deserialized(json.dumps(_frame() | {"statements": [statement]})).removeprefix("SELECT ")
+
+
+@lru_cache(CACHED_MAX)
+def _deserialized(document: str) -> str:
+    return str(planning_engine().rows("SELECT json_deserialize_sql(?)", document)[0][0])
 
 
 def walk_tree(part: Any) -> Iterator[Tree]:
     """Yield every expression node of a syntax tree, parents before children."""
-    if isinstance(part, dict) and "class" in part:
-        yield part
-    if isinstance(part, dict | list):
-        for child in part.values() if isinstance(part, dict) else part:
-            yield from walk_tree(child)
+    pending = [part]
+    while pending:
+        part = pending.pop()
+        if isinstance(part, dict):
+            if "class" in part:
+                yield part
+            pending += reversed(part.values())
+        elif isinstance(part, list):
+            pending += reversed(part)
 
 
 def replace_nodes(part: Any, replacement: Callable[[Tree], Tree | None]) -> Any:

@@ -80,17 +80,17 @@ class Resolver:
         if kind == "LAMBDA" and node["syntax_type"] == "LAMBDA_KEYWORD":
             return self._resolve_lambda(node)
         if kind == "STAR":
-            refuse("COLUMNS, ARRAY(SELECT ...) or * in an expression", "name each column")
+            refuse("COLUMNS or * in an expression", "name each column")
         return node if kind == "TYPE" else None
 
     def _resolve_column(self, node: Tree) -> Tree:
         found = self._find(node["column_names"])
-        if found:
-            return found
-        name = ".".join(node["column_names"])
-        if reads_clock(node):
-            refuse(name, _CLOCK_REMEDY)
-        refuse(f"the name {name!r} in this place", "refer to a column as table.column")
+        if found is None:
+            name = ".".join(node["column_names"])
+            if reads_clock(node):
+                refuse(name, _CLOCK_REMEDY)
+            refuse(f"the name {name!r} in this place", "refer to a column as table.column")
+        return found
 
     def _find(self, path: Sequence[str]) -> Tree | None:
         first = path[0].lower()

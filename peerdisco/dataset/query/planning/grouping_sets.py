@@ -12,7 +12,8 @@ from collections.abc import Mapping
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.python_steps import Union
 from peerdisco.dataset.query.grammar import refuse
-from peerdisco.dataset.query.planning.steps import StepBuilder, add_step
+from peerdisco.dataset.query.planning.nodes import add_step
+from peerdisco.dataset.query.planning.steps import StepBuilder
 from peerdisco.dataset.query.relations import Columns, GroupingSets
 from peerdisco.dataset.query.trees import arguments_of, function_of, reference, template
 from peerdisco.dataset.sql.expressions import Tree, is_random_tree

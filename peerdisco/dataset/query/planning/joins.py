@@ -11,14 +11,8 @@ from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.query.conditions import AND, NOT_DISTINCT, combine, equated_sides
 from peerdisco.dataset.query.grammar import refuse
-from peerdisco.dataset.query.planning.steps import (
-    StepBuilder,
-    add_step,
-    arrow_type,
-    columns_of,
-    convert,
-    may_widen,
-)
+from peerdisco.dataset.query.planning.nodes import add_step, arrow_type, columns_of, may_widen
+from peerdisco.dataset.query.planning.steps import StepBuilder, convert
 from peerdisco.dataset.query.trees import call, reference, template
 from peerdisco.dataset.sql.engine import planning_engine
 from peerdisco.dataset.sql.expressions import Tree

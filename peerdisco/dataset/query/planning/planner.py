@@ -15,12 +15,13 @@ from peerdisco.dataset.query.names import is_usable_name
 from peerdisco.dataset.query.planning.correlation import decorrelate
 from peerdisco.dataset.query.planning.grouping_sets import plan_grouping_sets
 from peerdisco.dataset.query.planning.joins import plan_join
+from peerdisco.dataset.query.planning.nodes import add_step, columns_of
 from peerdisco.dataset.query.planning.products import (
     distribute_conditions,
     join_all,
     simplify_product,
 )
-from peerdisco.dataset.query.planning.steps import StepBuilder, add_step, columns_of
+from peerdisco.dataset.query.planning.steps import StepBuilder
 from peerdisco.dataset.query.planning.subqueries import OuterRows
 from peerdisco.dataset.query.planning.unions import plan_union
 from peerdisco.dataset.query.relations import (
@@ -79,6 +80,20 @@ class Planner:
                 return self._plan_ordering(relation, wanted)
         assert isinstance(relation, Concatenation)
         return self._plan_concatenation(relation, wanted)
+
+    def plan_exactly(self, relation: Relation, columns: Sequence[str]) -> Node:
+        """Plan a relation so that the node has only the given columns, in that order."""
+        results = {name: reference(name) for name in columns}
+        if not isinstance(relation, Extension) or any(map(unnests, relation.expressions)):
+            return self._steps.select(self.plan(relation, Columns(columns)), results)
+        results = {name: relation.results.get(name, tree) for name, tree in results.items()}
+        return self._steps.select(*self._plan_input(relation, Columns(), results))
+
+    def _plan_only(self, relation: Relation, wanted: Columns) -> Node:
+        """Plan the input of a step that reads all columns, such as a sort that breaks ties."""
+        if isinstance(relation, Extension):
+            return self.plan_exactly(relation, sorted(wanted))
+        return self._steps.narrow(self.plan(relation, wanted), wanted)
 
     def _outer_rows(self, node: Node) -> OuterRows:
         return OuterRows(node, self._steps, self.plan)
@@ -169,15 +184,15 @@ class Planner:
         (rows,) = distinct.inputs
         keys = tuple(distinct.keys)
         if wanted.issubset(keys):
-            return self._steps.aggregate(self.plan(rows, Columns(keys)), keys, {})
+            return self._steps.aggregate(self._plan_only(rows, Columns(keys)), keys, {})
         needed = wanted.union(keys, (key.column for key in distinct.order))
-        node, ties = break_ties(self._steps.narrow(self.plan(rows, needed), needed), keys)
+        node, ties = break_ties(self._plan_only(rows, needed), keys)
         order = self._steps.sort_terms(distinct.order)
         return add_step(Distinct(keys, order, is_final=True, ties=ties), node)
 
     def _plan_ordering(self, ordering: Ordering, wanted: Columns) -> Node:
         needed = wanted.union(key.column for key in ordering.order)
-        node = self._steps.narrow(self.plan(ordering.inputs[0], needed), needed)
+        node = self._plan_only(ordering.inputs[0], needed)
         if ordering.order:
             node = add_step(Sort(self._steps.sort_terms(ordering.order)), node)
         if ordering.keeps_all_rows:
@@ -205,14 +220,13 @@ def _can_use_source_names(condition: Tree, scan: Scan) -> bool:
 def _evaluate_on_one_side(node: Tree, sides: Sequence[OuterRows]) -> Tree | None:
     if node["class"] != "SUBQUERY":
         return None
-    for side in sides:
-        if columns_in(node) <= columns_of(side.node):
-            value: Tree = side.evaluate(node)
-            return value
-    refuse(
-        "a subquery that uses both sides in the ON of an outer join",
-        "compute the inner join in a WITH query, and join to its result",
-    )
+    side = next((side for side in sides if columns_in(node) <= columns_of(side.node)), None)
+    if side is None:
+        refuse(
+            "a subquery that uses both sides in the ON of an outer join",
+            "compute the inner join in a WITH query, and join to its result",
+        )
+    return side.evaluate(node)
 
 
 def _check_order_is_not_lost(node: Node, calls: Iterable[Tree]) -> None:

@@ -22,7 +22,8 @@ from peerdisco.dataset.query.conditions import (
     rejects_nulls,
 )
 from peerdisco.dataset.query.planning.joins import plan_join
-from peerdisco.dataset.query.planning.steps import StepBuilder, columns_of
+from peerdisco.dataset.query.planning.nodes import columns_of
+from peerdisco.dataset.query.planning.steps import StepBuilder
 from peerdisco.dataset.query.relations import (
     Columns,
     DirectedJoin,

@@ -7,14 +7,15 @@ are used, so that a result does not depend on how the query is cut into steps.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 import pyarrow as pa
 
-from peerdisco.dataset.plan.binding import build_node
-from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataflow.columns.json_types import has_json
+from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     FIRST,
@@ -22,13 +23,13 @@ from peerdisco.dataset.plan.sql_steps import (
     Distinct,
     Filter,
     Project,
-    Step,
     output_columns,
 )
 from peerdisco.dataset.plan.windows import add_window_steps
 from peerdisco.dataset.query.conditions import AND, combine
 from peerdisco.dataset.query.names import Names
-from peerdisco.dataset.query.relations import Columns, SortKey
+from peerdisco.dataset.query.planning.nodes import add_step, arrow_type, may_widen
+from peerdisco.dataset.query.relations import SortKey
 from peerdisco.dataset.query.trees import column_name, reference, substitute, template
 from peerdisco.dataset.sql.engine import planning_engine
 from peerdisco.dataset.sql.expressions import (
@@ -43,25 +44,8 @@ from peerdisco.dataset.sql.types import AS_TEXT
 from peerdisco.dataset.sql.uses import computable_schema
 from peerdisco.dataset.sql.windows import Windows
 from peerdisco.dataset.tables.schemas import lowercase_names, narrow_schema, visible_names
-from peerdisco.errors import BadQuery
 
-
-def columns_of(node: Node) -> Columns:
-    """Return the names of a node's columns."""
-    return Columns(visible_names(node.schema))
-
-
-def arrow_type(node: Node, name: str) -> pa.DataType:
-    """Return the type in which a node stores a column."""
-    assert node.schema is not None
-    return node.schema.field(name).type
-
-
-def may_widen(node: Node) -> bool:
-    """Return True if a node's types may turn out wider when the query runs, as in a CSV file."""
-    return any(
-        other.is_inferring or (other.source and other.source.may_widen) for other in walk(node)
-    )
+_CONVERTED_TYPES = re.compile(r"\b(U?HUGEINT|UUID|JSON|ENUM)\b")
 
 
 def convert(tree: Tree, sql_type: str, node: Node) -> Tree:
@@ -73,17 +57,6 @@ def convert(tree: Tree, sql_type: str, node: Node) -> Tree:
     if sql_type != "VARCHAR" and may_widen(node):
         return template(f"coalesce($1, NULL::{sql_type})", tree)
     return template(f"$1::{sql_type}", tree)
-
-
-def add_step(step: Step, *inputs: Node) -> Node:
-    """Create a plan node, whose schema must be known."""
-    node = build_node(step, *inputs)
-    if node.schema is None:
-        raise BadQuery(
-            f"{step}: this needs the type of a CSV column that has no values in the sample. Pass "
-            "that type to read with schema="
-        )
-    return node
 
 
 class StepBuilder:
@@ -196,13 +169,18 @@ class StepBuilder:
         return result
 
     def _remember_types(self, rows: Node, result: Node, computed: Mapping[str, Expression]) -> None:
-        names = [name for name in computed if arrow_type(result, name) in (pa.int64(), pa.string())]
+        names = [name for name in computed if _may_be_converted(arrow_type(result, name))]
         sql_types = _bind_types(rows, [computed[name] for name in names])
         for name, sql_type in zip(names, sql_types, strict=True):
-            if sql_type.endswith("HUGEINT"):
-                self._restored[name] = convert(reference(name), sql_type, rows)
-            elif sql_type.startswith(AS_TEXT):
+            if sql_type.startswith(AS_TEXT):
                 self._restored[name] = template(f"$1::{sql_type}", name)
+            elif _CONVERTED_TYPES.search(sql_type):
+                self._restored[name] = convert(reference(name), sql_type, rows)
+
+
+def _may_be_converted(stored: pa.DataType) -> bool:
+    is_plain_container = pa.types.is_nested(stored) and not has_json(stored)
+    return is_plain_container or stored in (pa.int64(), pa.string())
 
 
 def _bind_types(node: Node, expressions: Sequence[Expression]) -> list[str]:

@@ -7,7 +7,6 @@ expressed by aggregates of its rows, which are joined to the outer rows as new c
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
 
 from pyarrow import types
 
@@ -32,7 +31,8 @@ from peerdisco.dataset.query.planning.joins import (
     plan_join,
     prepare_keys,
 )
-from peerdisco.dataset.query.planning.steps import StepBuilder, add_step, arrow_type
+from peerdisco.dataset.query.planning.nodes import add_step, arrow_type
+from peerdisco.dataset.query.planning.steps import StepBuilder
 from peerdisco.dataset.query.relations import (
     Columns,
     Deduplication,
@@ -85,8 +85,8 @@ class OuterRows:
                 self.node = self._steps.filter(self.node, [value])
         return self.node
 
-    def evaluate(self, part: Any, required: Sequence[Tree] = ()) -> Any:
-        """Join the subqueries of expressions, and return the expressions that read the results.
+    def evaluate(self, tree: Tree, required: Sequence[Tree] = ()) -> Tree:
+        """Join the subqueries of an expression, and return an expression that reads the results.
 
         Rows may be dropped if one of the `required` subqueries is null for them.
         """
@@ -101,7 +101,8 @@ class OuterRows:
             is_required = any(node is other for other in required)
             return self._scalar(node["subquery_plan"], is_required=is_required)
 
-        return replace_nodes(part, evaluate_node)
+        evaluated: Tree = replace_nodes(tree, evaluate_node)
+        return evaluated
 
     def _filter_by_join(self, condition: Tree) -> bool:
         """Apply a condition as a semi or anti join, or return False if that does not suit it."""
@@ -191,7 +192,7 @@ class OuterRows:
         return self._join_aggregates(relation, calls, template(_THREE_VALUED, is_true, is_unknown))
 
     def _row_in(self, relation: Relation, tests: list[Tree], *sides: Sequence[str]) -> Tree:
-        """Evaluate an uncorrelated `(a, b) IN`. Only rows with a null are compared with all rows."""
+        """Evaluate an uncorrelated `(a, b) IN`. Only rows with nulls are compared pairwise."""
         is_true = self._exists(restrict(relation, tests))
         is_null = template("$1 IS NULL", combine(AND, tests))
         unknown = []

@@ -6,7 +6,8 @@ from collections.abc import Mapping, Sequence
 
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.python_steps import Union
-from peerdisco.dataset.query.planning.steps import StepBuilder, add_step, convert
+from peerdisco.dataset.query.planning.nodes import add_step
+from peerdisco.dataset.query.planning.steps import StepBuilder, convert
 from peerdisco.dataset.sql.engine import planning_engine
 from peerdisco.dataset.sql.expressions import Tree
 

@@ -1,0 +1,199 @@
+"""`peerdisco sql`: run one SQL query, and print its rows or write them to a target."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Any, BinaryIO
+
+import click
+
+from peerdisco.cli.job import given_options, job_flags
+from peerdisco.cli.output import Printer, peer_command, warnings_printed
+from peerdisco.client.errors import BadInput, PeerdiscoError
+from peerdisco.dataflow.writing.cells import as_text
+from peerdisco.dataflow.writing.formulas import Formulas
+from peerdisco.dataflow.writing.texts import TextWriter
+from peerdisco.spec.written_output import shown
+
+if TYPE_CHECKING:
+    from peerdisco.dataset.dataset import Dataset
+    from peerdisco.dataset.results import Rows
+
+DRAWN_ROWS_MAX = 1000
+"""The number of rows in a table on a terminal. Pipes and the other formats receive all rows."""
+
+_JOB_OPTIONS = (
+    *("partitions", "memory", "labels", "max_cores", "priority", "timeout"),
+    *("cache", "cache_for", "resume", "secrets", "max_bad_records", "max_failed_inputs"),
+)
+
+
+def _parse_assignments(
+    _context: click.Context, option: click.Parameter, texts: Sequence[str]
+) -> dict[str, str]:
+    values = {}
+    for text in texts:
+        name, separator, value = text.partition("=")
+        if not name or not separator:
+            raise click.BadParameter(f"write it as {option.metavar}")
+        if name in values:
+            raise click.BadParameter(f"{name} is given twice")
+        values[name] = value
+    return values
+
+
+@click.command("sql")
+@click.argument("text", metavar="[QUERY]", required=False)
+@click.option(
+    "-f",
+    "--file",
+    type=click.File("rb"),
+    help="Read the query from this file. Pass - for standard input.",
+)
+@click.option(
+    "-t",
+    "--table",
+    "tables",
+    multiple=True,
+    metavar="NAME=SOURCE",
+    callback=_parse_assignments,
+    help="Give a table name to a path, a pattern, a tag or a URL. Can be repeated.",
+)
+@click.option(
+    "-p",
+    "--param",
+    "parameters",
+    multiple=True,
+    metavar="NAME=VALUE",
+    callback=_parse_assignments,
+    help="Set the parameter $NAME to a string. Can be repeated.",
+)
+@click.option(
+    "--format",
+    "form",
+    type=click.Choice(["table", "csv", "json", "parquet"]),
+    help="The format of the rows. JSON has one object per line.  [default: table, or for a "
+    "target its extension]",
+)
+@click.option(
+    "-o",
+    "--output",
+    "target",
+    metavar="TARGET",
+    help="Write the rows to this file, tag or folder URL instead of printing them.",
+)
+@click.option(
+    "--mode",
+    type=click.Choice(["replace", "replace_partitions", "append", "upsert"]),
+    help="What happens to the existing rows of the target.  [default: replace]",
+)
+@click.option(
+    "--partition-by",
+    multiple=True,
+    metavar="COLUMN",
+    help="A column whose values become folders of the target. Can be repeated.",
+)
+@click.option(
+    "--key",
+    multiple=True,
+    metavar="COLUMN",
+    help="A column that identifies a row in an upsert. Can be repeated.",
+)
+@click.option("--explain", is_flag=True, help="Print the query's plan instead of running it.")
+@click.option("-n", "--name", default="sql", help="Prefix of the job's name.")
+@job_flags(_JOB_OPTIONS)
+@peer_command
+def sql_command(
+    text: str | None,
+    file: BinaryIO | None,
+    tables: Mapping[str, str],
+    parameters: Mapping[str, str],
+    form: str | None,
+    target: str | None,
+    explain: bool,
+    peer: str | None,
+    output: Printer,
+    **settings: Any,
+) -> None:
+    """Run a SQL query over files and tags.
+
+    peerdisco sql "select count(*) from 'tag://orders'"
+
+    QUERY is one SELECT statement in DuckDB's dialect. Without a cluster, the query runs on this
+    machine. In a pipe, a table is printed as tab-separated rows without a header.
+    """
+    writing = {name: settings[name] for name in ("mode", "partition_by", "key") if settings[name]}
+    _check_output(form, target, writing, as_json=output.json)
+    options = given_options(settings) | {"name": settings["name"]}
+    file_format: Any = "jsonl" if form == "json" else form
+    with warnings_printed():
+        dataset = _build_dataset(_read_query(text, file), tables, parameters, peer)
+        if explain:
+            plan = str(dataset.explain())
+            output.value({"plan": plan}, plan)
+        elif target is not None:
+            job = dataset.write(target, file_format, **writing, **options)
+            output.value({"job": job.name, "target": shown(target)})
+        elif output.json or form in ("csv", "json"):
+            _print_text(dataset.collect(**options), file_format or "jsonl")
+        else:
+            _print_table(dataset.collect(**options), output)
+
+
+def _check_output(
+    form: str | None, target: str | None, writing: Mapping[str, Any], *, as_json: bool
+) -> None:
+    if target is not None:
+        if form == "table":
+            raise click.UsageError("a target needs the format csv, json or parquet")
+    elif writing or form == "parquet":
+        flag = next(iter(writing), "format parquet").replace("_", "-")
+        raise click.UsageError(f"--{flag} needs a target: add --output")
+    elif as_json and form not in (None, "json"):
+        raise click.UsageError(f"use either --json or --format {form}, not both")
+
+
+def _read_query(text: str | None, file: BinaryIO | None) -> str:
+    if text is not None and file is None:
+        return text
+    if text is not None or file is None:
+        raise click.UsageError("give either a QUERY or --file")
+    try:
+        return file.read().decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        raise BadInput(f"the query's file is not UTF-8 at byte {error.start}: convert it") from None
+
+
+def _build_dataset(
+    text: str, sources: Mapping[str, str], parameters: Mapping[str, str], peer: str | None
+) -> Dataset:
+    try:  # Datasets need optional packages, and the command's help must work without them.
+        from peerdisco.dataset.dataset import read
+        from peerdisco.dataset.query.api import build_query
+        from peerdisco.dataset.sql.expressions import Sql
+    except ImportError as error:
+        raise PeerdiscoError(str(error)) from None
+    tables = {name: read(source, peer=peer) for name, source in sources.items()}
+    return build_query(Sql(text, parameters), tables, peer)
+
+
+def _print_text(rows: Rows, file_format: str) -> None:
+    stream = sys.stdout.buffer
+    writer = TextWriter(file_format, lambda: stream, Formulas(as_text=False))
+    writer.add_records([], rows.schema.names)  # CSV has a header even without rows.
+    for batch in rows.batches():
+        writer.add_table(batch)
+    stream.flush()
+
+
+def _print_table(rows: Rows, output: Printer) -> None:
+    lines = (["NULL" if value is None else as_text(value) for value in row] for row in rows.rows())
+    output.table(rows.schema.names, islice(lines, DRAWN_ROWS_MAX if output.fancy else None), None)
+    if next(lines, None) is not None:
+        click.echo(
+            f"peerdisco: only the first {DRAWN_ROWS_MAX} rows are shown; for all rows, pass "
+            "--format csv or --output",
+            err=True,
+        )

@@ -1,0 +1,79 @@
+"""Whole SQL queries have DuckDB's names, types and values, however they are distributed."""
+
+from contextlib import nullcontext
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+from hypothesis import strategies as st
+
+from tests.differential.examples import differential
+
+pytest.importorskip("duckdb")
+parquet = pytest.importorskip("pyarrow.parquet")
+
+from peerdisco import from_items, read  # noqa: E402 - after the skips
+from peerdisco.dataset.plan import joins  # noqa: E402
+from peerdisco.dataset.query.api import query  # noqa: E402
+from tests.differential.sql_generator import Generator, make_tables  # noqa: E402
+from tests.differential.sql_judge import assert_same_table, expected_table  # noqa: E402
+
+
+def read_corners():
+    """Return the queries of `sql_corners.sql` by topic."""
+    _, *sections = Path(__file__).with_name("sql_corners.sql").read_text().split("-- topic: ")
+    return {lines[0]: lines[1:] for lines in (text.strip().splitlines() for text in sections)}
+
+
+CORNERS = read_corners()
+
+pytestmark = pytest.mark.filterwarnings("ignore:.*each action that computes it draws anew")
+
+
+def load_tables(database, folder, seed):
+    """Create the same tables in DuckDB and as datasets, of which `t` is two Parquet files."""
+    tables = make_tables(seed)
+    for name, table in tables.items():
+        database.register("incoming", table)
+        database.execute(f"CREATE OR REPLACE TABLE {name} AS FROM incoming")
+    parquet.write_table(tables["t"][:6], folder / "0.parquet")
+    parquet.write_table(tables["t"][6:], folder / "1.parquet")
+    datasets = {name: from_items(table, tasks=2) for name, table in tables.items()}
+    return datasets | {"t": read(str(folder / "*.parquet"))}
+
+
+def check_query(database, datasets, text, ways):
+    try:
+        expected = expected_table(database, text)
+        dataset = query(text, **datasets)
+        for way in ways:
+            options = {"single_task": way == "single task"}
+            if way != "single task":
+                options["partitions"] = 3
+            with patch.object(joins, "BROADCAST_BYTES", 0) if way == "shuffled" else nullcontext():
+                actual = dataset.collect(runner="inline", **options).to_arrow()
+            assert_same_table(actual, expected, is_ordered=text.endswith("-- ordered"))
+    except Exception as error:
+        error.add_note(text)
+        raise
+
+
+@pytest.mark.parametrize("topic", CORNERS)
+def test_a_difficult_query_equals_duckdb(database, tmp_path, topic):
+    datasets = load_tables(database, tmp_path, 1)
+    for text in CORNERS[topic]:
+        check_query(database, datasets, text, ["single task", "shuffled"])
+
+
+@pytest.mark.quick
+def test_the_first_query_of_each_topic_equals_duckdb(database, tmp_path):
+    datasets = load_tables(database, tmp_path, 1)
+    for texts in CORNERS.values():
+        check_query(database, datasets, texts[0], ["broadcast"])
+
+
+@differential(30, seed=st.integers(0, 1 << 32))
+def test_a_generated_query_equals_duckdb(database, tmp_path_factory, seed):
+    datasets = load_tables(database, tmp_path_factory.mktemp("sql"), seed)
+    ways = ["single task", "shuffled" if seed % 2 else "broadcast"]
+    check_query(database, datasets, Generator(seed).statement(), ways)

@@ -1,0 +1,91 @@
+"""`peerdisco sql`."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from peerdisco.cli import sql
+from peerdisco.cli.output import Printer
+from tests.peerdisco.cli.conftest import command
+
+pytest.importorskip("duckdb")
+pytest.importorskip("pyarrow")
+
+from peerdisco import query
+
+
+@pytest.fixture(autouse=True)
+def orders(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("orders.csv").write_text('code,amount\n007,3\n"a,\tb",\n')
+
+
+@pytest.fixture
+def printed(run):
+    def run_sql(*arguments, **settings):
+        result = run("sql", *arguments, **settings)
+        assert 0 == result.exit_code, (result.output, result.exception)
+        return result.stdout
+
+    return run_sql
+
+
+@pytest.mark.quick
+def test_rows_are_printed_in_each_format(printed):
+    text = "from 'orders.csv'"
+    assert "007\t3\na,\\tb\tNULL\n" == printed(text)
+    assert Path("orders.csv").read_text() == printed(text, "--format", "csv")
+    rows = [{"code": "007", "amount": 3}, {"code": "a,\tb", "amount": None}]
+    assert rows == list(map(json.loads, printed(text, "--json").splitlines()))
+
+
+def test_csv_without_rows_has_a_header(printed):
+    assert "amount\n" == printed("select amount from 'orders.csv' where false", "--format", "csv")
+
+
+def test_a_query_from_a_file_takes_tables_and_parameters(printed):
+    text = "\ufeff-- A report\nselect $code from peer where code = $code and amount > $low;\n"
+    arguments = ["-t", "peer=orders.csv", "-p", "code=007", "-p", "low=2"]
+    assert "007\n" == printed("-f", "-", *arguments, input=text.encode())
+
+
+def test_rows_are_written_to_a_tag_unless_the_query_is_explained(printed):
+    arguments = ["from 'orders.csv' where amount > 1", "-o", "tag://sql:orders", "--mode", "append"]
+    assert "" == printed(*arguments)
+    assert json.loads(printed(*arguments, "--json", "-n", "daily"))["job"].startswith("daily@")
+    assert "filter (amount > 1)" in printed(*arguments, "--explain")
+    assert "2\n" == printed("select count(*) from 'tag://sql:orders'")
+
+
+def test_a_terminal_shows_the_first_rows_and_names_as_text(monkeypatch, capsys):
+    monkeypatch.setattr(sql, "DRAWN_ROWS_MAX", 2)
+    output = Printer(json=False)
+    output.fancy = True
+    rows = query("""select range as "a[b]", '' as " " from range(3)""").collect(runner="inline")
+    sql._print_table(rows, output)
+    captured = capsys.readouterr()
+    header, _, *cells = captured.out.split()
+    assert ("a[b]", ["0", "1"]) == (header, cells)
+    assert "only the first 2 rows" in captured.err
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ([], "either a QUERY or --file"),
+        (["select 1", "-f", "orders.csv"], "either a QUERY or --file"),
+        (["select 1", "-p", "day"], "NAME=VALUE"),
+        (["select 1", "-p", "a=1", "-p", "a=2"], "a is given twice"),
+        (["select 1", "--partition-by", "a"], "--partition-by needs a target"),
+        (["select 1", "--format", "parquet"], "--format parquet needs a target"),
+        (["select 1", "--format", "csv", "--json"], "not both"),
+        (["select 1", "--format", "table", "-o", "a"], "a target needs the format"),
+        (["select cost from 'orders.csv'"], '"cost" not found'),
+    ],
+)
+def test_a_mistake_is_explained(arguments, message):
+    result = command("sql", *arguments)
+    assert result.exit_code
+    assert message in result.stderr

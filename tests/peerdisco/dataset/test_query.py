@@ -1,0 +1,290 @@
+"""The arguments, errors and plans of `query`. `tests/differential/test_sql.py` checks its rows."""
+
+import copy
+import datetime as dt
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+
+duckdb = pytest.importorskip("duckdb")
+parquet = pytest.importorskip("pyarrow.parquet")
+
+from peerdisco import BadQuery, from_items, query, read  # noqa: E402 - after the skips
+from peerdisco.dataset.plan.join_step import Join  # noqa: E402
+from peerdisco.dataset.plan.nodes import walk  # noqa: E402
+from peerdisco.dataset.plan.python_steps import Read  # noqa: E402
+from peerdisco.dataset.plan.sql_steps import Aggregate, Distinct, Filter  # noqa: E402
+from peerdisco.dataset.query import aggregates, grammar, statements  # noqa: E402
+from peerdisco.dataset.sources.csv import source as csv_source  # noqa: E402
+from peerdisco.dataset.sql.expressions import Sql, function_names  # noqa: E402
+from tests.differential.sql_generator import make_tables  # noqa: E402
+
+
+@pytest.fixture(scope="module")
+def tables(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("tables")
+    for name, table in make_tables(1).items():
+        parquet.write_table(table, folder / f"{name}.parquet")
+    return {name: read(str(folder / f"{name}.parquet")) for name in "tue"}
+
+
+def run(dataset):
+    return list(dataset.collect(runner="inline").rows())
+
+
+def nodes_with(kind, dataset):
+    return [node for node in walk(dataset._table) if isinstance(node.step, kind)]
+
+
+@pytest.mark.quick
+def test_parameters_are_values_and_stay_out_of_names_and_plans():
+    secret = "x' or '1' = '1"
+    words = from_items([secret, "x"])
+    text = "select value = $text, $day + 1 as day from words where value in $known limit $count"
+    day = dt.date(2026, 1, 31)
+    result = query(text, words=words, text=secret, day=day, known=[secret], count=5)
+    assert [(True, dt.date(2026, 2, 1))] == run(result)
+    assert ['("value" = $text)', "day"] == result.columns
+    assert "$text" in result.explain()
+    assert "x'" not in result.explain()
+    with pytest.raises(BadQuery, match="missing") as failure:
+        query("select $text, missing", text=secret)
+    assert "x'" not in str(failure.value)
+
+
+@pytest.mark.quick
+def test_a_function_needs_a_schema_and_is_called_once_per_row(tmp_path):
+    log = tmp_path / "calls"
+
+    def double(number):
+        with log.open("a") as file:
+            file.write(".")
+        return {"n": 2 * number}
+
+    numbers = from_items([1, 2, 3])
+    text = "select n from t where n > (select min(n) from t) order by n"
+    with pytest.raises(BadQuery, match=r"table 't' .* schema=.* persist\(\)"):
+        query(text, t=numbers.map(double))
+    result = query(text, t=numbers.map(double, schema={"n": int}))
+    assert not log.exists()
+    assert [(5,), (7,)] == run(result.map(lambda row: row["n"] + 1))
+    assert "..." == log.read_text()
+
+
+def test_a_guessed_type_is_widened_and_not_rounded(tmp_path, monkeypatch):
+    monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 10)
+    monkeypatch.setattr(csv_source, "SAMPLE_BYTES", 100)
+    (tmp_path / "a.csv").write_text("k,n\n" + "a,0\n" * 70_000 + "b,0.25\n" + "a,0\n" * 30_000)
+    guessed = read(str(tmp_path / "a.csv"))
+    assert "int64" == guessed.schema.field("n").type
+    for text in (
+        "select sum(n) * 1 from t",
+        "select max(n) from (select n from t union all select 0::hugeint)",
+        "select n from t join (select 0.25::float as x) on n = x",
+        "select avg(n) from t group by rollup (k) having k = 'b'",
+    ):
+        assert [(0.25,)] == run(query(text, t=guessed)), text
+    with pytest.raises(BadQuery, match="whose type is guessed"):
+        query("from t join (select '0.25' as x) on n = x", t=guessed)
+
+
+def test_json_files_are_typed_by_a_job(tmp_path, nodes):
+    path = tmp_path / "Events.jsonl"
+    path.write_text('{"n": 1, "home": {"city": "Oslo"}}\n{"n": 2.5}\n{"n": 3}\n')
+    text = f"select home.city, sum(n) from '{path}' where n < (select max(n) from '{path}')"
+    result = query(f"{text} group by 1 order by 1", peer=nodes[0].address)
+    assert [("Oslo", 1.0), (None, 2.5)] == list(result.collect().rows())
+
+
+def test_a_scalar_subquery_with_several_rows_is_an_error(tables):
+    for subquery in ("select id from u", "select id from u where u.b = t.b"):
+        with pytest.raises(BadQuery, match="more than one row"):
+            run(query(f"select ({subquery}) from t", **tables))
+
+
+ERRORS = {
+    "selec 1": "syntax error",
+    "": "but the text has 0",
+    "select 1; select 2": "but the text has 2",
+    "select '\0'": "NUL character",
+    "select nothing_here from t": '"nothing_here" not found',
+    "from orders": "no table 'orders'. The tables are: t, u, e.",
+    "select $day": "needs a value for $day",
+    "select ?": "positional parameters",
+    "from t where a > 2026-01-05": "looks like a date",
+    "from t limit -1": "cannot be negative",
+    "delete from t": "DELETE statements",
+    "describe t": "DESCRIBE",
+    "from read_csv('a.csv')": "the table function read_csv",
+    "from main.t": "schemas, as in main.t",
+    "with recursive r as (select 1 n union select n from r) from r": "WITH RECURSIVE",
+    "pivot t on s using sum(a)": "PIVOT",
+    "unpivot t on a, b": "UNPIVOT",
+    "from t asof join u using (a)": "ASOF JOIN",
+    "from t positional join u": "POSITIONAL JOIN",
+    "from t using sample 3": "USING SAMPLE",
+    "from t limit 10%": "LIMIT with a percentage",
+    "from t limit (select 1)": "a subquery or a column in LIMIT",
+    "from t order by s collate nocase": "COLLATE",
+    "from range(3) with ordinality": "WITH ORDINALITY",
+    "select columns('a') from t": "COLUMNS",
+    "select max(columns(*)) from t": "COLUMNS",
+    "select array(select a from t)": "ARRAY(SELECT",
+    "select #1 from t": "positions like #1",
+    "select h.* from (select {x: 1} h)": "h.* for a struct",
+    "select unnest({x: a, y: b}) from t": "unnest of a struct",
+    "select now()": "now(): each task",
+    "select current_date": "current_date: each task",
+    "select current_query()": "current_query()",
+    'select 1 as "É", 2 as "é"': "both 'É' and 'é'",
+    "select (select sum(t.a)) from t": "an aggregate of only outer columns",
+    "select (select id from u where u.a = t.a order by random() limit 1) from t": "random",
+    "from t where exists (select 1 from u where u.a = t.a group by rollup (b))": "ROLLUP",
+    "from (from t order by id) x join u using (a) limit 3": "the order of a sort",
+}
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("text", ERRORS, ids=lambda text: text[:40])
+def test_an_error_names_its_cause(tables, text):
+    with pytest.raises(BadQuery, match=re.escape(ERRORS[text])):
+        query(text, **tables)
+
+
+def test_the_order_of_a_sorted_table_is_not_lost_silently(tables):
+    with pytest.raises(BadQuery, match=r"list\(x ORDER BY y\)"):
+        query("select list(id) from t group by a", t=tables["t"].sort("id"))
+
+
+def test_a_query_with_too_many_steps_is_refused(tables):
+    with pytest.raises(BadQuery, match="split the query"):
+        query("from " + "(select a + 1 as a from " * 101 + "t" + ")" * 101, **tables)
+
+
+def test_a_table_must_be_a_dataset():
+    with pytest.raises(TypeError, match=r"t=peerdisco\.from_items"):
+        query("from t", t=make_tables(1)["t"])
+
+
+@pytest.mark.quick
+def test_an_unknown_field_is_refused_in_every_part_of_the_tree():
+    statement = statements.parse_statement(
+        "with w as (values (1)) select distinct * rename (a as b), sum(a::int) over (order by a) "
+        "from w join range(3) on case when a in (from w) then $p end union from w limit 1"
+    )
+    count = len(list(grammar.walk_syntax(statement)))
+    assert count > 50
+    for number in range(count):
+        changed = copy.deepcopy(statement)
+        list(grammar.walk_syntax(changed))[number]["novelty"] = None
+        with pytest.raises(BadQuery, match="the field 'novelty'"):
+            grammar.check_syntax(changed)
+
+
+def test_binding_cannot_open_files(tmp_path):
+    (tmp_path / "a.csv").write_text("n\n1\n")
+    text = f"from '{tmp_path}/a.csv'"
+    with pytest.raises(BadQuery, match="disabled"):
+        statements.bind_statement(statements.parse_statement(text), Sql(text, {}), {})
+
+
+def test_the_values_of_aggregates_without_rows_are_known():
+    values = {}
+    with duckdb.connect(config={"threads": 1}) as database:
+        for function in function_names("aggregate"):
+            for arguments in ("n", "n, n", "n > 0", "n, 0.5", "n, 2", "n::varchar", ""):
+                try:
+                    text = f"select {function}({arguments}) from range(0) t(n)"
+                    values[function] = database.execute(text).fetchall()[0][0]
+                except duckdb.Error:
+                    continue
+                break
+    not_null = {function: value for function, value in values.items() if value is not None}
+    assert dict.fromkeys(aggregates.ZERO_WITHOUT_ROWS, 0) == not_null
+
+
+JOINS = {
+    "from t, u, e where t.a = e.a and u.b = e.b": [
+        "inner join on a = e.a",
+        "inner join on e.b = u.b",
+    ],
+    "from t, u where (t.a = u.a and t.b = 1) or (t.a = u.a and u.b = 2)": ["inner join on a = u.a"],
+    "from t left join u on t.a = u.a where u.b > 0": ["inner join on a = u.a"],
+    "from t left join u on t.a = u.a, e where e.b = t.b": [
+        "inner join on b = e.b",
+        "left join on a = u.a",
+    ],
+    "from t, u where t.a = u.a and u.b in (select b from e)": [
+        "semi join on u.b = e.b",
+        "inner join on a = u.a",
+    ],
+    "from t where not exists (from u where u.a = t.a and u.b < t.b)": [
+        'anti join on a = u.a where ("u.b" < b)'
+    ],
+    "from t where b < (select 2 * avg(b) from u where u.a = t.a)": ["inner join on a = u.a"],
+    "from t where b = (select count(*) from u where u.a = t.a)": ["left join on a = u.a"],
+}
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("text", JOINS)
+def test_common_queries_become_plain_joins(tables, text):
+    result = query(text, **tables)
+    assert JOINS[text] == [str(node.step) for node in nodes_with(Join, result)]
+    assert [] == nodes_with(Distinct, result)
+
+
+def test_conditions_reach_the_scans_of_their_tables(tables):
+    text = """
+        from t join u on t.id = u.id left join e on e.id = t.id and e.s = 'x'
+        where (t.a = 1 and u.b = 2) or (t.a = 3 and u.b = 4)
+    """
+    filters = nodes_with(Filter, query(text, **tables))
+    on_scans = [node.step.condition.shown for node in filters if node.inputs[0].source]
+    assert ["((a = 1) OR (a = 3))", "((b = 2) OR (b = 4))", "(s = 'x')"] == on_scans
+
+
+def test_a_with_query_is_shared_and_a_single_row_is_broadcast(tables):
+    text = """
+        with w as (select a, count(*) n from t group by a)
+        from w join t using (a) where n = (select max(n) from w)
+    """
+    result = query(text, **tables)
+    assert [("a",), ()] == [node.step.keys for node in nodes_with(Aggregate, result)]
+    assert [True, None] == [node.step.broadcast for node in nodes_with(Join, result)]
+    assert 2 == len(nodes_with(Read, result))
+
+
+def test_a_rollup_starts_from_the_finest_groups(tables):
+    result = query("select avg(d), count(*) from t group by rollup (a, b, s)", **tables)
+    finest, *merges = nodes_with(Aggregate, result)
+    assert ("a", "b", "s") == finest.step.keys
+    assert [True, True] == [finest in walk(merge) for merge in merges]
+
+
+PRINT_PLANS = """
+from peerdisco import from_items, query
+from peerdisco.dataset.plan.nodes import walk
+from tests.differential.sql_generator import Generator, make_tables
+
+tables = {name: from_items(table) for name, table in make_tables(1).items()}
+for seed in range(5):
+    plan = query(Generator(seed).statement(), **tables)._table
+    print([node.step for node in walk(plan) if node.inputs])
+"""
+
+
+def test_plans_do_not_depend_on_the_hash_seed(pytestconfig):
+    first, second = (
+        subprocess.check_output(
+            [sys.executable, "-c", PRINT_PLANS],
+            cwd=pytestconfig.rootpath,
+            env=os.environ | {"PYTHONHASHSEED": seed},
+        )
+        for seed in "12"
+    )
+    assert b"Join(" in first
+    assert first == second
