@@ -1,10 +1,10 @@
-"""Datasets on TPC-H beside DuckDB, Sail, Dask and Spark, and their word count beside a job's.
+"""Datasets on TPC-H, TPC-DS and everyday work, beside DuckDB, Sail, Dask and Spark.
 
-    make bench NAME=datasets                                  all of it, about twenty minutes
+    make bench NAME=datasets                                  all but `growth`, about an hour
     make bench NAME=datasets ARGS="--size 0.1 --rounds 1"     a quick look
     make bench NAME=datasets ARGS="--only tpch --queries q5 --peers spark --inputs /tmp/tpch"
 
-All systems read the same Parquet files of tpchgen-cli, at scale 5, and their answers must equal
+All systems read the same Parquet files, generated at scale 5, and their answers must equal
 DuckDB's. What counts is the CPU time of all processes of a system, as in `jobs.py`, which also
 says how the peers are installed. The last line is one JSON object, with null for what has not run:
 
@@ -16,7 +16,19 @@ says how the peers are installed. The last line is one JSON object, with null fo
     unhinted   tpch_x_duckdb_unhinted   the same without hints, as in all other parts
                tpch_x_dask_unhinted     the same over Dask, which keeps its hints
                tpch_x_sail              the same over Sail, which has none
-    all22      tpch22_x_sail            the same for all 22 queries
+    sql_equal  tpch_sql_equal           how many queries equal DuckDB's at scale 1, given as SQL
+               tpcds_sql_equal          the same for the 99 queries of TPC-DS
+    all22      tpch22_x_sail            all 22 queries, from the same SQL in each system, over Sail
+    tpcds      tpcds_x_sail             the same for the queries of TPC-DS that Sail answers
+               tpcds_worst_x_sail       the largest ratio among those queries
+               tpcds_compared           the number of those queries
+    growth     tpch_growth              queries 3, 9 and 18 with memory="2G": the time per row at
+                                        scale 50 over that at scale 5; it needs 40 GB of disk
+    small      small_files_x_few        a group-by over a million rows in a tag of 1,000 parts, over
+                                        the same rows in 8 parts
+               small_files_x_few_wall   the same in wall time
+    cold       cold_query_x_before      a program with the README's query and no cluster, over the
+                                        same program with release 0.5.0
     worst      worst_order_x_best       queries 5 and 9 with their joins in the worst order, over
                                         the same in a good one: the larger of both ratios
     tiny       tiny_query_x_job         the README's query on three rows over a word count of one
@@ -48,15 +60,20 @@ from common_parts import peers
 from common_parts.comparison import OURS, Runs, checked, compare, ratio
 from common_parts.options import among, comparison_parser
 from common_parts.reference import print_machine, reference_s
+from common_parts.releases import check_out
 from common_parts.session import summary
 from common_parts.system import WORK_S_MAX, System, SystemFailed
 from common_parts.usage import Usage
+from datasets_parts.cold_start import program_cpu_s
 from datasets_parts.daily import expected_checks, make_daily
 from datasets_parts.data import TIMED, generate
 from datasets_parts.events import WINDOWS, make_events
 from datasets_parts.orders import make_orders, make_three_orders
 from datasets_parts.queries import WORST_ORDER
+from datasets_parts.small_files import FEW_PARTS, MANY_PARTS, ROWS_PER_SMALL_PART, expected_totals
 from datasets_parts.statements import STATEMENTS
+from datasets_parts.suites import QUERY_COUNTS
+from datasets_parts.whole_queries import all22, growth, sql_equal, tpcds
 from jobs_parts.data import files, make_once, make_words
 
 PACKAGE, JUDGE, PEERS = "datasets_parts", "duckdb", ("dask", "spark", "sail")
@@ -69,6 +86,10 @@ KEYS += ("tpch_x_dask_unhinted", "tpch_x_sail", "tpch22_x_sail")
 KEYS += ("worst_order_x_best", "tiny_query_x_job")
 KEYS += ("words_x_job", "spill_worker_mb", "csv_x_duckdb", "jsonl_x_duckdb", "window_x_duckdb")
 KEYS += ("upsert_x_rewrite", "upsert_random_x_rewrite")
+KEYS += ("tpch_sql_equal", "tpcds_sql_equal", "tpcds_x_sail", "tpcds_worst_x_sail")
+KEYS += ("tpcds_compared", "tpch_growth", "cold_query_x_before")
+KEYS += ("small_files_x_few", "small_files_x_few_wall")
+RELEASE_BEFORE = "c203593d"
 Figures = dict[str, Any]
 
 
@@ -76,7 +97,7 @@ def equal(options: Any) -> Figures:
     """Count the queries whose answers are right."""
     folder, count = _tables(options, EQUAL_SCALE), 0
     with _system(JUDGE, folder, options) as judge, _system(OURS, folder, options) as ours:
-        for query in options.queries:
+        for query in filter(STATEMENTS.__contains__, options.queries):
             if not any(expected := judge.do(query)["summary"]):
                 print(f"{query:20}has no answer at this scale", flush=True)
                 continue
@@ -105,11 +126,6 @@ def unhinted(options: Any) -> Figures:
     }
 
 
-def all22(options: Any) -> Figures:
-    """Time all queries, so that the six are not tuned alone."""
-    return {"tpch22_x_sail": _mean(_timed(options, STATEMENTS, "_unhinted", ["sail"]), ["sail"])}
-
-
 def worst(options: Any) -> Figures:
     """Time the queries of a user who joins in the worst order."""
     folder, ratios = _tables(options, SCALE), []
@@ -135,6 +151,41 @@ def tiny(options: Any) -> Figures:
             ours.do(work)
         query, job = _medians(ours, works, TINY_TIMES * options.rounds, "seconds")
     return {"tiny_query_x_job": round(query / job, 2)}
+
+
+def small(options: Any) -> Figures:
+    """Query the same rows in many small parts and in a few parts."""
+    many = max(2 * FEW_PARTS, round(MANY_PARTS * options.size))
+    rows = many * ROWS_PER_SMALL_PART
+    queries = f"parts_query {many}", f"parts_query {FEW_PARTS}"
+    works = dict.fromkeys(queries, expected_totals(rows))
+    figures = {}
+    with _system(OURS, options.inputs, options) as ours:
+        for parts in (many, FEW_PARTS):
+            ours.do(f"parts_load {parts} {rows}")
+            ours.do(f"parts_query {parts}")
+        for key, figure in (("small_files_x_few", "cpu_s"), ("small_files_x_few_wall", "seconds")):
+            of_many, of_few = _medians(ours, works, options.rounds, figure)
+            figures[key] = round(of_many / of_few, 2)
+    return figures
+
+
+def cold(options: Any) -> Figures:
+    """Run a program without a cluster, with this release and with an earlier release in turn."""
+    folder = options.inputs / "three-orders"
+    make_once(folder, make_three_orders, 1)
+    ratios = []
+    with tempfile.TemporaryDirectory() as directory:
+        earlier = check_out(RELEASE_BEFORE, Path(directory))
+        if not earlier:
+            return {}
+        program_cpu_s(folder, earlier)  # The first run compiles the modules.
+        for _ in range(options.rounds):
+            now = program_cpu_s(folder, [])
+            before = program_cpu_s(folder, earlier)
+            print(f"{'cold':20}{now:.2f} CPU s, and {before:.2f} with {RELEASE_BEFORE}", flush=True)
+            ratios.append(now / before)
+    return {"cold_query_x_before": round(median(ratios), 2)}
 
 
 def words(options: Any) -> Figures:
@@ -236,10 +287,13 @@ def _mean(runs: Runs, others: Sequence[str]) -> float | None:
 
 def main() -> None:
     """Measure and print the results."""
-    every = equal, tpch, unhinted, all22, worst, tiny, words, spill, csv, jsonl, window, upsert
+    every = [equal, tpch, unhinted, sql_equal, all22, tpcds, growth, worst, tiny, small, cold]
+    every += [words, spill, csv, jsonl, window, upsert]
     parts = {part.__name__: part for part in every}
     parser = comparison_parser(__doc__, parts, PEERS, WORK_S_MAX)
-    parser.add_argument("--queries", type=among(STATEMENTS), default=list(STATEMENTS))
+    parser.set_defaults(only=",".join(name for name in parts if name != "growth"))
+    queries = [f"q{number}" for number in range(1, max(QUERY_COUNTS.values()) + 1)]
+    parser.add_argument("--queries", type=among(queries), default=queries)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--inputs", type=Path, help="a folder that keeps them for the next run")
     options = parser.parse_args()

@@ -131,13 +131,14 @@ def ratio(runs: Runs, work: str, others: Sequence[str], figure: str = "cpu_s") -
 def checked(system: System, work: str, expected: Sequence[float]) -> dict[str, Any]:
     """A system's response. Raises SystemFailed, also if the result is not the expected one."""
     answer = system.do(work)
-    if expected and not _equal(expected, answer["summary"]):
+    if expected and not are_equal(expected, answer["summary"]):
         raise SystemFailed(f"{system.name}: its result of {work} is not the expected one")
     return answer
 
 
-def _equal(one: Sequence[float], other: Sequence[float]) -> bool:
+def are_equal(one: Sequence[float], other: Sequence[float]) -> bool:
     """Whether two summaries agree; sums of fractions depend on their order."""
     return len(one) == len(other) and all(
-        a == b or (isinstance(a, float) and isclose(a, b)) for a, b in zip(one, other, strict=True)
+        a == b or (isinstance(a, float) and isinstance(b, int | float) and isclose(a, b))
+        for a, b in zip(one, other, strict=True)
     )

@@ -1,4 +1,4 @@
-"""The tables of TPC-H, one Parquet file each, and how answers are compared."""
+"""The tables of TPC-H and TPC-DS, one Parquet file each, and how answers are compared."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
+from common_parts import peers
+
 GENERATOR = Path(sys.executable).with_name("tpchgen-cli")
 TABLES = ("region", "nation", "supplier", "customer", "part", "partsupp", "orders", "lineitem")
 TIMED = ("q1", "q3", "q5", "q6", "q10", "q18")
@@ -19,6 +21,20 @@ TIMED = ("q1", "q3", "q5", "q6", "q10", "q18")
 def generate(folder: Path, scale: float) -> None:
     """Write all tables; scale 1 has six million line items."""
     subprocess.run([GENERATOR, "parquet", "-q", "-s", str(scale), "-o", folder], check=True)
+
+
+def generate_tpcds(folder: Path, scale: float) -> None:
+    """Write all tables of TPC-DS; scale 1 has three million store sales."""
+    generator = peers.python("sail").with_name("tpcgen-cli")
+    subprocess.run(
+        [generator, "tpcds", "parquet", "-q", "-s", str(scale), "-o", folder], check=True
+    )
+
+
+def counted_cells(rows: Iterable[Iterable[Any]]) -> list[Any]:
+    """Return the number of rows and then all values, so that empty answers are compared too."""
+    rows = list(rows)
+    return [len(rows), *cells(rows)]
 
 
 def cells(rows: Iterable[Iterable[Any]]) -> list[Any]:

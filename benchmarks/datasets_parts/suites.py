@@ -30,6 +30,17 @@ def saved_queries(folder: Path) -> dict[str, str]:
     return {path.stem: path.read_text() for path in sorted(folder.glob("*.sql"))}
 
 
+def find_tables(folder: Path) -> list[Path]:
+    """Return the files of a suite's tables, without the table that describes their generator."""
+    return [path for path in sorted(folder.glob("*.parquet")) if path.stem != "dbgen_version"]
+
+
+def break_ties(text: str, columns: int) -> str:
+    """Add all columns of a query's result to its last `order by`."""
+    positions = ", ".join(map(str, range(1, columns + 1)))
+    return re.sub(r"(?i)(\slimit\s+\d+)?$", rf", {positions}\1", text, count=1)
+
+
 def _first_query(script: str) -> str:
     """Return the first query of a script, in a form that both DuckDB and Sail can parse."""
     script = re.sub(r"--.*", "", script)

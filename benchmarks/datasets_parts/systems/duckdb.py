@@ -11,10 +11,11 @@ from typing import Any
 import duckdb
 from common_parts.clusters import PROCESSORS
 from common_parts.session import Work
-from datasets_parts.data import TABLES, cells
+from datasets_parts.data import cells, counted_cells
 from datasets_parts.events import CHECKS, WINDOWS
 from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
 from datasets_parts.statements import STATEMENTS
+from datasets_parts.suites import break_ties, saved_queries
 
 
 @contextmanager
@@ -23,6 +24,11 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
     def answer(statement: str) -> list[Any]:
         return cells(database.execute(statement).fetchall())
+
+    def whole_query(text: str, untied: str = "") -> list[Any]:
+        if untied:
+            text = break_ties(text, len(database.sql(text).columns))
+        return counted_cells(database.execute(text).fetchall())
 
     def orders(form: str) -> list[Any]:
         columns = ", ".join([*KEYS, *AGGREGATES.values()])
@@ -35,10 +41,10 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
     with duckdb.connect(config={"threads": PROCESSORS}) as database:
         database.execute("set enable_progress_bar = false")
-        for table in TABLES:
-            if (path := data / f"{table}.parquet").exists():
-                database.read_parquet(str(path)).create_view(table)
+        for path in data.glob("*.parquet"):
+            database.read_parquet(str(path)).create_view(path.stem)
         yield {
+            **{name: partial(whole_query, text) for name, text in saved_queries(data).items()},
             **{name: partial(answer, text) for name, text in STATEMENTS.items()},
             **{form: partial(orders, form) for form in ROW_BYTES},
             **{name: partial(window, *texts) for name, texts in WINDOWS.items()},

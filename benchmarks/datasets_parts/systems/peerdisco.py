@@ -13,12 +13,15 @@ from common_parts.clusters import peerdisco_cluster
 from common_parts.readme_program import map, reduce  # noqa: A004
 from common_parts.session import Work
 from datasets_parts.daily import daily_works
-from datasets_parts.data import cells
+from datasets_parts.data import cells, counted_cells
 from datasets_parts.events import CHECKS, WINDOWS
 from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
 from datasets_parts.queries import QUERIES, WORST_ORDER, Database
+from datasets_parts.small_files import small_file_works
+from datasets_parts.suites import find_tables, saved_queries
 from jobs_parts.data import files
 
+import peerdisco
 from peerdisco import DDFS, Job, read
 from peerdisco.functions import sum_combiner
 
@@ -31,6 +34,9 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
     def query(name: str, hints: bool, memory: str | None = None) -> list[Any]:
         return cells(QUERIES[name](Database(data, hints=hints, peer=peers, memory=memory)))
+
+    def whole_query(text: str, memory: str | None = None) -> list[Any]:
+        return counted_cells(peerdisco.query(text, **tables).collect(memory=memory).rows())
 
     def worst(name: str) -> list[Any]:
         return cells(WORST_ORDER[name](Database(data, hints=False, peer=peers)))
@@ -68,7 +74,12 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         peers = ",".join(node.http for node in nodes)
         if (data / "words").exists():
             DDFS(peers).chunk(WORDS, files(data, "words"))
+        texts = saved_queries(data)
+        paths = find_tables(data) if texts else []
+        tables = {path.stem: read(path.as_uri(), peer=peers) for path in paths}
         yield {
+            **{name: partial(whole_query, text) for name, text in texts.items()},
+            **small_file_works(peers),
             **{name: partial(query, name, True) for name in QUERIES},
             **{f"{name}_unhinted": partial(query, name, False) for name in QUERIES},
             **{form: partial(orders, form) for form in ROW_BYTES},

@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from common_parts.session import Work
-from datasets_parts.data import TABLES, cells
+from datasets_parts.data import cells
 from datasets_parts.statements import STATEMENTS
+from datasets_parts.suites import find_tables, saved_queries
 from pysail.spark import SparkConnectServer
 from pyspark.sql import SparkSession
 
@@ -39,6 +40,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
             f"sc://127.0.0.1:{server.listening_address[1]}"
         ).create()
         stack.callback(spark.stop)
-        for table in TABLES:
-            spark.read.parquet(str(data / f"{table}.parquet")).createTempView(table)
-        yield {name: partial(answer, text) for name, text in STATEMENTS.items()}
+        for path in find_tables(data):
+            spark.read.parquet(str(path)).createTempView(path.stem)
+        statements = STATEMENTS | saved_queries(data)
+        yield {name: partial(answer, text) for name, text in statements.items()}

@@ -8,15 +8,15 @@ resumed. Next: `resumed_job.py`, which compares them.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
-from types import FunctionType, MethodType
+from functools import cache, partial
+from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.messages import JobSpec
 from peerdisco.program.bytecode import attributes_read, code_names, codes, may_use_argument
 from peerdisco.program.extras import STAGES
-from peerdisco.program.modules import own_modules_by_value
+from peerdisco.program.modules import find_own_modules, own_modules_by_value
 from peerdisco.spec.earlier_queries import DATASET
 from peerdisco.spec.job_options import BYTES, is_total
 from peerdisco.spec.stage_inputs import may_read, read_later
@@ -45,11 +45,12 @@ def traits_of(
         for name, columns in types.items()
         for column, kind in columns.items()
     ]
+    own_modules = cache(find_own_modules)
     for number, stage in enumerate(spec.stages[: last + 1]):
         if (stages := plan.functions.get(STAGES)) is not None:
             found = _of_pipeline(stages[stage.name])
             if hasattr(type(process := stages[stage.name]["process"]), "peerdisco_trait"):
-                found[DATASET] = _hash(process.peerdisco_trait) or spec.name
+                found[DATASET] = _hash(process.peerdisco_trait, own_modules()) or spec.name
         else:
             found = _of_map(spec, plan) if stage.name == "map" else _of_reduce(plan.functions)
         found["encoding='bytes'"] = _raw_inputs(spec, plan, number)
@@ -122,12 +123,12 @@ def _names(streams: Any) -> str:
     return ",".join(str(getattr(one, "__name__", type(one).__name__)) for one in functions)
 
 
-def _hash(value: object) -> str:
+def _hash(value: object, own_modules: list[ModuleType] | None = None) -> str:
     """Hash a value; return '' if it has no hash, so that callers use the job's unique name."""
     from peerdisco.program.fingerprint import Fingerprint  # few jobs need it
 
     try:
-        with own_modules_by_value():
+        with own_modules_by_value(own_modules):
             return Fingerprint(value).digest[:HASH_BYTES].hex()
     except Exception:  # the job may still be picklable, and must not fail for this
         return ""

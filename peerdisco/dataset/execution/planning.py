@@ -111,6 +111,8 @@ def _are_small(sources: Iterable[Source], cluster: Cluster) -> bool:
 
 def _measure(source: Source, cluster: Cluster) -> float:
     """Return the size of a source in bytes, or infinity if that is not cheap to find."""
+    if source.statistics and source.statistics.file_bytes > SINGLE_TASK_BYTES:
+        return math.inf
     if not source.is_files:
         return source.statistics.file_bytes if source.statistics else math.inf
     try:
@@ -155,11 +157,14 @@ def _with_statistics(query: Node, cluster: Cluster) -> Node:
 
 
 def map_sources(query: Node, change: Callable[[Source], Source]) -> Node:
-    """Return a copy of the query with `change` applied to each source."""
+    """Return a copy of the query with `change` applied once to each source."""
+    changed: dict[int, Source] = {}
 
     def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
         if node.source is None:
             return node.over(*inputs)
-        return replace(node, source=change(node.source))
+        if id(node.source) not in changed:
+            changed[id(node.source)] = change(node.source)
+        return replace(node, source=changed[id(node.source)])
 
     return rewrite_plan(query, rewrite)

@@ -16,7 +16,12 @@ from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Union
 from peerdisco.dataset.plan.reshaping import Rename
 from peerdisco.dataset.plan.sql_steps import EVERY, Aggregate, Distinct, Filter, Project, Sort
 from peerdisco.dataset.sources.statistics import OTHERS, Column, Statistics, as_number
-from peerdisco.dataset.sql.conditions import conjuncts, implied_bounds, is_negation
+from peerdisco.dataset.sql.conditions import (
+    conjuncts,
+    count_listed_values,
+    implied_bounds,
+    is_negation,
+)
 from peerdisco.dataset.sql.expressions import Expression
 from peerdisco.dataset.tables.schemas import RequiredColumns, is_wanted
 
@@ -52,6 +57,7 @@ class Estimate:
         return self.rows * self.width(wanted)
 
     def width(self, wanted: RequiredColumns) -> float:
+        wanted = None if wanted is None else frozenset(wanted)
         names = (name for name in self.columns if name == OTHERS or is_wanted(name, wanted))
         return sum(self.columns[name].width for name in names)
 
@@ -65,6 +71,11 @@ class Estimate:
         column = self.columns.get(name.lower(), COMPUTED)
         has_few_gaps = self.table_rows <= (column.span or 0) <= GAPS_MAX * self.table_rows
         return has_few_gaps and not column.repeats
+
+    def is_unique(self, name: str) -> bool:
+        """Return True if a column numbers the rows of its table, with no gaps at all."""
+        span = self.columns.get(name.lower(), COMPUTED).span
+        return self.rows <= self.table_rows == span
 
     def limit_rows(self, rows: float) -> Estimate:
         return replace(self, rows=min(rows, self.rows), is_whole=False)
@@ -144,6 +155,11 @@ def estimate_join(step: Join, left: Estimate, right: Estimate) -> Estimate:
     )
     keys = max(1, min(combinations, left.table_rows, right.table_rows))
     matches = left.rows if step.asof else left.rows * right.rows / keys
+    # A primary key matches each row of the other side at most once.
+    if any(map(right.is_unique, step.keys[1])):
+        matches = min(matches, left.rows)
+    if any(map(left.is_unique, step.keys[0])):
+        matches = min(matches, right.rows)
     is_counted = left.is_counted and right.is_counted
     if step.only_filters:
         kept = left.limit_rows(matches if step.how == "semi" else left.rows)
@@ -168,12 +184,24 @@ def _projected_columns(step: Project, columns: Mapping[str, Column]) -> dict[str
 
 def _selectivity(condition: Expression, node: Node, estimate: Estimate) -> float:
     fraction = 1.0
+    # The lower and the upper bound of a column are not independent, so they count together.
+    bounds_by_column: dict[str, list[tuple[str, str, object]]] = {}
     for part in conjuncts(condition):
-        within = _range_selectivity(
-            implied_bounds(part, node.schema) if node.schema else (), estimate
-        )
-        fraction *= 1 - DEFAULT_SELECTIVITY if is_negation(part) else within
-    return fraction
+        bounds = list(implied_bounds(part, node.schema)) if node.schema else []
+        for bound in bounds:
+            bounds_by_column.setdefault(bound[0], []).append(bound)
+        if not bounds:
+            fraction *= _unbounded_selectivity(part, estimate)
+    ranges = (_range_selectivity(bounds, estimate) for bounds in bounds_by_column.values())
+    return fraction * math.prod(ranges)
+
+
+def _unbounded_selectivity(condition: Expression, estimate: Estimate) -> float:
+    if is_negation(condition):
+        return 1 - DEFAULT_SELECTIVITY
+    count = count_listed_values(condition)
+    span = estimate.columns.get(condition.columns[0].lower(), COMPUTED).span if count else None
+    return min(1.0, count / span) if span else DEFAULT_SELECTIVITY
 
 
 def _range_selectivity(comparisons: Iterable[tuple[str, str, object]], estimate: Estimate) -> float:

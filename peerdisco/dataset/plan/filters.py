@@ -26,6 +26,7 @@ from peerdisco.dataset.plan.reshaping import Drop, Rename, Unnest
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     Aggregate,
+    Arrange,
     Distinct,
     Filter,
     Project,
@@ -38,15 +39,20 @@ from peerdisco.dataset.sql.expressions import Expression
 from peerdisco.dataset.tables.schemas import find_field, lowercase_names
 
 
-def push_filters(root: Node) -> Node:
+def push_table_filters(root: Node) -> Node:
+    """Like `push_filters`, but put no filter between joins, so that they can be reordered."""
+    return push_filters(root, between_joins=False)
+
+
+def push_filters(root: Node, *, between_joins: bool = True) -> Node:
     """Push each filter condition as close to the sources as is safe."""
     readers = find_consumers(root)
     shared: set[Node] = set()
 
     def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
         new_node = node.over(*inputs)
-        if isinstance(node.step, Filter):
-            new_node = _push_filter(new_node, node.step.condition, shared)
+        if isinstance(node.step, Filter) and not node.step.is_moved:
+            new_node = _push_filter(new_node, node.step.condition, shared, between_joins)
         if len(readers[node]) > 1:
             shared.add(new_node)
         return new_node
@@ -54,20 +60,33 @@ def push_filters(root: Node) -> Node:
     return rewrite_plan(root, rewrite)
 
 
-def _push_filter(node: Node, condition: Expression, shared: Container[Node]) -> Node:
+def _push_filter(
+    node: Node, condition: Expression, shared: Container[Node], between_joins: bool
+) -> Node:
     (child,) = node.inputs
     if condition.is_random or not _skip_filters(child).inputs:
         return node
     staying = []
     for part in conjuncts(condition):
         sides = _pushable_sides(child, part, shared)
-        if sides and not any(_may_raise(part, child.inputs[side]) for side in sides):
+        is_postponed = not between_joins and _stops_at_join(child, part, shared)
+        if (
+            sides
+            and not is_postponed
+            and not any(_may_raise(part, child.inputs[side]) for side in sides)
+        ):
             child = _insert_filter(child, part, shared)
         else:
             staying.append(part)
     if child is node.inputs[0]:
         return node
     return replace(node, step=Filter(conjunction(staying)), inputs=(child,)) if staying else child
+
+
+def _stops_at_join(node: Node, condition: Expression, shared: Container[Node]) -> bool:
+    while sides := _pushable_sides(node, condition, shared):
+        node = node.inputs[sides[0]]
+    return isinstance(node.step, Join)
 
 
 def _skip_filters(node: Node) -> Node:
@@ -124,7 +143,7 @@ def _pushable_sides(node: Node, condition: Expression, shared: Container[Node]) 
             can_push = all(map(step.keeps, names))
         case Aggregate() | Distinct() | Window():
             can_push = step.keys == EVERY or names <= lowercase_names(step.keys)
-        case Sort():
+        case Sort() | Arrange():
             can_push = True
         case Join():
             if 0 in candidates:

@@ -25,6 +25,8 @@ FULL_BROADCASTS = 4
 
 One task may have to hold the broadcast tables of all joins in memory.
 """
+TINY_BYTES = 1 << 20
+"""A side with a smaller estimated size does not lower the broadcast limits of larger sides."""
 RUNTIME_FILTER_BYTES = 64 << 20
 RUNTIME_FILTER_ROWS = 16_000_000
 """The maximum size of the keys for a runtime join filter, in bytes and in rows."""
@@ -102,9 +104,13 @@ class JoinPlanner:
         self.sides_apart: dict[str, Node] = {}
         self._allows_runtime_filters = allows_runtime_filters
         self._estimates = Estimates()
-        steps = (node.step for node in walk(root))
-        count = sum(isinstance(step, Join) and step.broadcast is not False for step in steps)
-        self._size_factor = FULL_BROADCASTS / max(count, FULL_BROADCASTS)
+        small_sides = [
+            self._sides(node, node.step)[0]
+            for node in walk(root)
+            if isinstance(node.step, Join) and node.step.broadcast is not False
+        ]
+        self._joins = len(small_sides)
+        self._sizable_joins = sum(side.size > TINY_BYTES for side in small_sides)
 
     def exchanges(self, node: Node, in_place: Sequence[bool], name: str) -> list[Exchange | None]:
         """Return the exchange for each side of a join, or None for an already partitioned side."""
@@ -144,14 +150,18 @@ class JoinPlanner:
         )
         first, second = (left, right) if step.how == "right" else (right, left)
         is_only_choice = len(_kind(step).broadcast) == 1 and first.size <= BROADCAST_BYTES
-        is_first = step.broadcast or is_only_choice or first.size <= second.size
+        is_first = first.size <= second.size
+        # If neither side can be broadcast, the one with fewer rows is the better runtime filter.
+        if min(first.size, second.size) > 2 * BROADCAST_BYTES:
+            is_first = first.estimate.rows <= second.estimate.rows
+        is_first |= bool(step.broadcast) or is_only_choice
         return (first, second) if is_first else (second, first)
 
     def _limits(self, step: Join, small: _Side, large: _Side, name: str) -> Limits | None:
         """Return the size limits for a broadcast and a runtime filter, or None if neither helps."""
-        limit = int(
-            self._size_factor * (ASKED_BROADCAST_BYTES if step.broadcast else BROADCAST_BYTES)
-        )
+        competing = self._sizable_joins if small.size > TINY_BYTES else self._joins
+        factor = FULL_BROADCASTS / max(competing, FULL_BROADCASTS)
+        limit = int(factor * (ASKED_BROADCAST_BYTES if step.broadcast else BROADCAST_BYTES))
         estimate = small.estimate
         # The size of an unfiltered table is accurate if it comes from Parquet footers.
         is_too_large = estimate.is_whole and small.size > 2 * (
@@ -175,7 +185,7 @@ class JoinPlanner:
         return Limits(
             name,
             rows=limit if broadcasts else None,
-            keys=int(self._size_factor * RUNTIME_FILTER_BYTES) if filters else None,
+            keys=int(factor * RUNTIME_FILTER_BYTES) if filters else None,
             task=DOUBTFUL_TASK_BYTES if is_unlikely else max(limit, RUNTIME_FILTER_BYTES),
             expects_broadcast=broadcasts and (small.size <= limit or bool(step.broadcast)),
         )

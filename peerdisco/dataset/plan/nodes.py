@@ -86,6 +86,13 @@ class Node:
         return isinstance(self.step, Read) and self.step.guess is not None
 
     @property
+    def is_plain_parquet(self) -> bool:
+        """Whether the node is a Parquet scan that can neither find bad records nor widen a type."""
+        is_parquet = self.source is not None and self.source.stored is not None
+        is_converted = isinstance(self.step, Read) and bool(self.step.declared)
+        return is_parquet and not (is_converted or self.is_guessed)
+
+    @property
     def _passes_rows_on(self) -> bool:
         is_filter = isinstance(self.step, RowFunction) and self.step.method == "filter"
         return is_filter or isinstance(self.step, Exchange | Limit)

@@ -15,12 +15,14 @@ from functools import partial
 from itertools import chain
 from typing import Any
 
-from peerdisco.dataset.plan.filters import push_filters
+from peerdisco.dataset.plan.early_aggregation import aggregate_before_joins
+from peerdisco.dataset.plan.filters import push_filters, push_table_filters
 from peerdisco.dataset.plan.join_order import order_joins
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan, walk
 from peerdisco.dataset.plan.python_steps import Limit, Read, Settle, Tabulate
 from peerdisco.dataset.plan.reshaping import Drop, Rename
+from peerdisco.dataset.plan.semi_joins import add_semi_joins
 from peerdisco.dataset.plan.sql_steps import (
     Aggregate,
     Distinct,
@@ -46,11 +48,10 @@ Inputs = tuple[Node, ...]
 def optimize(root: Node, *, keeps_reading: bool = False) -> Node:
     """Apply the optimizer rules to a logical plan.
 
-    `keeps_reading` disables scan duplication, filter pushdown and join reordering, because they
-    change how many records the tasks read.
+    `keeps_reading` disables the rules that change how many records the tasks read.
     """
     for rule in RULES:
-        if not (keeps_reading and rule in (duplicate_scans, push_filters, order_joins)):
+        if not (keeps_reading and rule in _CHANGING_READS):
             root = rule(root)
     return root
 
@@ -69,9 +70,7 @@ def duplicate_scans(root: Node) -> Node:
     readers = find_consumers(root)
     if not any(isinstance(node.step, Join) for node in readers):
         return root
-    cheap = {
-        node for node in readers if _is_plain_parquet(node) and len(readers[node]) <= SCANS_MAX
-    }
+    cheap = {node for node in readers if node.is_plain_parquet and len(readers[node]) <= SCANS_MAX}
 
     def rewrite(node: Node, inputs: Inputs) -> Node:
         return node.over(*(replace(child) if child in cheap else child for child in inputs))
@@ -146,7 +145,7 @@ def skip_row_groups(root: Node) -> Node:
         following = readers[node]
         while len(following) == 1 and isinstance(following[0].step, Filter):
             step = following[0].step
-            if step.is_moved and not _is_plain_parquet(node):
+            if step.is_moved and not node.is_plain_parquet:
                 break  # the skipped rows might have been bad records, or have widened a type
             comparisons += implied_bounds(step.condition, node.source.stored)
             following = readers[following[0]]
@@ -221,26 +220,29 @@ def read_json_as_columns(root: Node) -> Node:
 RULES: tuple[Callable[[Node], Node], ...] = (
     duplicate_scans,
     simplify_counts,
-    push_filters,
+    push_table_filters,
     order_joins,
+    push_filters,
+    add_semi_joins,
+    aggregate_before_joins,
     push_down_top_k,
     skip_row_groups,
     add_partial_aggregation,
     prune_columns,
     read_json_as_columns,
 )
+_CHANGING_READS = (
+    duplicate_scans,
+    push_table_filters,
+    push_filters,
+    order_joins,
+    add_semi_joins,
+    aggregate_before_joins,
+)
 
 
 def _gets_rows(settle: Node) -> bool:
     return settle.inputs[0].inputs[0].gives_rows
-
-
-def _is_plain_parquet(node: Node) -> bool:
-    """Return True for a Parquet scan that can neither find bad records nor widen a type."""
-    is_parquet = node.source is not None and node.source.stored is not None
-    return (
-        is_parquet and isinstance(node.step, Read) and not (node.step.declared or node.is_guessed)
-    )
 
 
 def _is_divisible(step: Aggregate) -> bool:

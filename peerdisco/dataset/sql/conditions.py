@@ -86,6 +86,13 @@ def is_negation(condition: Expression) -> bool:
     return "NOT" in tree["type"] or tree.get("function_name", "").startswith("!")
 
 
+def count_listed_values(condition: Expression) -> int:
+    """Return the length of the list in a condition like `x in (1, 2)`, or 0 for other forms."""
+    tree = parse_tree(condition.text)
+    is_list = tree["type"] == "COMPARE_IN" and names_a_column(tree["children"][0])
+    return len(tree["children"]) - 1 if is_list else 0
+
+
 def _part(whole: Expression, tree: Tree, shown: str) -> Expression:
     uses = tuple(find_uses(tree, ()))
     columns = tuple(dict.fromkeys(use.column for use in uses))

@@ -5,8 +5,9 @@ from __future__ import annotations
 import errno
 import math
 import os
+import threading
 from collections.abc import Hashable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import lru_cache
 from itertools import chain, islice
 from typing import Any, NamedTuple
@@ -54,7 +55,7 @@ _Columns = list[tuple[pa.Field, DuckDBPyType]]
 
 _OPTIMIZERS = "expression_rewriter unused_columns column_lifetime common_subexpressions top_n"
 """The DuckDB optimizers that stay enabled. Others could reorder steps or scan a stream twice."""
-_SCAN_OPTIMIZERS = "filter_pushdown join_filter_pushdown"
+_SCAN_OPTIMIZERS = "filter_pushdown join_filter_pushdown statistics_propagation"
 """The additional optimizers for a statement that reads Parquet files."""
 _LOOPS = ("asof_loop_join_threshold", "nested_loop_join_threshold", "merge_join_threshold")
 """Thresholds that are set to 0, since DuckDB assumes streams are tiny and would pick loop joins."""
@@ -154,6 +155,7 @@ class Engine:
             "python_enable_replacements": False,
         }
         self._folder = os.curdir
+        self._of_thread = threading.local()
         self._rows_max = BATCH_ROWS
         self._known_columns: BoundedDict[Hashable, _Columns] = BoundedDict(STATEMENTS_MAX)
         self._arrow_types: BoundedDict[str, pa.DataType] = BoundedDict(TYPES_MAX)
@@ -184,7 +186,7 @@ class Engine:
 
     def rows(self, text: str, *parameters: object) -> list[tuple[Any, ...]]:
         """Run a SQL statement that reads no input tables, and return all its rows."""
-        with self._cursor() as cursor:
+        with self._planning_cursor() as cursor:
             return list(cursor.execute(text, parameters).fetchall())
 
     def columns(self, text: str, schemas: Mapping[str, pa.Schema]) -> _Columns:
@@ -197,10 +199,11 @@ class Engine:
         return list(columns)
 
     def _columns(self, text: str, schemas: Mapping[str, pa.Schema]) -> _Columns:
-        with self._cursor() as cursor:
+        with self._planning_cursor() as cursor, ExitStack() as ending:
             for name, schema in schemas.items():
                 reader = pa.RecordBatchReader.from_batches(to_duckdb_schema(schema), [])
                 cursor.register(name, _OpaqueStream(reader))
+                ending.callback(cursor.unregister, name)
             relation = cursor.sql(text)
             kinds = relation.types
             names = relation.columns
@@ -240,10 +243,26 @@ class Engine:
 
     @contextmanager
     def _cursor(self) -> Iterator[duckdb.DuckDBPyConnection]:
+        with self._translating_errors(), self._open_cursor() as cursor:
+            yield cursor
+
+    @contextmanager
+    def _planning_cursor(self) -> Iterator[duckdb.DuckDBPyConnection]:
+        """Yield this thread's cursor for short statements, which take less than opening one."""
+        with self._translating_errors():
+            if not hasattr(self._of_thread, "cursor"):
+                self._of_thread.cursor = self._open_cursor()
+            yield self._of_thread.cursor
+
+    def _open_cursor(self) -> duckdb.DuckDBPyConnection:
+        cursor = self._database.cursor()
+        cursor.execute("SET enable_progress_bar = false")
+        return cursor
+
+    @contextmanager
+    def _translating_errors(self) -> Iterator[None]:
         try:
-            with self._database.cursor() as cursor:
-                cursor.execute("SET enable_progress_bar = false")
-                yield cursor
+            yield
         except (duckdb.Error, OSError) as error:  # Arrow wraps any error in a stream in an OSError.
             # Drop the excerpt of our generated SQL.
             message = str(error).partition("\nLINE ")[0].strip()

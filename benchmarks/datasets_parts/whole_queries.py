@@ -1,0 +1,141 @@
+"""The parts of the benchmark that run the SQL of TPC-H and TPC-DS unchanged."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from pathlib import Path
+from statistics import geometric_mean, median
+from typing import Any
+
+from common_parts import peers
+from common_parts.comparison import OURS, are_equal
+from common_parts.system import System, SystemFailed
+from datasets_parts.data import generate, generate_tpcds
+from datasets_parts.suites import QUERY_COUNTS, copy_queries
+from jobs_parts.data import make_once
+
+PACKAGE = "datasets_parts"
+SCALE = 5
+EQUAL_SCALE = 1
+GROWTH_SCALE = 50
+GROWTH_QUERIES = ("tpch3", "tpch9", "tpch18")
+WARM_UP = {"tpch": ("tpch6", "tpch12"), "tpcds": ("tpcds3", "tpcds7")}
+"""Each system first runs these queries unmeasured, so that all its processes have started."""
+
+Figures = dict[str, Any]
+
+
+def sql_equal(options: Any) -> Figures:
+    """Count the queries of both suites whose rows equal DuckDB's, in the same order."""
+    figures = {}
+    for suite in QUERY_COUNTS if _has_sail(options) else ():
+        folder = _prepare(options, suite, EQUAL_SCALE)
+        count = 0
+        with _start("duckdb", folder, options) as judge, _start(OURS, folder, options) as ours:
+            for query in _chosen(options, suite):
+                expected = judge.do(query)["summary"]
+                try:
+                    _check(ours, judge, query, expected)
+                    count += 1
+                    print(f"{query:12}equal, {expected[0]} rows", flush=True)
+                except SystemFailed as error:
+                    print(f"{query:12}{error}", flush=True)
+        figures[f"{suite}_sql_equal"] = count
+    return figures
+
+
+def all22(options: Any) -> Figures:
+    """Time all queries of TPC-H."""
+    ratios = list(_ratios_to_sail(options, "tpch"))
+    return {"tpch22_x_sail": round(geometric_mean(ratios), 2)} if ratios else {}
+
+
+def tpcds(options: Any) -> Figures:
+    """Time the queries of TPC-DS that Sail answers."""
+    ratios = list(_ratios_to_sail(options, "tpcds"))
+    if not ratios:
+        return {}
+    return {
+        "tpcds_x_sail": round(geometric_mean(ratios), 2),
+        "tpcds_worst_x_sail": round(max(ratios), 2),
+        "tpcds_compared": len(ratios),
+    }
+
+
+def growth(options: Any) -> Figures:
+    """Compare the time per row at two scales, with limited memory."""
+    if not _has_sail(options):
+        return {}
+    costs = []
+    for scale in (SCALE, GROWTH_SCALE):
+        with _start(OURS, _prepare(options, "tpch", scale), options) as ours:
+            ours.do(WARM_UP["tpch"][0])
+            seconds = [ours.do(f"{query} 2G")["cpu_s"] for query in GROWTH_QUERIES]
+        print(f"scale {scale}: CPU s {', '.join(f'{each:.1f}' for each in seconds)}", flush=True)
+        costs.append(geometric_mean(seconds) / scale)
+    return {"tpch_growth": round(costs[1] / costs[0], 2)}
+
+
+def _ratios_to_sail(options: Any, suite: str) -> Iterator[float]:
+    if not _has_sail(options):
+        return
+    folder = _prepare(options, suite, SCALE)
+    with (
+        _start("duckdb", folder, options) as judge,
+        _start(OURS, folder, options) as ours,
+        _start("sail", folder, options) as sail,
+    ):
+        _warm_up([ours, sail], suite)
+        for query in _chosen(options, suite):
+            answer = judge.do(query)
+            rounds = range(options.rounds)
+            our_s = median(_check(ours, judge, query, answer["summary"]) for _ in rounds)
+            line = f"{query:12}CPU s: duckdb {answer['cpu_s']:.2f}, {OURS} {our_s:.2f}"
+            try:
+                # Sail's values are not compared: it rounds decimals and orders nulls differently.
+                sail_s = median(sail.do(query)["cpu_s"] for _ in rounds)
+            except SystemFailed as error:
+                print(f"{line}, without {str(error).splitlines()[-1]}", flush=True)
+                _warm_up([sail], suite)
+                continue
+            print(f"{line}, sail {sail_s:.2f}", flush=True)
+            yield our_s / sail_s
+
+
+def _check(ours: System, judge: System, query: str, expected: Sequence[Any]) -> float:
+    """Return our CPU time for a query, or raise SystemFailed if its result differs."""
+    answer = ours.do(query)
+    # SQL leaves the order of tied rows open. Before a limit, peerdisco orders them by value.
+    if not are_equal(expected, answer["summary"]):
+        print(f"{query:12}is compared again, with DuckDB ordering ties by value", flush=True)
+        if not are_equal(judge.do(f"{query} untied")["summary"], answer["summary"]):
+            raise SystemFailed(f"{OURS}: its result of {query} is not the expected one")
+    return float(answer["cpu_s"])
+
+
+def _warm_up(systems: Sequence[System], suite: str) -> None:
+    for system in systems:
+        for query in WARM_UP[suite]:
+            system.do(query)
+
+
+def _has_sail(options: Any) -> bool:
+    return "sail" in options.peers and bool(peers.available(["sail"]))
+
+
+def _chosen(options: Any, suite: str) -> list[str]:
+    numbers = range(1, QUERY_COUNTS[suite] + 1)
+    return [f"{suite}{number}" for number in numbers if f"q{number}" in options.queries]
+
+
+def _prepare(options: Any, suite: str, scale: float) -> Path:
+    scale *= options.size
+    folder: Path = options.inputs / (f"{scale:g}" if suite == "tpch" else f"{suite}-{scale:g}")
+    make_once(folder, generate if suite == "tpch" else generate_tpcds, scale)
+    copy_queries(suite, folder)
+    return folder
+
+
+def _start(name: str, folder: Path, options: Any) -> closing[System]:
+    return closing(System(PACKAGE, name, folder, options.limit))
