@@ -54,7 +54,8 @@ from peerdisco.dataset.databases.address import Secret
 from peerdisco.dataset.databases.reading import database_source
 from peerdisco.dataset.databases.target import build_target
 from peerdisco.dataset.databases.writing import write_to_database
-from peerdisco.dataset.execution.running import Run, explain_query, map_sources, pin_listings
+from peerdisco.dataset.execution.planning import map_sources
+from peerdisco.dataset.execution.running import Run, pin_listings
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv, rewrite_plan, walk
 from peerdisco.dataset.plan.order import break_ties, check_sort_lasts, plan_limit
@@ -926,7 +927,9 @@ class Dataset:
         run = Run(self._peer, options)
         query, listings = pin_listings(self._table, run.cluster, None)
         source = replace(
-            run.result(query).source(), listings=listings, is_from_csv=is_from_csv(query)
+            run.result(query, is_reused=True).source(),
+            listings=listings,
+            is_from_csv=is_from_csv(query),
         )
         return _dataset_from_source(source, options.get("peer") or self._peer)
 
@@ -966,14 +969,17 @@ class Dataset:
         """The column names. Like `schema`, this runs a job if the columns must be inferred."""
         return list(self.schema.names)
 
-    def explain(self) -> str:
+    def explain(self, **options: Any) -> str:
         """Describe the query plan without running the query.
+
+        Args:
+            options: The job options that you would pass to `collect`. Some change the plan.
 
         Returns:
             A string that lists the stages that `collect` would run, with their steps and the
             columns that they read.
         """
-        return _Text(explain_query(self._table, LazyCluster(self._peer)))
+        return _Text(Run(self._peer, options).explain(self._table))
 
     def __repr__(self) -> str:
         schema = self._table.schema
