@@ -33,9 +33,13 @@ nav:
       - docs/functions.md
       - docs/paid-calls.md
       - docs/datasets.md
+      - docs/sql.md
       - docs/keeping-tables.md
+      - docs/databases.md
+      - docs/delta.md
       - docs/programs.md
       - docs/schedules.md
+      - docs/nightly-report.md
       - docs/pipelines.md
       - docs/reuse.md
       - docs/packages.md
@@ -64,6 +68,7 @@ nav:
       - docs/reference/checks.md
       - docs/reference/commands.md
       - docs/reference/csv.md
+      - docs/reference/databases.md
       - docs/reference/dataset-methods.md
       - docs/reference/datasets.md
       - docs/reference/deployment.md

@@ -28,7 +28,8 @@ IMPORTED_BY_OURS = {
     "parquet_reader": _ARROW,
     "arrow_reader": _ARROW,
     "Columns": _ARROW,
-    **dict.fromkeys(("DatasetStage", "by_sort_key"), ("duckdb", *_ARROW)),
+    **dict.fromkeys(("DatasetStage", "Process", "by_sort_key"), ("duckdb", *_ARROW)),
+    **dict.fromkeys(("ReadTask", "WriteTask"), ("duckdb", *_ARROW, "psycopg", "psycopg_binary")),
     "partitioned_output": _ARROW,
 }
 """What our own functions and classes import when they run."""

@@ -20,7 +20,7 @@ def parts_of(name):
 
 
 def test_every_example_is_tested():
-    """But "embeddings.py", which downloads a model."""
+    """But "embeddings.py" downloads a model, and "nightly_report.py" has its own test file."""
     source = Path(__file__).read_text()
     assert [] == [path.name for path in EXAMPLES.glob("*.py") if f'"{path.name}"' not in source]
 

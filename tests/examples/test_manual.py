@@ -13,6 +13,9 @@ from pathlib import Path
 
 import pytest
 
+import peerdisco
+from tests import postgres
+
 DOCS = Path(__file__).parents[2] / "docs"
 EXAMPLE_FENCES = ("```pycon", "```console")
 DEFAULT_ADDRESS = "localhost:8989"
@@ -60,11 +63,24 @@ def convert_to_doctest(text):
     return "\n".join(lines)
 
 
+@pytest.fixture
+def shop_url(environment):
+    if not postgres.IS_INSTALLED:
+        pytest.skip(postgres.MISSING)
+    with postgres.postgres() as server:
+        yield server.url
+    peerdisco.connect(environment["PEERDISCO"]).secrets.remove("SHOP")
+
+
 @pytest.mark.parametrize("page", list(find_pages()))
-def test_the_examples_print_what_the_page_shows(run, environment, page):
+def test_the_examples_print_what_the_page_shows(run, environment, page, request):
     examples = convert_to_doctest((DOCS / page).read_text(encoding="utf-8"))
     if re.search(r"import .*\b(read|from_items|pyarrow)\b", examples):
         pytest.importorskip("duckdb")
+    if "deltalake" in examples:
+        pytest.importorskip("deltalake", reason="needs deltalake")
+    if "$SHOP_URL" in examples:
+        environment["SHOP_URL"] = request.getfixturevalue("shop_url")
     environment["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
     environment["no_proxy"] = "127.0.0.1"
     run("-c", RUNNER, page, stdin=examples.replace(DEFAULT_ADDRESS, environment["PEERDISCO"]))

@@ -66,6 +66,7 @@ def run_database_job(
         pipeline=[("group_all", stage)],
         retry_on=[*retry_on, DatabaseUnavailable],
         backups=False,  # A speculative copy would only double the load on the database.
+        max_failed_inputs=0,  # The nodes may have another default.
         output_change=change,
     )
     job._submit_job(collect_arguments(job, arguments))  # noqa: SLF001 - for internal options

@@ -100,6 +100,15 @@ def test_the_scale_of_a_numeric_column_comes_from_all_batches(database, monkeypa
     assert [(Decimal("21.37501"),)] == database.run("select sum(value) from t")
 
 
+def test_json_keeps_all_its_digits(database):
+    digits = "0.12345678901234567891"
+    database.run("create table t (text text, nested jsonb)")
+    rows = read(f"select '[{digits}]'::jsonb as j, {digits} as n")
+    write(rows.select(text="j", nested="{j: j, n: [n], m: map {'k': date '2026-01-02'}}"))
+    nested = f'{{"j": [{digits}], "m": {{"k": "2026-01-02"}}, "n": [{digits}]}}'
+    assert [(f"[{digits}]", nested)] == database.run("select text, nested::text from t")
+
+
 def test_the_last_instant_of_the_year_9999_is_read_in_any_time_zone(database):
     for moment in (datetime.max.replace(tzinfo=UTC), datetime.min.replace(tzinfo=UTC)):
         assert [moment] == rows_of(read("select %s as value", params=[moment]))
@@ -141,6 +150,8 @@ def test_a_value_that_a_dataset_cannot_hold_is_refused_or_read_as_text(database,
         (40_000, "smallint", "40000"),
         (2**53 + 1, "float8", "9007199254740993"),
         (0.123456789012, "real", "0.123456789012"),
+        (Decimal("0.12345678901234567891"), "float8", "0.12345678901234567891"),
+        ({"a": float("nan")}, "jsonb", "nan"),
         (2, "bool", "2"),
         (datetime(2026, 1, 2, 3, tzinfo=UTC), "date", "2026"),
         (datetime(2026, 1, 2, 3, 4, 5, 600, UTC), "timestamptz(3)", "05.000600"),

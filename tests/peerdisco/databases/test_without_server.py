@@ -9,10 +9,8 @@ import pytest
 
 pytest.importorskip("duckdb", reason="needs duckdb")
 
-from peerdisco import BadInput, BadJob, BadQuery, from_items, read_sql, secret
+from peerdisco import BadInput, BadJob, BadQuery, connect, from_items, jobpack, read_sql, secret
 from tests.peerdisco.databases.inline import rows_of
-
-pytestmark = pytest.mark.quick
 
 
 @pytest.fixture
@@ -25,6 +23,7 @@ def shop(tmp_path):
     return partial(read_sql, connection=connect, runner="inline")
 
 
+@pytest.mark.quick
 def test_types_are_inferred_from_all_rows(shop):
     totals = shop("select * from t").group_by().agg(price="sum(price)", day="max(day)")
     assert [{"price": 600.5, "day": "2026-01-02"}] == rows_of(totals)
@@ -43,6 +42,7 @@ def test_sqlite_is_only_read(shop):
         shop("drop table t")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "connection",
     [
@@ -82,3 +82,10 @@ def test_a_read_can_neither_be_reused_nor_skipped(option):
 def test_invalid_arguments_of_a_write_are_refused(table, options, message):
     with pytest.raises((BadJob, BadQuery), match=message):
         from_items([1]).write_sql(table, secret("SHOP"), runner="inline", **options)
+
+
+def test_jobs_name_the_libraries_that_packages_same_must_install(nodes):
+    cluster = connect(nodes[0].address)
+    assert [1] == read_sql("select 1 as value", lambda: sqlite3.connect(""), peer=cluster).take(1)
+    packs = [jobpack.parse(cluster.job_pack(job.name)) for job in cluster.jobs().jobs]
+    assert 2 == sum(library.module == "duckdb" for pack in packs for library in pack.spec.libraries)

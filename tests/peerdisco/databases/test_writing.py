@@ -97,6 +97,15 @@ def test_a_refused_write_changes_nothing(database, rows, options, message):
     assert [("t",)] == database.run("select tablename from pg_tables where schemaname = 'public'")
 
 
+def test_replace_may_restore_the_rows_of_a_deferrable_foreign_key(database):
+    database.run(
+        "create table t (value int primary key); insert into t values (1);"
+        "create table child (parent int references t deferrable); insert into child values (1)"
+    )
+    write([1, 2], mode="replace")
+    assert [(1, 1), (2, 1)] == database.run("select * from t, child order by 1")
+
+
 def test_a_mistake_is_reported_before_any_row_is_computed(database):
     database.run("create table t (id int)")
     failing = peerdisco.from_items([0]).map(lambda n: {"typo": 1 / n}, schema={"typo": int})

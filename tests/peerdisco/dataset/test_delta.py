@@ -15,7 +15,7 @@ import pyarrow as pa
 from deltalake import DeltaTable, write_deltalake
 from pyarrow import parquet
 
-from peerdisco import BadInput, BadJob, read
+from peerdisco import BadInput, BadJob, query, read
 
 TO_Z85 = str.maketrans(
     string.ascii_uppercase + string.ascii_lowercase + "!#$%&()*+-;<=>?@^_`{|}~",
@@ -127,6 +127,8 @@ def test_deleted_rows_stay_deleted_when_files_are_split_and_row_groups_skipped(n
     kept = [number for number in range(2000) if number not in deleted]
     table = read(numbers, peer=nodes[0].address)
     assert len(kept) == table.count(runner="inline")
+    totals = query("select count(*), sum(id), sum(part) from t", t=table).collect()
+    assert [(len(kept), sum(kept), 1000)] == list(totals.rows())
     later = table.filter("id >= 450").select(value="id").collect(split_size=3000)
     assert [number for number in kept if number >= 450] == list(later)
     assert later.jobs[0].status().stages[0].done > 2

@@ -102,9 +102,7 @@ def choose_sql_type(name: str, data_type: pa.DataType) -> str:
     elif types.is_nested(data_type):
         return "jsonb"
     elif types.is_decimal(data_type):
-        # The largest precision belongs to sums and inferred types, whose scale may change.
-        is_declared = 0 <= data_type.scale <= data_type.precision < SQL_DIGITS_MAX
-        return f"numeric({data_type.precision}, {data_type.scale})" if is_declared else "numeric"
+        return "numeric"  # The precision may be inferred, and too small for the next write.
     elif types.is_timestamp(data_type):
         return "timestamptz" if data_type.tz else "timestamp"
     elif types.is_time(data_type):

@@ -6,7 +6,9 @@ to the column's type by the lossless rules of `dataflow/columns/conversion.py`.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
+from datetime import date, time
 from decimal import Decimal, InvalidOperation
 
 import pyarrow as pa
@@ -14,12 +16,13 @@ from pyarrow import compute, csv, types
 
 from peerdisco.dataflow.columns.conversion import Misfit, converted
 from peerdisco.dataflow.columns.json_types import JSON
-from peerdisco.dataflow.columns.nesting import is_list, with_inner_arrays
+from peerdisco.dataflow.columns.nesting import is_extension, is_list, with_inner_arrays
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataset.databases.postgres.column_types import MODIFIER_OFFSET, ColumnType
 from peerdisco.dataset.databases.target import IDENTIFIER_BYTES_MAX
 from peerdisco.errors import BadQuery
 
+_TEXT_TYPES = ("text", "varchar", "bpchar")
 _BYTES_MAX = {"name": IDENTIFIER_BYTES_MAX, "char": 1}
 _MICROSECONDS = {
     "minute": 60 * 10**6,
@@ -57,20 +60,25 @@ def _format(values: pa.Array, column_type: ColumnType) -> pa.Array:
     if column_type.element:
         return _format_arrays(values, column_type.element)
     name = column_type.name
+    if values.type == JSON and (column_type.arrow_type == JSON or name in _TEXT_TYPES):
+        values = values.storage
+    elif column_type.arrow_type == JSON and values.type != pa.string():
+        values = pa.array([_format_json(value) if value.is_valid else None for value in values])
     is_unrestricted_interval = name == "interval" and column_type.modifier < 0
     if values.type == pa.string() and (column_type.arrow_type == JSON or is_unrestricted_interval):
         return _check_text(values, column_type)
-    if name == "money" and values.type != pa.string():
-        reason = ValueError("the server's locale decides how money is parsed and rounded")
-        raise Misfit(shown(values.drop_null()[0].as_py()), str(values.type), reason)
+    if name in ("money", "timetz") and values.type != pa.string():
+        _refuse(values, values.is_valid(), "the server's settings would affect it; pass a string")
     fitted = converted(values, column_type.arrow_type)
     match name:
-        case "json" | "jsonb":
-            return fitted.storage
         case "bytea":
             return pa.array(
                 [None if data is None else "\\x" + data.hex() for data in fitted.to_pylist()]
             )
+        case "float4" | "float8" if types.is_decimal(values.type):
+            pairs = zip(values.to_pylist(), fitted.cast(pa.string()).to_pylist(), strict=True)
+            is_rounded = [text is not None and exact != Decimal(text) for exact, text in pairs]
+            _refuse(values, pa.array(is_rounded), "it would be rounded")
         case "float4" if values.type != fitted.type:
             _check_single_precision(converted(values, pa.float64()), fitted)
         case "time" | "timestamp" | "timestamptz" | "interval":
@@ -150,6 +158,30 @@ def _format_arrays(values: pa.Array, element: ColumnType) -> pa.Array:
     quoted = _concatenate('"', texts, '"').fill_null("NULL")
     lists = with_inner_arrays(values, [quoted], pa.list_(pa.string()))
     return _concatenate("{", compute.binary_join(lists, ","), "}")
+
+
+def _format_json(scalar: pa.Scalar) -> str:
+    """Return a value as JSON, keeping every digit of its decimals and of any JSON within it."""
+    data_type = scalar.type
+    if not scalar.is_valid:
+        return "null"
+    if is_extension(data_type) and not types.is_primitive(data_type.storage_type):
+        return str(scalar.value.as_py()) if data_type == JSON else _format_json(scalar.value)
+    if types.is_struct(data_type) or types.is_map(data_type):
+        is_map = types.is_map(data_type)
+        pairs = ((entry[0], entry[1]) for entry in scalar.values) if is_map else scalar.items()
+        members = (f"{json.dumps(str(key))}:{_format_json(item)}" for key, item in pairs)
+        return "{" + ",".join(members) + "}"
+    if is_list(data_type):
+        return "[" + ",".join(map(_format_json, scalar.values)) + "]"
+    value = scalar.as_py()
+    if isinstance(value, Decimal):
+        return str(value)
+    try:
+        plain = value.isoformat() if isinstance(value, date | time) else value
+        return json.dumps(plain, allow_nan=False, ensure_ascii=False)
+    except (TypeError, ValueError) as error:
+        raise Misfit(shown(value), str(data_type), error) from None
 
 
 def _concatenate(*pieces: pa.Array | str) -> pa.Array:
