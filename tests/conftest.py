@@ -243,3 +243,10 @@ def pytest_sessionfinish(session):
     """Free what nodes of failed tests reserve."""
     for reserve in session.config._tmp_path_factory.getbasetemp().rglob("metadata/reserve"):
         reserve.unlink()
+
+
+@pytest.fixture
+def distributed_queries(monkeypatch):
+    """Make `single_task=False` the default, so that small test data passes through all stages."""
+    pytest.importorskip("duckdb")
+    monkeypatch.setattr("peerdisco.dataset.execution.planning.SINGLE_TASK_DEFAULT", False)

@@ -1,9 +1,20 @@
 """The node of the differential tests, and the report of a long run."""
 
+from importlib.util import find_spec
+
 import pytest
 
 from tests.differential import examples
 from tests.differential.entrances import site_of
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _without_shortcuts():
+    """Queries pass through all their stages, unless a test passes `single_task=True`."""
+    with pytest.MonkeyPatch.context() as patch:
+        if find_spec("duckdb"):
+            patch.setattr("peerdisco.dataset.execution.planning.SINGLE_TASK_DEFAULT", False)
+        yield
 
 
 @pytest.fixture(scope="module")

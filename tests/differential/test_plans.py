@@ -16,8 +16,10 @@ parquet = pytest.importorskip("pyarrow.parquet")
 import pyarrow as pa  # noqa: E402 - after the skips
 
 from peerdisco import read  # noqa: E402
+from peerdisco.dataset.execution import planning  # noqa: E402
 from peerdisco.dataset.plan import join_order, joins, rules  # noqa: E402
 from tests.differential.chains import Chain  # noqa: E402
+from tests.differential.shortcuts import eager_shortcuts  # noqa: E402
 from tests.differential.test_datasets import act, reported  # noqa: E402
 
 seeds = st.integers(0, 1 << 32 if MINUTES else 3)
@@ -79,6 +81,25 @@ def test_a_chain_is_right_with_sides_at_the_limits(database, tmp_path_factory, s
             chain.program.append(f"with {limits}")
             with patch.multiple(joins, **limits):
                 act(chain, link, "collect", None, options)
+
+
+class SqlChain(JoinedChain):
+    """A chain without Python functions, which would rule out the shortcuts."""
+
+    def _moves(self):
+        return [move for move in super()._moves() if move not in (self.function, self.map_groups)]
+
+
+@differential(12, seed=st.integers(0, 1 << 32 if MINUTES else 11))
+def test_a_chain_is_right_with_every_shortcut(database, tmp_path_factory, seed):
+    options = {"runner": "inline", "single_task": True}
+    chain = SqlChain(seed, database, tmp_path_factory.mktemp("shortcuts"), options)
+    with reported(chain, seed), eager_shortcuts():
+        link = chain.grown(chain.source(), 4)
+        act(chain, link, "collect", None, options)
+        chain.program.append("with inputs that are too large for a single task")
+        with patch.object(planning, "SINGLE_TASK_BYTES", -1):
+            act(chain, link, "collect", None, options)
 
 
 TABLES = {

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -31,9 +31,11 @@ CACHED_LENGTH = 16
 TASKS_PER_SLOT = 2
 """Groups differ in length, so each slot gets several of them."""
 
+Sizes = list[tuple[str, int | None]]
 
-def measure_files(cluster: Cluster, inputs: Sequence[Sequence[str]]) -> dict[str, int | None]:
-    """Return the size of each file by URL, or nothing if the files should not be grouped.
+
+def measure_files(cluster: Cluster, inputs: Sequence[Sequence[str]]) -> Sizes:
+    """Return the URL and size of each file, or nothing if the files should not be grouped.
 
     A size is None if this machine cannot find it cheaply.
     """
@@ -41,16 +43,16 @@ def measure_files(cluster: Cluster, inputs: Sequence[Sequence[str]]) -> dict[str
         entries = islice(expand(cluster, inputs, ignore_missing=True), FILES_MAX + 1)
         replicas = [readable(entry) for entry in entries if entry]
     except PeerdiscoError:  # The coordinator reports a tag that cannot be read.
-        return {}
+        return []
     has_mirrors = any(len(urls) > 1 and not urls[0].startswith(BLOB) for urls in replicas)
     if has_mirrors or not FILES_MIN <= len(replicas) <= FILES_MAX:
-        return {}
+        return []
     sizes: dict[str, int | None] = dict.fromkeys(urls[0] for urls in replicas)
     # Stop at the first failure, because each further file could cost a timeout. The errors of
     # fsspec have no common base class.
     with suppress(Exception):
         sizes.update(_find_sizes(cluster, list(sizes)))
-    return sizes
+    return [(urls[0], sizes[urls[0]]) for urls in replicas]
 
 
 def _find_sizes(cluster: Cluster, urls: Sequence[str]) -> Iterator[tuple[str, int | None]]:
@@ -68,17 +70,17 @@ def _find_sizes(cluster: Cluster, urls: Sequence[str]) -> Iterator[tuple[str, in
 
 
 def choose_groups(
-    cluster: Cluster, name: str, sizes: Mapping[str, int | None], length: int | None
+    cluster: Cluster, name: str, sizes: Sizes, length: int | None
 ) -> FileGroups | None:
     """Return the grouping of an input's files, or None if each file should get its own task.
 
     If `length` is None, the average length of the groups is chosen to suit the cluster.
     """
-    small = {url: size for url, size in sizes.items() if size is not None and size <= SMALL_BYTES}
-    large = tuple(url for url in sizes if url not in small)
+    small = [size for _, size in sizes if size is not None and size <= SMALL_BYTES]
+    large = tuple(url for url, size in sizes if size is None or size > SMALL_BYTES)
     if len(small) < FILES_MIN or len(large) > LARGE_FILES_MAX:
         return None
     if length is None:
-        tasks = max(1, TASKS_PER_SLOT * cluster.slots(), sum(small.values()) // GROUP_BYTES)
+        tasks = max(1, TASKS_PER_SLOT * cluster.slots(), sum(small) // GROUP_BYTES)
         length = min(LENGTH_MAX, len(small) // tasks)
     return FileGroups(name, length, large, len(small)) if length > 1 else None

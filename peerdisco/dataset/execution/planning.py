@@ -82,7 +82,7 @@ def plan_query(query: Node, cluster: Cluster, choices: Choices | None = None) ->
     if choices.may_read_less:
         query = skip_folders(query, lambda source: list_files(cluster, source.inputs))
     plan = lower(query, allows_runtime_filters=choices.may_read_less)
-    if _fits_one_task(plan, cluster, choices):
+    if _fits_one_task(plan, cluster, choices) and not shortcuts.may_multiply_rows(query):
         return shortcuts.as_single_task(plan)
     if choices.may_hand_over:
         shortcuts.allow_hand_overs(plan)

@@ -96,11 +96,6 @@ class Result(NamedTuple):
         )
 
 
-def explain_query(query: Node, cluster: Cluster) -> str:
-    """Plan a query and return a readable description of its stages."""
-    return Run(cluster, {}).explain(query)
-
-
 def pin_listings(query: Node, cluster: Cluster, target: str | None) -> tuple[Node, list[Listing]]:
     """Freeze the list of files that a query reads from the table `target`.
 

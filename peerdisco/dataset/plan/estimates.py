@@ -155,11 +155,11 @@ def estimate_join(step: Join, left: Estimate, right: Estimate) -> Estimate:
     )
     keys = max(1, min(combinations, left.table_rows, right.table_rows))
     matches = left.rows if step.asof else left.rows * right.rows / keys
-    # A primary key matches each row of the other side at most once.
-    if any(map(right.is_unique, step.keys[1])):
-        matches = min(matches, left.rows)
-    if any(map(left.is_unique, step.keys[0])):
-        matches = min(matches, right.rows)
+    # A primary key matches each row of the other side at most once. A higher estimate means that
+    # the other side uses few of the keys, as with a calendar, so apply the filter's selectivity.
+    for unique, names, other in ((right, step.keys[1], left), (left, step.keys[0], right)):
+        if matches > other.rows and any(map(unique.is_unique, names)):
+            matches = other.rows * unique.rows / unique.table_rows
     is_counted = left.is_counted and right.is_counted
     if step.only_filters:
         kept = left.limit_rows(matches if step.how == "semi" else left.rows)

@@ -11,7 +11,8 @@ For example, a selective join runs first:
         read shops                              read customers
 
 Key columns that the joins make equal form an equivalence *class*. Any two sets of tables that share
-a class can be joined. Dynamic programming finds the cheapest such join tree.
+a class can be joined. Dynamic programming finds the cheapest such join tree, or a greedy search
+finds a cheap one if there are many tables.
 
 Parquet footers have no distinct counts, and a join on a key with few values can produce a huge
 result. A class is therefore *trusted* to be selective only if the join includes a table whose
@@ -22,6 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from itertools import combinations
+from operator import itemgetter
 from typing import NamedTuple
 
 from pyarrow import types
@@ -33,9 +35,11 @@ from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan
 from peerdisco.dataset.plan.sql_steps import Arrange
 from peerdisco.dataset.tables.schemas import UNKNOWN, find_field, lowercase_names, visible_names
 
-TABLES_MAX = 9
-"""The maximum number of tables to reorder. Each additional table triples the planning time."""
-GAIN_MIN = 2
+EXHAUSTIVE_TABLES_MAX = 8
+"""With more tables, joins are chosen greedily. Each table triples the time of a full search."""
+TABLES_MAX = 24
+"""The maximum number of tables to reorder."""
+GAIN_MIN = 1.25
 SAVED_ROWS_MIN = 10_000
 """Joins are reordered only if that cuts the cost by this factor and by this many rows."""
 SMALL_SIDE_COST = 4
@@ -101,7 +105,8 @@ def _reorder(top: Node, inner: Container[Node], estimates: Estimates) -> Node:
         return top
     keys = frozenset().union(*classes)
     leaves = [_Tree(0, estimates.of(table), keys & table.names, table) for table in tables]
-    best = _find_cheapest_tree(
+    search = _find_cheapest_tree if len(leaves) <= EXHAUSTIVE_TABLES_MAX else _find_greedy_tree
+    best = search(
         leaves, {key_class: _trusted_table_sets(key_class, trees, leaves) for key_class in classes}
     )
     if written.cost < max(best.cost * GAIN_MIN, best.cost + SAVED_ROWS_MIN):
@@ -188,11 +193,7 @@ def _find_cheapest_tree(leaves: Sequence[_Tree], classes: Mapping[KeyClass, list
     numbers = range(len(leaves))
     for count in range(2, len(leaves) + 1):
         for subset in map(frozenset, combinations(numbers, count)):
-            trusted = [
-                key_class
-                for key_class, sets in classes.items()
-                if any(map(subset.issuperset, sets))
-            ]
+            trusted = _trusted_classes(subset, classes)
             parts = (frozenset(part) for n in range(1, count) for part in combinations(subset, n))
             halves = ((part, subset - part) for part in parts if min(subset) in part)
             trees = (
@@ -207,6 +208,31 @@ def _find_cheapest_tree(leaves: Sequence[_Tree], classes: Mapping[KeyClass, list
             if tree:
                 best[subset] = tree
     return best[frozenset(numbers)]
+
+
+def _find_greedy_tree(leaves: Sequence[_Tree], classes: Mapping[KeyClass, list[Tables]]) -> _Tree:
+    """Build a join tree by repeatedly choosing the join that shrinks its larger side the most."""
+    trees = {frozenset([number]): leaf for number, leaf in enumerate(leaves)}
+
+    def candidates() -> Iterator[tuple[tuple[float, float], Tables, Tables, _Tree]]:
+        for (ours, left), (theirs, right) in combinations(trees.items(), 2):
+            step = _join_between(left, right, classes)
+            if step.keys[0]:
+                trusted = _join_between(left, right, _trusted_classes(ours | theirs, classes))
+                tree = _join_trees(step, left, right, trusted)
+                cost = tree.cost - left.cost - right.cost
+                larger = max(1, left.estimate.rows, right.estimate.rows)
+                yield (cost / larger, cost), ours, theirs, tree
+
+    while len(trees) > 1:
+        _, ours, theirs, tree = min(candidates(), key=itemgetter(0))
+        del trees[ours], trees[theirs]
+        trees[ours | theirs] = tree
+    return next(iter(trees.values()))
+
+
+def _trusted_classes(tables: Tables, classes: Mapping[KeyClass, list[Tables]]) -> list[KeyClass]:
+    return [key_class for key_class, sets in classes.items() if any(map(tables.issuperset, sets))]
 
 
 def _join_between(left: _Tree, right: _Tree, classes: Iterable[KeyClass]) -> Join:

@@ -14,15 +14,20 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from peerdisco.dataset.plan.estimates import Estimates
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, SmallSide
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
 from peerdisco.dataset.plan.programs import Operator, Program, hand_over_name
 from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Tabulate
+from peerdisco.dataset.plan.sql_steps import Project
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.messages import StageInput
 
 HANDED_STAGES_MIN = 3
 """A hand-over takes two tasks, so it saves nothing unless this many stages remain."""
+JOINED_ROWS_MAX = 10_000_000
+"""A join with a larger estimated result keeps its parallelism, however small its inputs are."""
 
 
 def find_combinable_inputs(plan: PhysicalPlan) -> list[str]:
@@ -38,6 +43,20 @@ def find_combinable_inputs(plan: PhysicalPlan) -> list[str]:
             excluded.add(node)
     reads = (node for node in walk(plan.root) if isinstance(node.step, Read))
     return [node.name for node in reads if node not in excluded]
+
+
+def may_multiply_rows(query: Node) -> bool:
+    """Return True if a query may produce far more rows than it reads, as a cross join does."""
+    estimates = Estimates()
+    for node in walk(query):
+        if isinstance(node.step, Join) and estimates.of(node).rows > JOINED_ROWS_MAX:
+            return True
+    return any(map(_unnests, walk(query)))
+
+
+def _unnests(node: Node) -> bool:
+    expressions = node.step.expressions if isinstance(node.step, Project) else ()
+    return any(expression.unnests for expression in expressions)
 
 
 def has_part_per_input(plan: PhysicalPlan) -> bool:
@@ -90,7 +109,9 @@ def allow_hand_overs(plan: PhysicalPlan) -> None:
 
 def _is_plain_sql(stage: Stage) -> bool:
     nodes = (*stage.program.inputs.values(), *stage.program.operators)
-    return not any(isinstance(node.step, Read | Function | Tabulate) for node in nodes)
+    return not any(
+        isinstance(node.step, Read | Function | Tabulate) or _unnests(node) for node in nodes
+    )
 
 
 def _rounds(stages: Sequence[Stage]) -> Iterator[tuple[Operator, ...]]:

@@ -345,6 +345,7 @@ def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]
         stages=tuple(stages),
         inputs=inputs or tuple((raw_url(text),) for text in program.texts),
         input_names=program.input_names,
+        file_groups=program.file_groups,
         partitions=program.partitions,
         python=PYTHON,
         wire=WIRE

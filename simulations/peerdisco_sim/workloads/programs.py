@@ -38,6 +38,7 @@ class SampleProgram:
         functions: By Disco's names; see `peerdisco.jobpack.build`.
         texts: One input each.
         input_names: The name of each input, if they have any.
+        file_groups: The named inputs of which one task reads several parts.
         partitions: How many labels the map writes.
         has_reduce: Whether there is a second stage.
         truth: All records of the result, in any order.
@@ -74,6 +75,7 @@ class SampleProgram:
     environment: messages.Environment | None = None
     unable: str = ""
     input_names: tuple[str, ...] = ()
+    file_groups: tuple[messages.FileGroups, ...] = ()
 
 
 # -- word count -----------------------------------------------------------------------------

@@ -20,7 +20,7 @@ from peerdisco.functions import Task
 from peerdisco.functions.contributions import contribute, total
 from peerdisco.functions.counters import increment_counter
 from peerdisco.functions.findings import findings, report_finding
-from peerdisco.messages import Decision, Recipe, Reuse, StageInput
+from peerdisco.messages import Decision, FileGroups, Recipe, Reuse, StageInput
 from peerdisco_sim.run.client import Client
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
@@ -37,6 +37,8 @@ LISTED = (
 )
 """The inputs of each stage. A decision has the name of the stage that makes it."""
 NAMES = "abcd"
+GROUPED = FileGroups("a", 2), FileGroups("c", 2)
+"""In some queries, one task reads several parts of these inputs."""
 DRAWN_MAX, LIMIT = 10, 10
 """Each task contributes a size below the first, and about two of them reach the second."""
 FOUND_EVERY = 23
@@ -142,6 +144,7 @@ class _Query:
             plan.functions,
             tuple(" ".join(map(str, part)) for _, part in parts),
             input_names=tuple(name for name, _ in parts),
+            file_groups=GROUPED if self._is_auto else (),
             truth=Counter(
                 (number, _value(name, name in found, self.counts["a"]))
                 for name, part in parts

@@ -3,6 +3,11 @@
 import pytest
 
 
+@pytest.fixture(autouse=True)
+def _without_shortcuts(distributed_queries):
+    """The tests of the single-task shortcut pass `single_task=True`."""
+
+
 @pytest.fixture
 def moved(monkeypatch):
     """The number of rows in each table that a task writes for a later stage."""

@@ -22,6 +22,8 @@ from peerdisco import DDFS, Job, from_items, increment_counter, read
 from peerdisco.dataset.plan import joins
 from peerdisco.functions import Task
 
+pytestmark = pytest.mark.usefixtures("distributed_queries")
+
 KEYS = range(200)
 FIRST, AGAIN = "first", "again" * 50
 

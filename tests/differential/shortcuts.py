@@ -1,0 +1,21 @@
+"""Settings under which tiny inputs take the paths that are meant for many files or many rows."""
+
+from contextlib import contextmanager
+from unittest.mock import patch
+
+from peerdisco.client.jobs import inline, small_files
+from peerdisco.dataset.execution import direct_scans
+from peerdisco.dataset.plan import early_aggregation, semi_joins, shortcuts
+
+
+@contextmanager
+def eager_shortcuts():
+    with (
+        patch.multiple(inline, TASKS_MIN=1),  # Only a task that is alone can hand over.
+        patch.multiple(shortcuts, HANDED_STAGES_MIN=2),
+        patch.multiple(small_files, FILES_MIN=2, TASKS_PER_SLOT=1),
+        patch.multiple(direct_scans, ROWS_MIN=0),
+        patch.multiple(semi_joins, REDUCED_ROWS_MIN=0, KEPT_FRACTION_MAX=1),
+        patch.multiple(early_aggregation, ROWS_MIN=0, ROWS_PER_GROUP_MIN=0),
+    ):
+        yield

@@ -1,0 +1,59 @@
+"""Many small files on real daemons: grouped into tasks, cached, skipped and resumed."""
+
+import pytest
+
+pytest.importorskip("duckdb")
+
+import pyarrow as pa
+from pyarrow import parquet
+
+from peerdisco import JobError, from_items, read
+from peerdisco.coordination.state.input_list import PIECE_INPUTS
+
+
+def write_days(folder, days):
+    for day in days:
+        parquet.write_table(pa.table({"day": [day], "k": [day % 3]}), folder / f"{day:04}.parquet")
+    return [path.as_uri() for path in sorted(folder.glob("*.parquet"))]
+
+
+def total_of(days):
+    return days.group_by().agg(value="sum(day)")
+
+
+def first_stage(rows):
+    return rows.jobs[0].status().stages[0]
+
+
+def test_a_new_day_recomputes_one_group_of_files(cluster, tmp_path):
+    count = PIECE_INPUTS + 10  # The coordinator lists this many inputs in several steps.
+    for days in (range(count), [count]):
+        rows = total_of(read(write_days(tmp_path, days), peer=cluster)).collect(cache=True)
+        assert list(rows) == [sum(range(days[-1] + 1))]
+    stage = first_stage(rows)
+    assert stage.reused + 1 == stage.done < count / 5
+    assert stage.records_in == count + 1
+
+
+@pytest.mark.quick
+def test_the_parts_of_a_tag_are_grouped_in_a_later_stage(cluster):
+    days = pa.table({"day": range(100), "k": [day % 3 for day in range(100)]})
+    from_items(days, peer=cluster).write("tag://small:days", partition_by="day")
+    joined = read("tag://small:days", peer=cluster).join(from_items([{"k": 1}, {"k": 2}]), "k")
+    rows = joined.group_by("k").agg(n="count(*)", last="max(day)").sort("k").collect()
+    assert list(rows.rows()) == [(1, 33, 97), (2, 33, 98)]
+    stages = rows.jobs[0].status().stages
+    assert sum(stage.done for stage in stages) < 50
+    assert any("runs the rest" in text for stage in stages for text in stage.decided)
+
+
+def test_a_damaged_file_is_named_skipped_alone_and_can_be_repaired(cluster, tmp_path):
+    total = total_of(read(write_days(tmp_path, range(60)), peer=cluster))
+    (tmp_path / "0059.parquet").write_bytes(b"damaged")
+    with pytest.raises(JobError, match=r"0059\.parquet") as failure:
+        total.collect(retries=0, max_cores=1)
+    assert list(total.collect(retries=0, max_failed_inputs=0.02)) == [sum(range(59))]
+    write_days(tmp_path, [59])
+    rows = total.collect(resume=failure.value.job)
+    assert list(rows) == [sum(range(60))]
+    assert first_stage(rows).reused
