@@ -59,7 +59,7 @@ def _bind_parameters(connection: Connection, statement: Statement) -> str:
 
     code = _QUOTED_OR_COMMENT.sub(blank, statement.text).rstrip()
     text = statement.text[: len(code) - 1] if code.endswith(";") else statement.text
-    return psycopg.ClientCursor(connection).mogrify(text, statement.parameters)
+    return str(psycopg.ClientCursor(connection).mogrify(text, statement.parameters))
 
 
 def _describe(connection: Connection, query: bytes, statement: Statement) -> list[ColumnParser]:

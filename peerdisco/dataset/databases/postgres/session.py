@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from typing import Any
+from typing import Any, TypeAlias
 
 import psycopg
 from psycopg import pq
@@ -14,7 +14,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from peerdisco.dataset.databases.address import Address, DatabaseUnavailable, resolve_url
 from peerdisco.errors import BadQuery
 
-Connection = psycopg.Connection[Any]
+Connection: TypeAlias = psycopg.Connection[Any]
 
 CONNECT_TIMEOUT_S = 10
 KEEPALIVE = {"idle": 30, "interval": 10, "count": 6}
@@ -80,7 +80,7 @@ def _connection_string(address: Address) -> str:
         )
     defaults: dict[str, Any] = {f"keepalives_{name}": value for name, value in KEEPALIVE.items()}
     defaults.update(connect_timeout=CONNECT_TIMEOUT_S, application_name="peerdisco")
-    return make_conninfo("", **(defaults | given | {"client_encoding": "UTF8"}))
+    return str(make_conninfo("", **(defaults | given | {"client_encoding": "UTF8"})))
 
 
 def _connect(connection_string: str) -> Connection:
