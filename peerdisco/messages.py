@@ -115,6 +115,19 @@ class Decision(Message, frozen=True, array_like=True):
     if_beyond: str
 
 
+class PlanStep(Message, frozen=True, array_like=True):
+    """One step of a query's plan, for display.
+
+    Attributes:
+        inputs: The positions of the earlier steps that provide its rows, the main input first.
+        operators: The numbers of the operators whose counters describe it; see `spec/counters.py`.
+    """
+
+    text: str
+    inputs: tuple[int, ...]
+    operators: tuple[int, ...]
+
+
 class StageSpec(Message, frozen=True, array_like=True):
     """One step of a job's pipeline.
 
@@ -130,6 +143,7 @@ class StageSpec(Message, frozen=True, array_like=True):
         subject: Of a first stage: what its job reads or writes, shown beside the name in lists.
         calls: Its functions whose calls have limits.
         beside: The stages whose records also count towards its fraction of bad records.
+        plan: In the first stage of a query, the steps of the whole query.
     """
 
     name: str
@@ -147,6 +161,7 @@ class StageSpec(Message, frozen=True, array_like=True):
     subject: str = ""
     calls: tuple[CallLimits, ...] = ()
     beside: tuple[int, ...] = ()
+    plan: tuple[PlanStep, ...] = ()
 
 
 class RunOptions(Message, frozen=True, array_like=True):

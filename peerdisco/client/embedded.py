@@ -11,15 +11,17 @@ import sys
 from peerdisco.client.transport.forking import at_exit
 from peerdisco.daemon.platforms import require_node_platform
 from peerdisco_common.addresses import Address, format_address
+from peerdisco_common.garbage import paused_collection
 
 
 def start(*, is_asked_for: bool = False) -> Address:
     """Start the node and return its HTTP address. Raises PeerdiscoError if it fails to start."""
     require_node_platform("an embedded node")
     # Importing the daemon loads the whole product; programs that use a cluster never do.
-    from peerdisco.daemon.daemon import start_embedded
+    with paused_collection():
+        from peerdisco.daemon.daemon import start_embedded
 
-    node = start_embedded()
+        node = start_embedded()
     at_exit(node.close)
     why = "" if is_asked_for else "PEERDISCO is not set and this machine runs no node; "
     sys.stderr.write(

@@ -19,11 +19,16 @@ OTHERS = "(other counters)"
 """Sums up the counters for whose names a stage has no room."""
 INTERNAL = "\0"
 """Begins the names of peerdisco's own counters, which users neither see nor can write."""
+STEP = f"{INTERNAL}step "
+"""Begins the counters of a query's operators. The operator's number and a fact follow."""
+ROWS = "rows"
+BROADCAST, SHUFFLE, ONE_TASK = JOIN_METHODS = "broadcast", "shuffle", "one task"
+"""The facts: an operator's output rows, and the tasks that have run a join in each way."""
 
 
-def rows_counter(operator: int) -> str:
-    """Return the name of the internal counter for the rows of a query's operator."""
-    return f"{INTERNAL}rows {operator}"
+def step_counts(counters: Iterable[tuple[str, int]]) -> dict[str, int]:
+    """Return the counters of a query's operators, under names such as `3 rows`."""
+    return {name.removeprefix(STEP): count for name, count in counters if name.startswith(STEP)}
 
 
 def summed(counters: Iterable[tuple[str, int]]) -> dict[str, int]:

@@ -15,6 +15,8 @@ from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.units import format_size
 
 SIZE = "{size}"
+NO_INPUT = ("raw://nothing",)
+"""A placeholder input of a query, which creates a task that reads no file."""
 
 Contributions = Callable[[int], Mapping[str, Gathered]]
 """Returns the contributions of the stages before a given one."""

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from peerdisco_common.display import many
 from peerdisco_common.rest.jobs import JobState, JobView, StageView
 from peerdisco_common.units import size
+from peerdisco_webui.plan_tree import TreeRow
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,8 +42,8 @@ class Picture:
     boxes: tuple[Box, ...]
 
 
-def picture_of(job: JobView) -> Picture | None:
-    """The picture of a job's stages; None while it has none."""
+def picture_of(job: JobView, plan: Sequence[TreeRow] = ()) -> Picture | None:
+    """The picture of a job's stages; None while it has none. A query also has a `plan`."""
     if not job.stages:
         return None
     boxes = [Box(one, None, _state(job, one), Flow("", ())) for one in job.sampling]
@@ -51,6 +53,10 @@ def picture_of(job: JobView) -> Picture | None:
         boxes.append(Box(stage, number, _state(job, stage), output))
     first = job.stages[0]
     read = _amounts(job, first.records_in, first.bytes_in, "item")
+    if plan:  # Any stage may read sources, and the stages of the strategies not chosen are empty.
+        sources = (row.step for row in plan if not (row.step.inputs or row.same_as))
+        read = _amounts(job, sum(step.rows or 0 for step in sources), 0, "item")
+        boxes = [box for box in boxes if box.stage.total or box.state != "done"]
     return Picture(Flow("Input", read), tuple(boxes))
 
 

@@ -89,6 +89,21 @@ class OptionView(View, frozen=True, kw_only=True):
     value: str
 
 
+class PlanStepView(View, frozen=True, kw_only=True):
+    """One step of a query's plan, with what the finished tasks have reported about it.
+
+    Attributes:
+        inputs: The positions of the earlier steps that provide its rows, the main input first.
+        rows: The number of rows that it has produced; null if they were not counted.
+        method: For a join, `broadcast`, `shuffle` or `one task`; empty until the join has run.
+    """
+
+    text: str
+    inputs: tuple[int, ...] = ()
+    rows: int | None = None
+    method: str = ""
+
+
 class JobDescription(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/jobs/{name}/description`; never functions or parameters.
 
@@ -97,6 +112,8 @@ class JobDescription(View, frozen=True, kw_only=True):
         next: Pass as `first` for the next page of inputs; -1 at the end.
         options: The options that the cluster knows; none if it never got the whole job.
         output: The tag or the folder that the job writes.
+        plan: The steps of a query. The last step produces the result.
+        placeholders: How many inputs of a query are left out, because they only start a task.
     """
 
     inputs: tuple[InputView, ...] = ()
@@ -104,3 +121,5 @@ class JobDescription(View, frozen=True, kw_only=True):
     next: int = -1
     options: tuple[OptionView, ...] = ()
     output: str = ""
+    plan: tuple[PlanStepView, ...] = ()
+    placeholders: int = 0

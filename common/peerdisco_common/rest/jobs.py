@@ -62,6 +62,7 @@ class StageView(View, frozen=True, kw_only=True):
         timing: The sum of the done tasks that were not reused; null if there are none.
         decided: What was decided by the sizes of the stage's outputs, once it was complete.
         repeated: Whether the stage ran once more, with what its tasks had found out.
+        step_counts: For a query, the raw figures behind the `plan` of the job's description.
     """
 
     name: str
@@ -85,6 +86,7 @@ class StageView(View, frozen=True, kw_only=True):
     timing: TimingView | None = None
     decided: tuple[str, ...] = ()
     repeated: bool = False
+    step_counts: Mapping[str, int] = {}
 
     @property
     def total(self) -> int:

@@ -11,6 +11,7 @@ from peerdisco.api.masking import masked
 from peerdisco.coordination.details.messages import DescriptionRequest
 from peerdisco.coordination.details.reader import DetailReader
 from peerdisco.messages import GPU, JobSpec, RunOptions, StageSpec
+from peerdisco.spec.counters import JOIN_METHODS, ROWS, summed
 from peerdisco.spec.error_groups import OTHERS, ErrorGroup
 from peerdisco_common.rest.job_details import (
     ErrorExample,
@@ -20,6 +21,7 @@ from peerdisco_common.rest.job_details import (
     InputView,
     JobDescription,
     OptionView,
+    PlanStepView,
 )
 from peerdisco_common.rest.jobs import JobView
 from peerdisco_common.units import size, span
@@ -78,6 +80,8 @@ class JobDetailsApi:
             next=first + limit if first + limit < found.inputs else -1,
             options=tuple(OptionView(name=key, value=text) for key, text in _options(spec) if text),
             output=spec.output,
+            plan=tuple(_plan(spec, job)),
+            placeholders=found.placeholders,
         )
 
     def _group(self, group: ErrorGroup) -> ErrorGroupView:
@@ -102,6 +106,23 @@ class JobDetailsApi:
             ),
             first_at=group.first_at,
             last_at=group.last_at,
+        )
+
+
+def _plan(spec: JobSpec, job: JobView) -> Iterator[PlanStepView]:
+    counts = summed(pair for stage in job.stages for pair in stage.step_counts.items())
+    for step in (step for stage in spec.stages for step in stage.plan):
+        facts = {
+            fact: counts[f"{number} {fact}"]
+            for number in reversed(step.operators)
+            for fact in (ROWS, *JOIN_METHODS)
+            if f"{number} {fact}" in counts
+        }
+        yield PlanStepView(
+            text=masked(step.text),
+            inputs=step.inputs,
+            rows=facts.get(ROWS),
+            method=next((method for method in JOIN_METHODS if method in facts), ""),
         )
 
 

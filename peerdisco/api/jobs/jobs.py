@@ -31,7 +31,7 @@ from peerdisco.coordination.state.history import forecasts_in, numbered, prepari
 from peerdisco.coordination.state.view import job_summary
 from peerdisco.messages import TaskError
 from peerdisco.spec.bad_records import bad_records_in
-from peerdisco.spec.counters import visible
+from peerdisco.spec.counters import step_counts, visible
 from peerdisco.spec.earlier_queries import is_earlier_query
 from peerdisco.spec.timing import MICROSECONDS, Timing
 from peerdisco.spec.wire_versions import Feature, supports
@@ -476,6 +476,7 @@ def _stage(stage: StageStatus, error: TaskError | None) -> StageView:
         counters=visible(stage.counters),
         description=masked(stage.description),
         decided=tuple(map(masked, stage.decided)),
+        step_counts=step_counts(stage.counters),
         repeated=stage.is_repeated,
         timing=timing_view(stage.timing),
     )

@@ -57,7 +57,8 @@ def describe_job(cluster: Cluster, plan: JobPlan) -> Parts:
         values["surroundings"] = modules, {**environment, "PYTHONPATH": ""}
     # The texts of a stage may mention temporary files.
     values["pipeline"] = [
-        repr(replace(stage, description="", subject="", decisions=())) for stage in plan.stages
+        repr(replace(stage, description="", subject="", decisions=(), plan=()))
+        for stage in plan.stages
     ]
     parts = describe_values(values, find_spare_attributes(plan))
     for name, input_plan in (plan.by_input or {"": plan}).items():

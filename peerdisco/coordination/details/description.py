@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from peerdisco.coordination.details.messages import Description, DescriptionRequest
 from peerdisco.messages import JobSpec
+from peerdisco.spec.stage_inputs import NO_INPUT
 
 T = TypeVar("T")
 
@@ -17,9 +18,13 @@ def described(spec: JobSpec | None, request: DescriptionRequest) -> Description:
     """The specification with the requested inputs, and without its other long parts."""
     if spec is None:
         return Description(None)
+    numbers: Sequence[int] = range(len(spec.inputs))
+    if any(stage.plan for stage in spec.stages):
+        numbers = [number for number in numbers if spec.inputs[number] != NO_INPUT]
+    shown = numbers[request.first : request.first + request.limit]
 
     def page(values: Sequence[T]) -> tuple[T, ...]:
-        return tuple(values[request.first : request.first + request.limit])
+        return tuple(values[number] for number in shown if number < len(values))
 
     short = replace(
         spec,
@@ -33,4 +38,4 @@ def described(spec: JobSpec | None, request: DescriptionRequest) -> Description:
         traits=(),
         blocks=None if spec.blocks is None else (),
     )
-    return Description(short, len(spec.inputs))
+    return Description(short, len(numbers), len(spec.inputs) - len(numbers))

@@ -251,3 +251,4 @@ class Description(Message, frozen=True, array_like=True):
 
     spec: JobSpec | None
     inputs: int = 0
+    placeholders: int = 0

@@ -25,7 +25,7 @@ from peerdisco.coordination.state.side_results import side_results
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import JobSpec, TaskError
 from peerdisco.spec.call_limits import CallCounts
-from peerdisco.spec.counters import INTERNAL, named
+from peerdisco.spec.counters import INTERNAL, STEP, named
 from peerdisco.spec.error_groups import commands_failed
 from peerdisco.spec.sampling import STAGE_NAMES
 from peerdisco.spec.table_changes import APPEND
@@ -147,6 +147,7 @@ def job_summary(status: JobStatus) -> ListedJob:
 def _brief(stage: StageStatus) -> StageStatus:
     """A stage without what lists of jobs do not show."""
     own = tuple(one for one in stage.counters if one[0].startswith(INTERNAL))
+    own = tuple(counter for counter in own if not counter[0].startswith(STEP))
     return replace(stage, counters=own, timing=None, description="", decided=())
 
 

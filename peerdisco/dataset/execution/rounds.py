@@ -14,6 +14,7 @@ import pyarrow as pa
 
 from peerdisco.dataset.execution.evaluation import Evaluation
 from peerdisco.dataset.execution.inference import is_rerun_requested, request_rerun_for_types
+from peerdisco.dataset.execution.row_counts import count_joins
 from peerdisco.dataset.execution.sending import Sender
 from peerdisco.dataset.execution.small_sides import (
     contributed_tables,
@@ -27,6 +28,7 @@ from peerdisco.dataset.plan.exchanges import Exchange, Result, SmallSide
 from peerdisco.dataset.plan.programs import Operator, Program, find_reachable, hand_over_name
 from peerdisco.errors import BadQuery
 from peerdisco.functions.contributions import contribute, contributions
+from peerdisco.spec.counters import ONE_TASK
 
 HANDED_BYTES_MAX = 4 << 20
 """A task hands over its input only if the tables take no more memory than this."""
@@ -108,6 +110,7 @@ class Rounds:
     ) -> None:
         entry_nodes = [node for node in entering if not node.inputs or node in self._spools.sizes]
         running, sent = find_reachable(self._program.graph, entry_nodes)
+        count_joins(running, ONE_TASK)
         with ExitStack() as ending:
             rows = evaluation(running, sent, files, self._records, self._spools, ending)
             for node in sent:

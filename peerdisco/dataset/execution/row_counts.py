@@ -6,14 +6,17 @@ fused SQL statement, where counting would cost time.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
 import pyarrow as pa
 
+from peerdisco.dataset.execution.small_sides import is_broadcast
+from peerdisco.dataset.plan.exchanges import SmallSide
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.programs import Operator
 from peerdisco.functions.task import Task
-from peerdisco.spec.counters import rows_counter
+from peerdisco.spec.counters import BROADCAST, ROWS, STEP
 from peerdisco.worker.inputs.entries import Entries
 
 
@@ -23,19 +26,37 @@ def count_rows(node: Operator, tables: Iterable[pa.Table]) -> Iterator[pa.Table]
     for table in tables:
         rows += len(table)
         yield table
-    _add(node, rows)
+    count_fact(node, ROWS, rows)
 
 
 @contextmanager
 def counting_source_rows(node: Operator, entries: Entries) -> Iterator[None]:
     """Add the records that the task reads during the `with` block to a source's counter."""
-    before = entries.records
+    before = _records_read(entries)
     yield
-    _add(node, entries.records - before)
+    count_fact(node, ROWS, _records_read(entries) - before)
 
 
-def _add(node: Operator, rows: int) -> None:
+def _records_read(entries: Entries) -> int:
+    assert Task.unasked is not None
+    watcher = Task.unasked.watcher
+    return entries.records + (watcher.unread if watcher else 0)
+
+
+def count_fact(node: Operator, fact: str, amount: int = 1) -> None:
+    """Add to one of an operator's counters."""
     assert Task.unasked is not None
     counts = Task.unasked.counts
-    name = rows_counter(node.number)
-    counts[name] = counts.get(name, 0) + rows
+    name = f"{STEP}{node.number} {fact}"
+    counts[name] = counts.get(name, 0) + amount
+
+
+def count_joins(running: Sequence[Operator], otherwise: str) -> None:
+    """Record how each join in a task receives its rows: by a broadcast, or as `otherwise` says."""
+    for node in running:
+        if isinstance(node.step, Join):
+            absent = (side.step for side in node.inputs if side not in running)
+            has_broadcast = any(
+                isinstance(step, SmallSide) and is_broadcast(step.limits) for step in absent
+            )
+            count_fact(node, BROADCAST if has_broadcast else otherwise)

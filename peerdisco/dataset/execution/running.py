@@ -56,6 +56,7 @@ from peerdisco.functions.readers import arrow_reader
 from peerdisco.messages import StageInput
 from peerdisco.program.per_process import per_process
 from peerdisco.spec.call_limits import CallLimits
+from peerdisco.spec.stage_inputs import NO_INPUT
 from peerdisco.spec.written_output import shown
 
 LIBRARIES = ("duckdb", "numpy", "pyarrow")
@@ -71,8 +72,6 @@ OPTIONS = (
 GROUP_TASKS_PER_SLOT = 2
 """The number of `map_groups` tasks per worker slot. Extra tasks balance uneven groups."""
 SUBJECT_CHARACTERS_MAX = 60
-NO_INPUT = ("raw://nothing",)
-"""A placeholder input, which creates a task that reads no file."""
 
 
 class Result(NamedTuple):
@@ -223,6 +222,7 @@ class Run:
                 "beside": tuple(sorted(stage.beside)),
                 "divides": _may_divide(stage),
                 "subject": _subject(plan, target) if is_first else "",
+                "plan": description.steps() if is_first else (),
                 "calls": tuple(self._limits[number] for number in _limited_steps(stage)),
             }
             job_stage = pipelines.Stage(

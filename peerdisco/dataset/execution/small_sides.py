@@ -29,7 +29,7 @@ from peerdisco.functions.contributions import contribute, contributions, room, t
 
 RESERVED_BYTES = 1 << 20
 """The number of bytes reserved for a task's side results other than join data."""
-BITS_PER_BYTE = 4
+BITS_PER_BYTE = 8
 BITS_MIN = 1 << 16
 BITS_MAX = 1 << 27
 """The Bloom filter's bits per byte of key hashes, and its minimum and maximum size in bits."""

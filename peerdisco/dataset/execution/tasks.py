@@ -23,6 +23,7 @@ from peerdisco.dataset.execution.evaluation import Evaluation
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.inference import Bindings, own_notes, request_rerun_for_types
 from peerdisco.dataset.execution.rounds import NamedTables, Rounds, try_hand_over
+from peerdisco.dataset.execution.row_counts import count_joins
 from peerdisco.dataset.execution.sending import Sender, as_part, as_result
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
@@ -36,6 +37,7 @@ from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings
 from peerdisco.functions.task import Task, values_with
+from peerdisco.spec.counters import SHUFFLE
 
 SPOOL_FRACTION = 1 / 2
 """The fraction of a task's buffer memory that may be used for buffered tables."""
@@ -135,6 +137,7 @@ class DatasetTask:
         name = Task.unasked.input_name()
         entry_nodes = self._open_input(name) if name else self._receive(share, is_alone)
         running, sent = find_reachable(self._program.operators, entry_nodes, self._bypassed)
+        count_joins(running, SHUFFLE)
         files = SourceFiles(self._records.source_files, "" if name.endswith(NO_ROWS) else name)
         try:
             with ExitStack() as ending:

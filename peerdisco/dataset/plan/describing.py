@@ -13,12 +13,15 @@ from peerdisco.dataset.plan.exchanges import (
     SmallSide,
 )
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.programs import hand_over_name
+from peerdisco.dataset.plan.nodes import walk
+from peerdisco.dataset.plan.programs import Operator, hand_over_name
 from peerdisco.dataset.plan.python_steps import Read, Settle
-from peerdisco.dataset.plan.sql_steps import describe_keys
+from peerdisco.dataset.plan.sql_steps import KEY, Project, describe_keys
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
-from peerdisco.messages import Decision
+from peerdisco.messages import Decision, PlanStep
 from peerdisco_common.units import format_size
+
+STEP_CHARACTERS_MAX = 200
 
 
 class Description:
@@ -69,6 +72,35 @@ class Description:
                 yield "cut the rows of the sort into ranges"
             elif isinstance(node.step, Exchange) and not stage.nodes:
                 yield f"pass on the rows of stage {self._homes[node]}"
+
+    def steps(self) -> tuple[PlanStep, ...]:
+        """Return the plan as a graph without exchanges, for the tree on the job's page."""
+        steps: list[PlanStep] = []
+        positions: dict[Operator, int] = {}
+        for node in walk(self._plan.root):
+            children = list(node.inputs)
+            if isinstance(node.step, Join) and node.step.how == "inner":  # The large side leads.
+                children.sort(key=lambda child: isinstance(child.step, SmallSide))
+            inputs = tuple(positions[child] for child in children)
+            text = self._step_text(node).encode(errors="backslashreplace").decode()
+            if len(text) > STEP_CHARACTERS_MAX:
+                text = f"{text[: STEP_CHARACTERS_MAX - 3]}..."
+            if text:
+                positions[node] = len(steps)
+                steps.append(PlanStep(text, inputs, (node.number,)))
+                continue
+            # A step without a text only passes rows on, so its count belongs to its input.
+            positions[node] = inputs[0]
+            shown = steps[inputs[0]]
+            steps[inputs[0]] = PlanStep(shown.text, shown.inputs, (*shown.operators, node.number))
+        return tuple(steps)
+
+    def _step_text(self, node: Operator) -> str:
+        read = self._plan.reads.get(node.name)
+        if read and read.source and isinstance(node.step, Read):
+            return "; ".join([read.source.describe(node.wanted), *map(str, node.step.draws)])
+        is_sort_key = isinstance(node.step, Project) and KEY in node.step.results
+        return "" if is_sort_key or isinstance(node.step, Exchange | Settle) else str(node.step)
 
     def decisions(self, stage: Stage) -> Iterator[Decision]:
         """Yield the run-time decisions that are made when the stage finishes."""

@@ -150,6 +150,8 @@ class JoinPlanner:
         )
         first, second = (left, right) if step.how == "right" else (right, left)
         is_only_choice = len(_kind(step).broadcast) == 1 and first.size <= BROADCAST_BYTES
+        # A runtime filter from a far smaller side costs less than a sizable broadcast.
+        is_only_choice &= first.size <= RUNTIME_FILTER_RATIO * max(second.size, TINY_BYTES)
         is_first = first.size <= second.size
         # If neither side can be broadcast, the one with fewer rows is the better runtime filter.
         if min(first.size, second.size) > 2 * BROADCAST_BYTES:

@@ -32,6 +32,7 @@ from peerdisco.worker.process.handover import (
 from peerdisco.worker.process.libraries import are_current, libraries_of, load
 from peerdisco.worker.process.task import beyond_memory_limits, redirect_output
 from peerdisco.worker.process.template import reason_not_to_fork, run_template
+from peerdisco_common.garbage import paused_collection
 
 KEPT_MAX = 3
 """How many library templates are kept for later jobs: those that were used last."""
@@ -184,11 +185,10 @@ def _run_library(
         os._exit(0)
     redirect_output(os.dup(first[1].output))  # what the imports print is for the first task
     # Preloaded libraries that a job does not use must not count against its memory limit.
-    with beyond_memory_limits(), open(versions, "wb") as file:
+    with beyond_memory_limits(), paused_collection(), open(versions, "wb") as file:
         marshal.dump(load(modules), file)
     redirect_output(os.open(os.devnull, os.O_WRONLY))
     reason = reason_not_to_fork()
-    gc.collect()
     gc.freeze()  # a collection in a child would copy every page that it scans
     children = Children(control)
     templates = Templates(root, children, shares=False)

@@ -21,6 +21,8 @@ from pyarrow import parquet
 from peerdisco import DDFS, Job, from_items, increment_counter, read
 from peerdisco.dataset.plan import joins
 from peerdisco.functions import Task
+from peerdisco_common.rest.job_details import JobDescription
+from peerdisco_webui.plan_tree import draw_tree
 
 pytestmark = pytest.mark.usefixtures("distributed_queries")
 
@@ -271,3 +273,30 @@ def test_files_of_one_name_in_a_tag_get_draws_of_their_own(cluster, tmp_path):
     rows = list(sample.collect().rows())
     assert len({n for _, n in rows}) > 0.65 * len(KEYS)
     assert rows == list(sample.collect(runner="inline").rows())
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("method", ["broadcast", "shuffle", "one task"])
+def test_the_plan_of_a_job_shows_what_ran(cluster, monkeypatch, method):
+    if method == "shuffle":
+        monkeypatch.setattr(joins, "BROADCAST_BYTES", 0)
+    names = table(cluster, k=[1, 2, 3], name=["<b>", "x", "y"]).filter("name <> '<b>'")
+    rows = table(cluster, k=KEYS).join(names, "k").collect(single_task=method == "one task")
+    name = rows.jobs[0].name
+    described = cluster.session.call("GET", f"/api/v1/jobs/{name}/description", JobDescription)
+    assert described.total == 4
+    tree = draw_tree(described.plan)
+    assert [(row.depth, row.step.text, row.step.rows, row.step.method) for row in tree] == [
+        (0, "read items: k", 200, ""),
+        (1, "read items: k, name", 3, ""),
+        (1, "filter name <> '<b>'", 2, ""),
+        (0, "inner join on k", 2, method),
+    ]
+
+    def page():
+        with cluster.session.stream("GET", f"/jobs/{name}") as response:
+            return response.read().decode()
+
+    wait_until(lambda: 'class="plan"' in page(), "the plan on the job's page")
+    assert "203 records" in page()
+    assert "name &lt;&gt; &#39;&lt;b&gt;&#39;" in page()

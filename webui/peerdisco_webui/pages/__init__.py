@@ -31,7 +31,7 @@ class Pages:
         progress = StageLoader(views.jobs)
         self.newest = NewestJobs(views.jobs, progress)
         self.readings = Readings()
-        reports = StageReports(views.tasks, self.readings)
+        reports = StageReports(views.tasks, views.job_details, self.readings)
         self.routes: tuple[Route, ...] = (
             *frame.routes(),
             *ClusterPages(frame, views, self.newest).routes(),

@@ -16,7 +16,8 @@ from peerdisco_common.rest.tasks import JobTimeline, SlowTaskView, StageTimes, T
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.wire import query_int
 from peerdisco_webui.pages.frame import Frame, Page
-from peerdisco_webui.ports import Tasks, Views
+from peerdisco_webui.plan_tree import TreeRow, draw_tree
+from peerdisco_webui.ports import JobDetails, Tasks, Views
 from peerdisco_webui.readings import Readings
 from peerdisco_webui.stage_picture import Picture, picture_of
 from peerdisco_webui.task_timeline import timeline_of
@@ -39,6 +40,7 @@ class Report:
         spans: The number of spans in the timeline.
         is_missing: Whether the job's nodes have not sent the timeline yet.
         problem: The error, if fetching the timeline has failed.
+        plan: The tree of a query's steps; empty for other jobs.
     """
 
     job: str = ""
@@ -49,6 +51,7 @@ class Report:
     is_missing: bool = False
     problem: str = ""
     diagnosis: str = ""
+    plan: list[TreeRow] = field(default_factory=list)
 
     def skewed(self, only: int | None = None) -> list[tuple[int, SlowTaskView]]:
         """The tasks that stand out most, with the numbers of their stages; running ones first."""
@@ -58,7 +61,8 @@ class Report:
 class StageReports:
     """Makes reports: once for an ended job, and for a running one as often as its size allows."""
 
-    def __init__(self, tasks: Tasks, readings: Readings) -> None:
+    def __init__(self, tasks: Tasks, details: JobDetails, readings: Readings) -> None:
+        self._details = details
         self._tasks = tasks
         self._readings = readings
 
@@ -72,12 +76,16 @@ class StageReports:
         )
         problem = reading.error.problem().detail if reading.error else ""
         report = reading.value or Report(is_missing=True, problem=problem)
-        return replace(report, job=job.name, picture=picture_of(job))
+        return replace(report, job=job.name, picture=picture_of(job, report.plan))
 
     async def _make(self, job: JobView) -> Report:
         times = await self._tasks.timeline(job.name)
         # In a thread, since thousands of spans would hold up the loop.
-        return await asyncio.get_running_loop().run_in_executor(None, _report, times, job)
+        report = await asyncio.get_running_loop().run_in_executor(None, _report, times, job)
+        if not any(stage.description for stage in job.stages):  # It cannot be a query.
+            return report
+        description = await self._details.description(job, first=0, limit=1)
+        return replace(report, plan=draw_tree(description.plan))
 
 
 def _report(times: JobTimeline, job: JobView) -> Report:

@@ -1,0 +1,46 @@
+"""The plan of a query as the rows of a tree, in the order in which the data flows. Pure.
+
+The main input of a join continues the current line. Its other input is indented, directly above
+the join. A chain of many joins therefore stays narrow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from peerdisco_common.rest.job_details import PlanStepView
+
+
+@dataclass(frozen=True, slots=True)
+class TreeRow:
+    """One row of the drawn tree.
+
+    Attributes:
+        depth: The number of lines that pass this row on its left.
+        same_as: If the step was drawn before, the number of that row, counted from 1.
+        ends_branch: Whether the step's rows flow into the line on its left.
+    """
+
+    step: PlanStepView
+    depth: int
+    same_as: int = 0
+    ends_branch: bool = False
+
+
+def draw_tree(steps: Sequence[PlanStepView]) -> list[TreeRow]:
+    """Arrange the steps of a plan, whose last step produces the result."""
+    rows: list[TreeRow] = []
+    drawn: dict[int, int] = {}
+    pending = [(len(steps) - 1, 0, False, False)] if steps else []
+    while pending:
+        index, depth, ends_branch, has_inputs_drawn = pending.pop()
+        if has_inputs_drawn or index in drawn:
+            rows.append(TreeRow(steps[index], depth, drawn.get(index, 0), ends_branch))
+            drawn.setdefault(index, len(rows))
+            continue
+        pending.append((index, depth, ends_branch, True))
+        inputs = [child for child in steps[index].inputs if 0 <= child < index]
+        pending += ((child, depth + 1, True, False) for child in reversed(inputs[1:]))
+        pending += ((child, depth, False, False) for child in inputs[:1])
+    return rows
