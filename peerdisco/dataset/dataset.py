@@ -319,7 +319,8 @@ class Dataset:
 
     The actions `write`, `collect`, `take`, `count`, `describe` and `persist` run a job and wait for
     it. They accept `name`, `peer`, `show`, and the execution options of `Job.run`, such as `cache`,
-    `resume`, `memory`, `packages`, `partitions`, `max_bad_records` and `runner`.
+    `resume`, `memory`, `packages`, `partitions`, `max_bad_records` and `runner`. A query over
+    little data runs as one task, unless you pass `single_task=False`.
 
     Example:
         >>> import peerdisco

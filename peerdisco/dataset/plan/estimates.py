@@ -23,7 +23,7 @@ from peerdisco.dataset.sql.conditions import (
     is_negation,
 )
 from peerdisco.dataset.sql.expressions import Expression
-from peerdisco.dataset.tables.schemas import RequiredColumns, is_wanted
+from peerdisco.dataset.tables.schemas import RequiredColumns, is_wanted, lowercase_names
 
 DEFAULT_SELECTIVITY = 0.2
 """The fraction of rows that a filter or grouping is assumed to keep, without statistics."""
@@ -117,7 +117,8 @@ def _estimate(node: Node, inputs: list[Estimate]) -> Estimate:
                 new.lower(): first.columns.get(old.lower(), COMPUTED)
                 for new, old in step.names.items()
             }
-            others = {name: column for name, column in first.columns.items() if step.keeps(name)}
+            renamed = lowercase_names(step.names.values())
+            others = {name: column for name, column in first.columns.items() if name not in renamed}
             return replace(first, columns=others | named)
         case Limit(count=count) | Sort(count=int(count)):
             return first.limit_rows(count)

@@ -23,6 +23,7 @@ from peerdisco.dataset.plan.sql_steps import (
     SqlStep,
     output_columns,
 )
+from peerdisco.dataset.sql.conditions import is_range
 from peerdisco.dataset.sql.engine import Engine, quoted
 from peerdisco.dataset.sql.expressions import JOIN, Expression, Use
 from peerdisco.dataset.sql.types import to_duckdb_type
@@ -220,7 +221,11 @@ class Join(SqlStep):
                 is_function, lowercase_names(use.column for use in self.where.uses) - known
             ):
                 raise BadQuery(f'column "{name}" not found')
-            tests.append(f"({self.where.text})")
+            # With two inequalities and a further condition, a semi join of DuckDB 2.0.1 replaces
+            # the nulls of its left side with arbitrary values. Hide such conditions from it.
+            is_unsafe = self.how == "semi" and not tests and not is_range(self.where)
+            text = f"({self.where.text})"
+            tests.append(f"coalesce({text}::BOOLEAN, false)" if is_unsafe else text)
         return " AND ".join(tests) or "true"
 
 

@@ -86,6 +86,12 @@ def is_negation(condition: Expression) -> bool:
     return "NOT" in tree["type"] or tree.get("function_name", "").startswith("!")
 
 
+def is_range(condition: Expression) -> bool:
+    """Return True if the condition is one `between`, or at most two comparisons."""
+    classes = [part["class"] for part in _flatten(parse_tree(condition.text), "CONJUNCTION_AND")]
+    return classes in (["BETWEEN"], ["COMPARISON"], ["COMPARISON", "COMPARISON"])
+
+
 def count_listed_values(condition: Expression) -> int:
     """Return the length of the list in a condition like `x in (1, 2)`, or 0 for other forms."""
     tree = parse_tree(condition.text)

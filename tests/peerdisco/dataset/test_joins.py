@@ -122,3 +122,12 @@ def test_a_join_is_checked_at_the_call(options, problem):
     rows = table(k=[1], t=[1], t_r=["a"])
     with pytest.raises(BadQuery, match=problem):
         rows.join(rows, **options)
+
+
+def test_a_semi_join_with_inequalities_keeps_the_nulls_of_its_left_side():
+    left = pa.table({"a": [0, 1, 2] * 20, "b": [3] * 60, "note": [None, 7, None] * 20})
+    right = pa.table({"x": [1, 2, 3] * 20, "y": [0, 1, 2] * 20})
+    where = "a < x and b >= y and a + y in (1, 2)"
+    kept = from_items(left, tasks=1).join(from_items(right), how="semi", where=where)
+    notes = kept.collect(runner="inline").to_arrow()["note"]
+    assert (len(notes), notes.null_count) == (40, 20)
