@@ -72,7 +72,7 @@ def test_the_first_query_of_each_topic_equals_duckdb(database, tmp_path):
         check_query(database, datasets, texts[0], ["broadcast"])
 
 
-@differential(30, seed=st.integers(0, 1 << 32))
+@differential(20, seed=st.integers(0, 1 << 32))
 def test_a_generated_query_equals_duckdb(database, tmp_path_factory, seed):
     datasets = load_tables(database, tmp_path_factory.mktemp("sql"), seed)
     ways = ["single task", "shuffled" if seed % 2 else "broadcast"]

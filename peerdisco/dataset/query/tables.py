@@ -29,7 +29,8 @@ class Tables:
     """
 
     def __init__(self, statement: Tree, datasets: Mapping[str, Dataset], peer: Peer) -> None:
-        self.peer = peer or next(filter(None, (table._peer for table in datasets.values())), None)
+        peers = (table._peer for table in datasets.values() if table._peer)
+        self.peer: Peer = peer or next(peers, None)
         self._datasets = {name.lower(): dataset for name, dataset in datasets.items()}
         self._nodes: dict[str, Node] = {}
         if len(self._datasets) < len(datasets):

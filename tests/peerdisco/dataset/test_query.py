@@ -105,6 +105,14 @@ def test_a_scalar_subquery_with_several_rows_is_an_error(tables):
             run(query(f"select ({subquery}) from t", **tables))
 
 
+def test_a_semi_join_on_a_range_and_another_condition_keeps_nulls(tables):
+    """DuckDB itself gets this wrong, so the expected rows come from an inner join."""
+    condition = "t.id < u.id + 9 and t.id >= u.a and t.id + u.b in (1, 2, 5, 8, 9, 12)"
+    expected = run(query(f"select distinct t.* from t join u on {condition} order by id", **tables))
+    assert any(None in row for row in expected)
+    assert expected == run(query(f"from t semi join u on {condition} order by id", **tables))
+
+
 ERRORS = {
     "selec 1": "syntax error",
     "": "but the text has 0",

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import NamedTuple
 
 from peerdisco.dataset.plan.nodes import Node
@@ -55,10 +57,18 @@ class Scope:
     qualified: Sequence[Field] = ()
     synonyms: Sequence[Field] = ()
 
+    @cached_property
+    def _index(self) -> dict[tuple[str | None, str], list[Field]]:
+        index: dict[tuple[str | None, str], list[Field]] = defaultdict(list)
+        for member in self.visible:
+            index[None, member.name.lower()].append(member)
+        for member in self.qualified:
+            index[member.table, member.name.lower()].append(member)
+        return index
+
     def find(self, name: str, table: str | None = None) -> Field | None:
         """Look up a column, ignoring letter case."""
-        fields = self.visible if table is None else self.fields_of(table)
-        matches = [field for field in fields if field.name.lower() == name.lower()]
+        matches = self._index.get((table and table.lower(), name.lower()), [])
         if len(matches) > 1:
             refuse(f"the ambiguous column name {name!r}", "qualify it with a unique table alias")
         return matches[0] if matches else None

@@ -62,7 +62,7 @@ def _split_calls(
     steps: StepBuilder, rows: Node, calls: Mapping[str, Tree]
 ) -> tuple[dict[str, Tree], dict[str, Tree]]:
     """Return the aggregates for the finest groups, and the aggregates that merge their results."""
-    parts = {}
+    parts: dict[str, Tree] = {}
     merges = {}
     for name, call in calls.items():
         needed = _split_average(steps, rows, call) if function_of(call) == "avg" else [call]

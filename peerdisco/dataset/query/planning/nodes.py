@@ -38,7 +38,7 @@ def add_step(step: Step, *inputs: Node) -> Node:
     DuckDB has accepted the whole query, so a step that only passes columns on is not bound again.
     That would take most of the translation's time.
     """
-    schemas = [child.schema for child in inputs]
+    schemas: list[pa.Schema] = [child.schema for child in inputs]
     schema = _passed_schema(step, *schemas)
     if schema is not None and isinstance(step, SqlStep):
         for side, input_schema in enumerate(schemas):

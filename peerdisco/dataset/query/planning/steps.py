@@ -45,18 +45,23 @@ from peerdisco.dataset.sql.uses import computable_schema
 from peerdisco.dataset.sql.windows import Windows
 from peerdisco.dataset.tables.schemas import lowercase_names, narrow_schema, visible_names
 
-_CONVERTED_TYPES = re.compile(r"\b(U?HUGEINT|UUID|JSON|ENUM)\b")
+_NESTED_TEXT_TYPES = re.compile(r"\b(UUID|JSON|ENUM)[(\[,)]")
+"""Finds the types within a list, a struct or a map that are stored as strings."""
 
 
 def convert(tree: Tree, sql_type: str, node: Node) -> Tree:
-    """Convert an expression on the rows of `node` to a wider type.
-
-    A cast would round the values of a column that was guessed to contain only integers, so such a
-    column is combined with a typed null instead.
-    """
+    """Convert an expression on the rows of `node` to a wider type."""
     if sql_type != "VARCHAR" and may_widen(node):
-        return template(f"coalesce($1, NULL::{sql_type})", tree)
+        return _promote(tree, sql_type)
     return template(f"$1::{sql_type}", tree)
+
+
+def _promote(tree: Tree, sql_type: str) -> Tree:
+    """Widen an expression to at least the given type.
+
+    A cast would round the values of a column that was wrongly guessed to contain only integers.
+    """
+    return template(f"coalesce($1, NULL::{sql_type})", tree)
 
 
 class StepBuilder:
@@ -174,8 +179,11 @@ class StepBuilder:
         for name, sql_type in zip(names, sql_types, strict=True):
             if sql_type.startswith(AS_TEXT):
                 self._restored[name] = template(f"$1::{sql_type}", name)
-            elif _CONVERTED_TYPES.search(sql_type):
+            elif _NESTED_TEXT_TYPES.search(sql_type):
                 self._restored[name] = convert(reference(name), sql_type, rows)
+            elif "HUGEINT" in sql_type:
+                # A union may add rows of a guessed type to this column, so it is never cast.
+                self._restored[name] = _promote(reference(name), sql_type)
 
 
 def _may_be_converted(stored: pa.DataType) -> bool:
