@@ -45,8 +45,8 @@ from peerdisco.dataset.sql.uses import computable_schema
 from peerdisco.dataset.sql.windows import Windows
 from peerdisco.dataset.tables.schemas import lowercase_names, narrow_schema, visible_names
 
-_NESTED_TEXT_TYPES = re.compile(r"\b(UUID|JSON|ENUM)[(\[,)]")
-"""Finds the types within a list, a struct or a map that are stored as strings."""
+_CONVERTED_MEMBERS = re.compile(r"\b(U?HUGEINT|UUID|JSON|ENUM)[(\[,)]")
+"""Finds the types within a list, a struct or a map that are stored as other types."""
 
 
 def convert(tree: Tree, sql_type: str, node: Node) -> Tree:
@@ -179,9 +179,9 @@ class StepBuilder:
         for name, sql_type in zip(names, sql_types, strict=True):
             if sql_type.startswith(AS_TEXT):
                 self._restored[name] = template(f"$1::{sql_type}", name)
-            elif _NESTED_TEXT_TYPES.search(sql_type):
+            elif _CONVERTED_MEMBERS.search(sql_type):
                 self._restored[name] = convert(reference(name), sql_type, rows)
-            elif "HUGEINT" in sql_type:
+            elif sql_type.endswith("HUGEINT"):
                 # A union may add rows of a guessed type to this column, so it is never cast.
                 self._restored[name] = _promote(reference(name), sql_type)
 
