@@ -37,7 +37,9 @@ sys.path.append(str(Path(__file__).parents[1]))
 from tests.postgres import IS_INSTALLED, MISSING, Postgres, postgres
 
 ROWS = 10_000_000
-POLL_S = 0.25
+POLL_S = 0.1
+LIST_EVERY = 10
+"""Listing the processes takes CPU time from the jobs, so only every tenth poll does it."""
 CREATE = """
     create table orders as select
         n::bigint as id,
@@ -62,8 +64,11 @@ def watch_workers(nodes: Sequence[DaemonProcess]) -> Iterator[list[float]]:
         return [process for node in nodes for process in descendants(node.pid)]
 
     def watch() -> None:
-        while not is_done.wait(POLL_S):
-            samples.extend(map(peak_mb, list_workers()))
+        while not is_done.is_set():
+            workers = list_workers()
+            for _ in range(LIST_EVERY):
+                samples.append(max(map(peak_mb, workers), default=0))
+                is_done.wait(POLL_S)
 
     for process in list_workers():
         reset_peak(process)
