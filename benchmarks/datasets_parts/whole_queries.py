@@ -27,7 +27,10 @@ Figures = dict[str, Any]
 
 
 def sql_equal(options: Any) -> Figures:
-    """Count the queries of both suites whose rows equal DuckDB's, in the same order."""
+    """Count the queries of both suites whose rows equal DuckDB's, in the same order.
+
+    The queries pass through all their stages, although many are small enough for a single task.
+    """
     figures = {}
     for suite in QUERY_COUNTS if _has_sail(options) else ():
         folder = _prepare(options, suite, EQUAL_SCALE)
@@ -36,7 +39,7 @@ def sql_equal(options: Any) -> Figures:
             for query in _chosen(options, suite):
                 expected = judge.do(query)["summary"]
                 try:
-                    _check(ours, judge, query, expected)
+                    _check(ours.do(f"{query}_stages"), judge, query, expected)
                     count += 1
                     print(f"{query:12}equal, {expected[0]} rows", flush=True)
                 except SystemFailed as error:
@@ -90,7 +93,7 @@ def _ratios_to_sail(options: Any, suite: str) -> Iterator[float]:
         for query in _chosen(options, suite):
             answer = judge.do(query)
             rounds = range(options.rounds)
-            our_s = median(_check(ours, judge, query, answer["summary"]) for _ in rounds)
+            our_s = median(_check(ours.do(query), judge, query, answer["summary"]) for _ in rounds)
             line = f"{query:12}CPU s: duckdb {answer['cpu_s']:.2f}, {OURS} {our_s:.2f}"
             try:
                 # Sail's values are not compared: it rounds decimals and orders nulls differently.
@@ -103,9 +106,8 @@ def _ratios_to_sail(options: Any, suite: str) -> Iterator[float]:
             yield our_s / sail_s
 
 
-def _check(ours: System, judge: System, query: str, expected: Sequence[Any]) -> float:
+def _check(answer: dict[str, Any], judge: System, query: str, expected: Sequence[Any]) -> float:
     """Return our CPU time for a query, or raise SystemFailed if its result differs."""
-    answer = ours.do(query)
     # SQL leaves the order of tied rows open. Before a limit, peerdisco orders them by value.
     if not are_equal(expected, answer["summary"]):
         print(f"{query:12}is compared again, with DuckDB ordering ties by value", flush=True)

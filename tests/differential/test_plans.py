@@ -98,7 +98,7 @@ def test_a_chain_is_right_with_every_shortcut(database, tmp_path_factory, seed):
         link = chain.grown(chain.source(), 4)
         act(chain, link, "collect", None, options)
         chain.program.append("with inputs that are too large for a single task")
-        with patch.object(planning, "SINGLE_TASK_BYTES", -1):
+        with patch.object(planning, "_fits_one_task", lambda *_: False):
             act(chain, link, "collect", None, options)
 
 

@@ -38,6 +38,9 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
     def whole_query(text: str, memory: str | None = None) -> list[Any]:
         return counted_cells(peerdisco.query(text, **tables).collect(memory=memory).rows())
 
+    def distributed_query(text: str) -> list[Any]:
+        return counted_cells(peerdisco.query(text, **tables).collect(single_task=False).rows())
+
     def worst(name: str) -> list[Any]:
         return cells(WORST_ORDER[name](Database(data, hints=False, peer=peers)))
 
@@ -79,6 +82,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         tables = {path.stem: read(path.as_uri(), peer=peers) for path in paths}
         yield {
             **{name: partial(whole_query, text) for name, text in texts.items()},
+            **{f"{name}_stages": partial(distributed_query, text) for name, text in texts.items()},
             **small_file_works(peers),
             **{name: partial(query, name, True) for name in QUERIES},
             **{f"{name}_unhinted": partial(query, name, False) for name in QUERIES},

@@ -11,10 +11,11 @@ from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.planning import collect_arguments
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.dataset.databases.address import Address, DatabaseUnavailable, Secret
-from peerdisco.dataset.execution.running import NO_INPUT, _missing_libraries
+from peerdisco.dataset.execution.running import _missing_libraries
 from peerdisco.functions.readers import arrow_reader
 from peerdisco.messages import TableChange
 from peerdisco.spec.job_options import BadOption
+from peerdisco.spec.stage_inputs import NO_INPUT
 from peerdisco.spec.variables import checked_secrets
 
 OPTIONS = (

@@ -40,6 +40,7 @@ from peerdisco.dataset.plan.python_steps import (
     Read,
     RowFunction,
     Tabulate,
+    Union,
     convert_valid_rows,
 )
 from peerdisco.dataset.plan.sql_steps import SqlStep, Window, substitute_inputs
@@ -149,7 +150,8 @@ class Evaluation:
         table = self._broadcast(node)
         if table is not None:
             return [table]
-        if node not in self._running:
+        is_buffered_side = isinstance(node.step, SmallSide) and node in self._spools.sizes
+        if node not in self._running and not is_buffered_side:
             return ()
         if isinstance(node.step, Exchange):
             return self._read_exchange(node)
@@ -372,6 +374,11 @@ class Evaluation:
         is_computed = node in self._running and node not in self._spools.sizes
         if is_computed and isinstance(node.step, Exchange):
             return self._subquery(node.inputs[0], schema)
+        if is_computed and isinstance(node.step, Union) and self._readers[node] == 1:
+            # A scan task usually has rows from only one branch.
+            branch, *others = (child for child in node.inputs if child in self._running)
+            if not others and self._schema(branch).equals(schema):
+                return self._subquery(branch, schema)
         is_fused = is_computed and isinstance(node.step, SqlStep) and self._readers[node] == 1
         if is_fused and UNKNOWN not in schema.names:
             binding = self._binding(node)

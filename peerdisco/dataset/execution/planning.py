@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from itertools import accumulate
 from numbers import Real
 from pathlib import Path
 from typing import Any
@@ -21,7 +22,12 @@ from peerdisco.dataset.plan.rules import optimize
 from peerdisco.dataset.plan.stages import PhysicalPlan, lower
 from peerdisco.dataset.sources.files import File, list_files
 from peerdisco.dataset.sources.source import Source
-from peerdisco.dataset.sources.statistics import FILES_MAX, statistics_from_files
+from peerdisco.dataset.sources.statistics import (
+    FILES_MAX,
+    Statistics,
+    statistics_from_files,
+    statistics_from_footers,
+)
 from peerdisco.dataset.tables.schemas import is_wanted, lowercase_names
 from peerdisco.messages import Grouping, JobSpec
 from peerdisco.spec.wire_versions import Feature, supports
@@ -30,6 +36,8 @@ from peerdisco_common.urls import BLOB, FILE, file_path, is_foreign
 SINGLE_TASK_BYTES = 4 << 20
 SINGLE_TASK_FILES = 2 * FILES_MAX
 """A query runs as a single task up to this total input size, and this many files per source."""
+SINGLE_TASK_COLUMN_BYTES = 128 << 20
+"""The size limit for Parquet files, which applies to the decoded columns that the query needs."""
 SINGLE_TASK_DEFAULT = True
 
 
@@ -96,33 +104,32 @@ def _fits_one_task(plan: PhysicalPlan, cluster: Cluster, choices: Choices) -> bo
         return False
     if choices.keeps_parts and shortcuts.has_part_per_input(plan):
         return False
-    sources = [node.source for node in plan.reads.values() if node.source]
-    return _are_small(sources, cluster) and choices.is_upgraded()
+    loads = (_measure(node, cluster) for node in plan.reads.values())
+    return all(total < 1 for total in accumulate(loads)) and choices.is_upgraded()
 
 
-def _are_small(sources: Iterable[Source], cluster: Cluster) -> bool:
-    total = 0.0
-    for source in sources:
-        total += _measure(source, cluster)
-        if total > SINGLE_TASK_BYTES:
-            return False
-    return True
-
-
-def _measure(source: Source, cluster: Cluster) -> float:
-    """Return the size of a source in bytes, or infinity if that is not cheap to find."""
-    if source.statistics and source.statistics.file_bytes > SINGLE_TASK_BYTES:
-        return math.inf
+def _measure(read: Node, cluster: Cluster) -> float:
+    """Return the fraction of a single task's limit that a source uses, or infinity if unknown."""
+    source = read.source
+    assert source is not None
     if not source.is_files:
-        return source.statistics.file_bytes if source.statistics else math.inf
+        return (source.statistics or Statistics()).file_bytes / SINGLE_TASK_BYTES
     try:
         files = list_files(cluster, source.inputs, SINGLE_TASK_FILES + 1)
     except (BadInput, Refused):  # The job reports this error.
         return math.inf
     if len(files) > SINGLE_TASK_FILES or not all(map(_is_stored, files)):
         return math.inf
-    batches = (files[start : start + FILES_MAX] for start in range(0, len(files), FILES_MAX))
-    return sum(statistics_from_files(cluster, batch).file_bytes for batch in batches)
+    # Statistics sample their files, so pass them in batches that are inspected completely.
+    batches = [files[start : start + FILES_MAX] for start in range(0, len(files), FILES_MAX)]
+    if source.stored is None:
+        sizes = (statistics_from_files(cluster, batch).file_bytes for batch in batches)
+        return sum(sizes) / SINGLE_TASK_BYTES
+    if source.statistics and len(batches) == 1 and not source.skipped:
+        measured = [source.statistics]
+    else:
+        measured = [statistics_from_footers(cluster, batch, source.schema, ()) for batch in batches]
+    return sum(part.size(read.wanted) for part in measured) / SINGLE_TASK_COLUMN_BYTES
 
 
 def _is_stored(file: File) -> bool:

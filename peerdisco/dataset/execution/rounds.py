@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -24,11 +25,10 @@ from peerdisco.dataset.execution.small_sides import (
 )
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.execution.spool import Spools
-from peerdisco.dataset.plan.exchanges import Exchange, Result, SmallSide
+from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Result, SmallSide
 from peerdisco.dataset.plan.programs import Operator, Program, find_reachable, hand_over_name
 from peerdisco.errors import BadQuery
 from peerdisco.functions.contributions import contribute, contributions
-from peerdisco.spec.counters import ONE_TASK
 
 HANDED_BYTES_MAX = 4 << 20
 """A task hands over its input only if the tables take no more memory than this."""
@@ -71,6 +71,11 @@ class Rounds:
         self._records = records
         self._sender = sender
         self._spools = spools
+        self._small_sides = {
+            node.step.limits.name: node
+            for node in program.graph
+            if isinstance(node.step, SmallSide)
+        }
 
     def take_over(self, name: str) -> None:
         """Load the tables that an earlier stage has handed over under `name`."""
@@ -87,12 +92,12 @@ class Rounds:
     def run(self, evaluation: Callable[..., Evaluation]) -> None:
         """Compute the query's result, unless the inputs need other types than were guessed."""
         self._records.point_at(None)
-        for entering in self._program.rounds:
+        for entering, bypassable in self._program.rounds:
             source = next((node.name for node in entering if not node.inputs), "")
             files = SourceFiles(self._records.source_files, source)
             try:
                 if not is_rerun_requested():
-                    self._run_round(entering, files, evaluation)
+                    self._run_round(entering, bypassable, files, evaluation)
             except BadQuery:
                 if not request_rerun_for_types(self._program):
                     raise
@@ -105,12 +110,16 @@ class Rounds:
     def _run_round(
         self,
         entering: Sequence[Operator],
+        bypassable: Sequence[Operator],
         files: SourceFiles,
         evaluation: Callable[..., Evaluation],
     ) -> None:
         entry_nodes = [node for node in entering if not node.inputs or node in self._spools.sizes]
-        running, sent = find_reachable(self._program.graph, entry_nodes)
-        count_joins(running, ONE_TASK)
+        # As in a distributed query, only its large side starts a broadcast join.
+        entry_nodes = [node for node in entry_nodes if not self._is_shared_table(node)]
+        bypassed = [node for node in bypassable if self._may_bypass(node)]
+        running, sent = find_reachable(self._program.graph, entry_nodes, bypassed)
+        count_joins(running, is_single_task=True)
         with ExitStack() as ending:
             rows = evaluation(running, sent, files, self._records, self._spools, ending)
             for node in sent:
@@ -120,6 +129,18 @@ class Rounds:
                     self._buffer(node, rows.sent(node))
         for node in running:
             self._spools.discard(node)
+
+    def _is_shared_table(self, node: Operator) -> bool:
+        """Return True for a buffered join side that is small enough for a broadcast."""
+        step = node.step
+        if not isinstance(step, SmallSide) or step.limits.rows is None:
+            return False
+        return self._spools.sizes.get(node, math.inf) <= step.limits.rows
+
+    def _may_bypass(self, large: Operator) -> bool:
+        assert isinstance(large.step, LargeSide)
+        small = self._small_sides[large.step.limits.name]
+        return self._is_shared_table(small) and large not in self._spools.sizes
 
     def _buffer(self, exchange: Operator, tables: Iterable[pa.Table]) -> None:
         step = exchange.step

@@ -16,7 +16,7 @@ from peerdisco.dataset.plan.exchanges import SmallSide
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.programs import Operator
 from peerdisco.functions.task import Task
-from peerdisco.spec.counters import BROADCAST, ROWS, STEP
+from peerdisco.spec.counters import BROADCAST, ONE_TASK, ROWS, SHUFFLE, STEP
 from peerdisco.worker.inputs.entries import Entries
 
 
@@ -51,12 +51,13 @@ def count_fact(node: Operator, fact: str, amount: int = 1) -> None:
     counts[name] = counts.get(name, 0) + amount
 
 
-def count_joins(running: Sequence[Operator], otherwise: str) -> None:
-    """Record how each join in a task receives its rows: by a broadcast, or as `otherwise` says."""
+def count_joins(running: Sequence[Operator], *, is_single_task: bool = False) -> None:
+    """Record how each join in a task receives its rows."""
     for node in running:
         if isinstance(node.step, Join):
-            absent = (side.step for side in node.inputs if side not in running)
-            has_broadcast = any(
-                isinstance(step, SmallSide) and is_broadcast(step.limits) for step in absent
+            sides = (side.step for side in node.inputs)
+            has_table = any(
+                isinstance(side, SmallSide) and is_broadcast(side.limits) for side in sides
             )
-            count_fact(node, BROADCAST if has_broadcast else otherwise)
+            method = BROADCAST if has_table else SHUFFLE
+            count_fact(node, ONE_TASK if is_single_task else method)

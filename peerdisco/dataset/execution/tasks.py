@@ -37,7 +37,6 @@ from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings
 from peerdisco.functions.task import Task, values_with
-from peerdisco.spec.counters import SHUFFLE
 
 SPOOL_FRACTION = 1 / 2
 """The fraction of a task's buffer memory that may be used for buffered tables."""
@@ -137,7 +136,7 @@ class DatasetTask:
         name = Task.unasked.input_name()
         entry_nodes = self._open_input(name) if name else self._receive(share, is_alone)
         running, sent = find_reachable(self._program.operators, entry_nodes, self._bypassed)
-        count_joins(running, SHUFFLE)
+        count_joins(running)
         files = SourceFiles(self._records.source_files, "" if name.endswith(NO_ROWS) else name)
         try:
             with ExitStack() as ending:

@@ -41,6 +41,10 @@ class Operator(Node):
         return self.step.name if isinstance(self.step, Exchange) else f"input{self.number}"
 
 
+Round = tuple[Sequence[Operator], Sequence[Operator]]
+"""The operators at which rows enter a stage, and the exchanges that this stage may bypass."""
+
+
 @dataclass(frozen=True, eq=False)
 class Program:
     """The operators of one query stage.
@@ -56,8 +60,7 @@ class Program:
         bypassable: The exchanges that tasks skip if the other side of their join is broadcast.
         shuffles: Whether the stage's output is shuffled. If not, each task of the next stage reads
             the output of one task.
-        rounds: For a task that runs several stages, the operators at which each round starts. See
-            `shortcuts.py`.
+        rounds: For a task that runs several stages, the work to do in order. See `shortcuts.py`.
         may_hand_over: Whether a task that is alone may pass its input to the last stage.
         pending_joins: If so, the limits of the joins in this stage and in later stages.
     """
@@ -68,7 +71,7 @@ class Program:
     operators: Sequence[Operator]
     bypassable: Sequence[Operator]
     shuffles: bool
-    rounds: Sequence[Sequence[Operator]] = ()
+    rounds: Sequence[Round] = ()
     may_hand_over: bool = False
     pending_joins: Sequence[Limits] = ()
 

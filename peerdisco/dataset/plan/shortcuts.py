@@ -18,7 +18,7 @@ from peerdisco.dataset.plan.estimates import Estimates
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, SmallSide
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
-from peerdisco.dataset.plan.programs import Operator, Program, hand_over_name
+from peerdisco.dataset.plan.programs import Program, Round, hand_over_name
 from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Tabulate
 from peerdisco.dataset.plan.sql_steps import Project
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
@@ -114,10 +114,12 @@ def _is_plain_sql(stage: Stage) -> bool:
     )
 
 
-def _rounds(stages: Sequence[Stage]) -> Iterator[tuple[Operator, ...]]:
-    """Yield the operators at which rows enter each stage: its exchanges, and then each source."""
+def _rounds(stages: Sequence[Stage]) -> Iterator[Round]:
+    """Yield one round for the exchanges that end in each stage, and one for each of its sources."""
     for stage in stages:
-        entering = stage.program.inputs.values()
-        exchanges = (node for node in entering if isinstance(node.step, Exchange))
-        yield tuple(node for node in exchanges if node.exchange.arrival == stage.program.number)
-        yield from ((node,) for node in stage.nodes if isinstance(node.step, Read))
+        program = stage.program
+        exchanges = (node for node in program.inputs.values() if isinstance(node.step, Exchange))
+        arriving = [node for node in exchanges if node.exchange.arrival == program.number]
+        sources = ([node] for node in stage.nodes if isinstance(node.step, Read))
+        for entering in filter(None, [arriving, *sources]):
+            yield entering, program.bypassable

@@ -14,11 +14,12 @@ from decimal import Decimal
 from typing import Any, NamedTuple, TypeVar
 
 import pyarrow as pa
-from pyarrow import parquet
 
 from peerdisco.client.cluster import Cluster
+from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.formats import text_of
 from peerdisco.dataset.sources.files import File, inspect_files
+from peerdisco.dataset.tables.schemas import RequiredColumns
 
 T = TypeVar("T")
 
@@ -73,6 +74,11 @@ class Statistics:
     is_counted: bool = False
     file_bytes: float = math.inf
 
+    def size(self, wanted: RequiredColumns) -> float:
+        """Return the estimated size of the `wanted` columns, with at least one byte per row."""
+        names = self.columns.keys() if wanted is None else self.columns.keys() & {OTHERS, *wanted}
+        return self.rows * max(1, sum(self.columns[name].width for name in sorted(names)))
+
 
 def statistics_from_size(size: float, rows: int | None = None) -> Statistics:
     """Build source statistics from a size in bytes and an optional row count."""
@@ -122,7 +128,7 @@ def statistics_from_footers(
     inspected = inspect_files(
         cluster,
         sample,
-        lambda content, _: (parquet.read_metadata(content), content.seek(0, io.SEEK_END)),
+        lambda content, _: (metadata_of(content), content.seek(0, io.SEEK_END)),
     )
     if isinstance(inspected, Exception):
         return Statistics()

@@ -36,7 +36,7 @@ def in_every_way(dataset, **options):
     """Return the schema, rows and bad records, after checking that all ways of running agree."""
     separate = dataset.collect(runner="inline", single_task=False, **options)
     single = dataset.collect(**SMALL, **options)
-    with eager_shortcuts(), patch.object(planning, "SINGLE_TASK_BYTES", -1):
+    with eager_shortcuts(), patch.object(planning, "_fits_one_task", lambda *_: False):
         grouped = dataset.collect(**SMALL, **options)
     assert tasks(single) == [1]
     assert tasks(grouped)[0] < tasks(separate)[0]
