@@ -37,23 +37,9 @@ def plan_join(
 ) -> Node:
     """Join two nodes that have no column in common."""
     ours, theirs, others = prepare_keys(steps, left, right, conditions)
-    if how == "semi" and not ours.keys:
-        others = _avoid_range_join_with_residual(others)
     where = steps.expression(combine(AND, others)) if others else None
     step = Join((tuple(ours.keys), tuple(theirs.keys)), how, broadcast=None, where=where)
     return add_step(step, ours.node, theirs.node)
-
-
-def _avoid_range_join_with_residual(conditions: list[Tree]) -> list[Tree]:
-    """Hide the conditions of a semi join from DuckDB's planner, unless they are just a range.
-
-    With two inequalities and a further condition, DuckDB 2.0.1 replaces the nulls of the left side
-    with arbitrary values.
-    """
-    classes = [condition["class"] for condition in conditions]
-    if classes in ([], ["BETWEEN"], ["COMPARISON"], ["COMPARISON", "COMPARISON"]):
-        return conditions
-    return [template("coalesce($1::BOOLEAN, false)", combine(AND, conditions))]
 
 
 def prepare_keys(
