@@ -137,4 +137,12 @@ def as_part(table: pa.Table) -> pa.Table:
         field.with_metadata({NULLABLE: b""}) if pa.types.is_integer(field.type) else field
         for field in visible_schema(table.schema)
     )
-    return pa.Table.from_arrays(conformed(table, schema).columns, schema=schema)
+    columns = map(_with_item_names, conformed(table, schema).columns, schema.types)
+    return pa.Table.from_arrays(list(columns), schema=schema)
+
+
+def _with_item_names(column: pa.ChunkedArray, data_type: pa.DataType) -> pa.ChunkedArray:
+    """Name the items of lists as `data_type` does. DuckDB's names would make the parts differ."""
+    if all(chunk.type.equals(data_type, check_metadata=True) for chunk in column.chunks):
+        return column
+    return pa.chunked_array([chunk.view(data_type) for chunk in column.chunks], data_type)

@@ -60,6 +60,7 @@ def test_a_url_is_named_without_its_credentials(cluster, tmp_path):
     assert {f"http://{place}": 300} == counts
 
 
+@pytest.mark.usefixtures("distributed_queries")
 def test_json_lines_are_cut_but_an_array_is_not(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(Cluster, "chunk_bytes", lambda *_: 1000)
     (lines := tmp_path / "lines.json").write_text("\n".join(map(json.dumps, ROWS)))
