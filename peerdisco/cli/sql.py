@@ -131,7 +131,7 @@ def sql_command(
     with warnings_printed():
         dataset = _build_dataset(_read_query(text, file), tables, parameters, peer)
         if explain:
-            plan = str(dataset.explain())
+            plan = str(dataset.explain(**options))
             output.value({"plan": plan}, plan)
         elif target is not None:
             job = dataset.write(target, file_format, **writing, **options)

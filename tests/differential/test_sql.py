@@ -15,6 +15,7 @@ parquet = pytest.importorskip("pyarrow.parquet")
 from peerdisco import from_items, read  # noqa: E402 - after the skips
 from peerdisco.dataset.plan import joins  # noqa: E402
 from peerdisco.dataset.query.api import query  # noqa: E402
+from peerdisco.errors import BadQuery  # noqa: E402
 from tests.differential.sql_generator import Generator, make_tables  # noqa: E402
 from tests.differential.sql_judge import assert_same_table, expected_table  # noqa: E402
 
@@ -70,6 +71,58 @@ def test_the_first_query_of_each_topic_equals_duckdb(database, tmp_path):
     datasets = load_tables(database, tmp_path, 1)
     for texts in CORNERS.values():
         check_query(database, datasets, texts[0], ["broadcast"])
+
+
+SPANS = """with spans as (
+    select range as n, to_hours(n * 20) as span, timestamp '2020-01-01' as start,
+        (start + to_hours(n * 20)) - start as difference
+    from range(4)
+) """
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select hour(span) from spans",
+        "select max(span)::varchar from spans",
+        "select n from spans where extract(day from span * 2) = 1",
+        "select concat(lag(span) over (order by n), '') from spans",
+        "select a.n from spans a left join spans b on hour(a.span + b.span) > 30",
+        "select (select count(*) from range(50) where range < hour(span)) from spans",
+        "select hour(x) from (select span x from spans union all select difference from spans)",
+        "select hour(span) from spans group by rollup (span)",
+        "select list_transform(list(difference), lambda x: hour(x)) from spans",
+    ],
+)
+def test_the_parts_of_an_interval_from_an_earlier_step_are_refused(text):
+    with pytest.raises(BadQuery, match=r"of the interval .* measure it with epoch"):
+        query(SPANS + text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select round(epoch(span)), extract(epoch from span), hour(start + span) from spans",
+        "select hour(difference), to_hours(n * 20)::varchar from spans where span > '1 day'",
+        "select max(difference)::varchar, epoch(avg(span)), count(span)::varchar from spans",
+        "select hour(lag(difference) over (order by span)) from spans",
+    ],
+)
+def test_other_uses_of_an_interval_equal_duckdb(database, text):
+    check_query(database, {}, SPANS + text, ["single task", "shuffled"])
+
+
+@pytest.mark.parametrize("table", ["range(3)", "'{folder}/numbers.csv'"])
+def test_a_tuple_from_an_earlier_step_has_no_field_names(database, tmp_path, table):
+    (tmp_path / "numbers.csv").write_text("range\n0\n1\n2\n")
+    pairs = f"select if(range > 0, (range, 'a'), null) x from {table.format(folder=tmp_path)}"
+    text = f"select x::varchar, x[1], x = (1, 'a') from ({pairs}) group by x"
+    check_query(database, {}, text, ["single task", "shuffled"])
+
+
+def test_a_variant_column_is_refused():
+    with pytest.raises(BadQuery, match="the VARIANT column 'x'"):
+        query("select variant_typeof(x) from (select 1::variant x)")
 
 
 @differential(20, seed=st.integers(0, 1 << 32))

@@ -50,6 +50,11 @@ def test_a_query_from_a_file_takes_tables_and_parameters(printed):
     assert "007\n" == printed("-f", "-", *arguments, input=text.encode())
 
 
+def test_the_explained_plan_depends_on_the_job_options(printed):
+    arguments = ["select code, count(*) from 'orders.csv' group by code", "--explain"]
+    assert printed(*arguments) != printed(*arguments, "--partitions", "3")
+
+
 def test_rows_are_written_to_a_tag_unless_the_query_is_explained(printed):
     arguments = ["from 'orders.csv' where amount > 1", "-o", "tag://sql:orders", "--mode", "append"]
     assert "" == printed(*arguments)

@@ -9,7 +9,7 @@ from pyarrow import types
 
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node
-from peerdisco.dataset.query.conditions import AND, NOT_DISTINCT, combine, equated_sides
+from peerdisco.dataset.query.conditions import NOT_DISTINCT, equated_sides
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.planning.nodes import add_step, arrow_type, columns_of, may_widen
 from peerdisco.dataset.query.planning.steps import StepBuilder, convert
@@ -37,7 +37,7 @@ def plan_join(
 ) -> Node:
     """Join two nodes that have no column in common."""
     ours, theirs, others = prepare_keys(steps, left, right, conditions)
-    where = steps.expression(combine(AND, others)) if others else None
+    where = steps.condition(others, ours.node, theirs.node) if others else None
     step = Join((tuple(ours.keys), tuple(theirs.keys)), how, broadcast=None, where=where)
     return add_step(step, ours.node, theirs.node)
 

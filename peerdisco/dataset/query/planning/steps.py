@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import pyarrow as pa
@@ -27,10 +28,12 @@ from peerdisco.dataset.plan.sql_steps import (
 )
 from peerdisco.dataset.plan.windows import add_window_steps
 from peerdisco.dataset.query.conditions import AND, combine
+from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.names import Names
+from peerdisco.dataset.query.planning.intervals import check_interval_uses, keeps_shape
 from peerdisco.dataset.query.planning.nodes import add_step, arrow_type, may_widen
 from peerdisco.dataset.query.relations import SortKey
-from peerdisco.dataset.query.trees import column_name, reference, substitute, template
+from peerdisco.dataset.query.trees import call, column_name, reference, substitute, template
 from peerdisco.dataset.sql.engine import planning_engine
 from peerdisco.dataset.sql.expressions import (
     Expression,
@@ -45,8 +48,9 @@ from peerdisco.dataset.sql.uses import computable_schema
 from peerdisco.dataset.sql.windows import Windows
 from peerdisco.dataset.tables.schemas import lowercase_names, narrow_schema, visible_names
 
-_CONVERTED_MEMBERS = re.compile(r"\b(U?HUGEINT|UUID|JSON|ENUM)[(\[,)]")
+_CONVERTED_MEMBERS = re.compile(r"\b(U?HUGEINT|UUID|JSON|ENUM|TUPLE)[(\[,)]")
 """Finds the types within a list, a struct or a map that are stored as other types."""
+_VARIANT = re.compile(r"\bVARIANT([\[,)]|$)")
 
 
 def convert(tree: Tree, sql_type: str, node: Node) -> Tree:
@@ -72,6 +76,8 @@ class StepBuilder:
         self._parameters = parameters
         self._restored: dict[str, Tree] = {}
         """For each column that is stored in another type, the expression that restores it."""
+        self._reshaped: set[str] = set()
+        """The interval columns of which only the length is reliable (see `intervals.py`)."""
 
     def for_table(self) -> StepBuilder:
         """Return a builder for steps that use a table's own names, which need not be unique."""
@@ -81,6 +87,12 @@ class StepBuilder:
         """Convert a tree to the expression of a step."""
         typed = substitute(tree, self._restored)
         return check_expression(typed, self._source(tree), aggregates=True, order=order)
+
+    def condition(self, conditions: Sequence[Tree], *inputs: Node) -> Expression:
+        """Combine conditions on the rows of `inputs` to the expression of a step."""
+        tree = combine(AND, conditions)
+        check_interval_uses(tree, self._reshaped, partial(self._find_type, inputs))
+        return self.expression(tree)
 
     def sort_terms(self, keys: Sequence[SortKey]) -> list[Expression]:
         """Convert sort keys to the expressions of a step."""
@@ -98,7 +110,7 @@ class StepBuilder:
             else self.expression(tree)
             for tree in trees
         ]
-        return _bind_types(node, expressions)
+        return _bind_types(node.schema, expressions)
 
     def is_stored_as_text(self, node: Node, name: str) -> bool:
         """Return True if a string column stands for another SQL type, such as an ENUM."""
@@ -108,7 +120,7 @@ class StepBuilder:
         """Keep the rows that satisfy all conditions."""
         if not conditions:
             return node
-        return add_step(Filter(self.expression(combine(AND, conditions))), node)
+        return add_step(Filter(self.condition(conditions, node)), node)
 
     def extend(self, node: Node, results: Mapping[str, Tree]) -> Node:
         """Add computed columns."""
@@ -141,6 +153,7 @@ class StepBuilder:
         results = {name: self.expression(tree) for name, tree in calls.items()}
         groups = add_step(Aggregate(tuple(dict.fromkeys(keys)), results, None), node)
         self._remember_types(node, groups, results)
+        self._track_intervals(node, groups, calls)
         return groups
 
     def window(self, node: Node, calls: Mapping[str, Tree]) -> Node:
@@ -151,6 +164,7 @@ class StepBuilder:
             windows.add(name, typed, self._source(tree))
         result = add_window_steps(node, windows)
         self._remember_types(node, result, {call.name: call.expression for call in windows.calls})
+        self._track_intervals(node, result, calls)
         return result
 
     def _source(self, tree: Tree) -> Sql:
@@ -171,19 +185,46 @@ class StepBuilder:
         result = add_step(Project(results, keeps_others), node)
         self._restored |= copied
         self._remember_types(node, result, computed)
+        self._track_intervals(node, result, trees)
         return result
+
+    def _find_type(self, inputs: Sequence[Node], tree: Tree) -> str:
+        schema = pa.unify_schemas([node.schema for node in inputs])
+        return _bind_types(schema, [self.expression(tree)])[0]
+
+    def _track_intervals(self, rows: Node, result: Node, trees: Mapping[str, Tree]) -> None:
+        find_type = partial(self._find_type, [rows])
+        for tree in trees.values():
+            check_interval_uses(tree, self._reshaped, find_type)
+        self._reshaped |= {
+            name
+            for name, tree in trees.items()
+            if "duration[" in str(arrow_type(result, name))
+            and not keeps_shape(tree, self._reshaped, find_type)
+        }
 
     def _remember_types(self, rows: Node, result: Node, computed: Mapping[str, Expression]) -> None:
         names = [name for name in computed if _may_be_converted(arrow_type(result, name))]
-        sql_types = _bind_types(rows, [computed[name] for name in names])
+        sql_types = _bind_types(rows.schema, [computed[name] for name in names])
         for name, sql_type in zip(names, sql_types, strict=True):
+            if _VARIANT.search(sql_type):  # As strings, 1 and '1' would be the same value.
+                refuse(f"the VARIANT column {name!r}", "cast it to JSON or to a specific type")
             if sql_type.startswith(AS_TEXT):
                 self._restored[name] = template(f"$1::{sql_type}", name)
             elif _CONVERTED_MEMBERS.search(sql_type):
-                self._restored[name] = convert(reference(name), sql_type, rows)
+                is_tuple = sql_type.startswith("TUPLE(") and sql_type.endswith(")")
+                stored = _rebuild_tuple(result, name) if is_tuple else reference(name)
+                self._restored[name] = convert(stored, sql_type, rows)
             elif sql_type.endswith("HUGEINT"):
                 # A union may add rows of a guessed type to this column, so it is never cast.
                 self._restored[name] = _promote(reference(name), sql_type)
+
+
+def _rebuild_tuple(node: Node, name: str) -> Tree:
+    """Drop the field names that a tuple receives when it is stored as a struct."""
+    positions = range(1, arrow_type(node, name).num_fields + 1)
+    members = (template(f"struct_extract_at($1, {position})", name) for position in positions)
+    return template("CASE WHEN $1 IS NOT NULL THEN $2 END", name, call("row", members))
 
 
 def _may_be_converted(stored: pa.DataType) -> bool:
@@ -191,11 +232,11 @@ def _may_be_converted(stored: pa.DataType) -> bool:
     return is_plain_container or stored in (pa.int64(), pa.string())
 
 
-def _bind_types(node: Node, expressions: Sequence[Expression]) -> list[str]:
+def _bind_types(schema: pa.Schema, expressions: Sequence[Expression]) -> list[str]:
     if not expressions:
         return []
     uses = [use for expression in expressions for use in expression.uses]
-    used = narrow_schema(node.schema, lowercase_names(use.column for use in uses))
+    used = narrow_schema(schema, lowercase_names(use.column for use in uses))
     terms = ", ".join(expression.text for expression in expressions)
     statement = f"SELECT {terms} FROM {FIRST}"  # noqa: S608
     columns = output_columns(planning_engine(), statement, computable_schema(used, uses))
