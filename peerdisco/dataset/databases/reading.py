@@ -18,7 +18,7 @@ from peerdisco.client.jobs.side_results import values_of_job
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataflow.columns.columns import uncopied
 from peerdisco.dataset.databases import dbapi
-from peerdisco.dataset.databases.address import Address, check_address
+from peerdisco.dataset.databases.address import Address, check_address, contains_password
 from peerdisco.dataset.databases.jobs import OPTIONS, run_database_job
 from peerdisco.dataset.databases.statement import Parameters, Statement
 from peerdisco.dataset.execution.running import Result
@@ -72,7 +72,7 @@ def database_source(
 def _check_connection(connection: object) -> Address | Callable[[], Any]:
     if not callable(connection) or hasattr(connection, "cursor"):  # SQLite's is callable.
         return check_address(connection)
-    if isinstance(connection, partial) and {"password", "passwd"} & connection.keywords.keys():
+    if contains_password(connection):
         raise BadInput(
             "the connection function contains a password, and every user of the cluster can read "
             "a job. Pass secrets=['NAME'], and read os.environ['NAME'] inside the function"

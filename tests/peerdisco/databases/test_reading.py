@@ -5,7 +5,7 @@ from datetime import date
 
 import pytest
 
-from peerdisco import BadQuery
+from peerdisco import BadQuery, connect, read_sql, secret
 from tests.peerdisco.databases.inline import read, rows_of
 from tests.postgres import PASSWORD
 
@@ -30,6 +30,13 @@ def test_parameters_are_values_whatever_they_contain(database):
     assert ["%s"] == rows_of(read("select '%s' as value"))
     with pytest.raises(BadQuery, match="placeholder inside '%s'"):
         read("select '%s'", params=["x"])
+
+
+def test_nested_comments_do_not_turn_a_parameter_into_sql(database):
+    assert [1] == rows_of(read("select /* /* */ it's */ %s as value; /* /* */ ' */", params=[1]))
+    for statement in ("select 1 /* /* */ %s */", "select /* /* */ it's */ '%s'"):
+        with pytest.raises(BadQuery, match="placeholder inside"):
+            read(statement, params=["*/, 2 as injected --"])
 
 
 def test_the_statement_runs_in_the_time_zone_of_the_server(database):
@@ -75,3 +82,10 @@ def test_a_password_that_would_be_taken_for_a_host_or_a_port_is_refused(database
 
     with pytest.raises(BadQuery, match="percent-encode"):
         _connection_string(database.url.replace(PASSWORD, password))
+
+
+def test_the_advice_for_an_invalid_url_is_not_masked(database, nodes):
+    cluster = connect(nodes[0].address)
+    cluster.secrets.set("INVALID", database.url.replace(PASSWORD, "50%mistaken"))
+    with pytest.raises(BadQuery, match="USER:PASSWORD@HOST"):
+        read_sql("select 1", secret("INVALID"), peer=cluster)

@@ -12,6 +12,8 @@ pytest.importorskip("duckdb", reason="needs duckdb")
 from peerdisco import BadInput, BadJob, BadQuery, connect, from_items, jobpack, read_sql, secret
 from tests.peerdisco.databases.inline import rows_of
 
+URL_WITH_PASSWORD = "mysql://ada:hunter2@127.0.0.1/shop"
+
 
 @pytest.fixture
 def shop(tmp_path):
@@ -52,6 +54,10 @@ def test_sqlite_is_only_read(shop):
         "host=127.0.0.1 password=hunter2",
         "mysql://ada:hunter2@127.0.0.1/shop",
         partial(dict, password="hunter2"),
+        partial(str, URL_WITH_PASSWORD),
+        partial(dict, dsn="UID=ada;PWD=hunter2"),
+        lambda: URL_WITH_PASSWORD,
+        lambda: "host=127.0.0.1 password=hunter2",
     ],
 )
 def test_a_password_is_refused_and_not_repeated(connection, monkeypatch):
@@ -60,6 +66,12 @@ def test_a_password_is_refused_and_not_repeated(connection, monkeypatch):
         with pytest.raises(BadInput, match="secret") as refusal:
             call(connection)
         assert "hunter2" not in str(refusal.value)
+
+
+@pytest.mark.parametrize("template", ["mysql://ada:{}@127.0.0.1:3306", "password=%s", "PWD="])
+def test_a_template_for_a_password_is_accepted(template):
+    connect = partial(lambda _: sqlite3.connect(""), template)
+    assert [1] == rows_of(read_sql("select 1 as value", connect, runner="inline"))
 
 
 @pytest.mark.parametrize("option", ["cache", "resume", "max_failed_inputs"])

@@ -170,6 +170,24 @@ def test_mapped_columns_are_found_at_any_depth(tmp_path, mapping, prefix):
     assert [(1, [{"added": None, "n": 7}, None], "north")] == rows_of(matching)
 
 
+def test_grouped_files_with_equal_contents_keep_their_own_deletions(tmp_path, nodes):
+    create(tmp_path, [field("id"), field("part")], "deletionVectors", ["part"])
+    for part in range(40):
+        parquet.write_table(pa.table({"id": range(40)}), tmp_path / f"{part}.parquet")
+        add(tmp_path, f"{part}.parquet", [part], part=str(part))
+    table = read(tmp_path, peer=nodes[0].address)
+    counts = query("select count(*), count(*) filter (id = part) from t", t=table).collect()
+    assert [(40 * 39, 0)] == list(counts.rows())
+    assert counts.jobs[0].status().stages[0].done < 40
+
+
+def test_a_partition_folder_is_refused(tmp_path):
+    write_deltalake(tmp_path, pa.table({"id": [1], "a": [2], "b": [3]}), partition_by=["a", "b"])
+    for location in (tmp_path / "a=2", f"{tmp_path}/a=2/b=3/", (tmp_path / "a=2").as_uri()):
+        with pytest.raises(BadInput, match="select the partition with filter"):
+            read(location)
+
+
 def test_an_unknown_reader_feature_is_refused(tmp_path):
     create(tmp_path, [field("id")], "teleportation")
     with pytest.raises(BadInput, match="teleportation"):

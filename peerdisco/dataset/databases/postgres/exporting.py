@@ -22,9 +22,10 @@ from peerdisco.dataset.databases.statement import BATCH_BYTES, Statement
 from peerdisco.errors import BadQuery
 
 _QUOTED_OR_COMMENT = re.compile(
-    r"""\b[eE]'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|(?<![\w$])(\$\w*\$).*?\1|--[^\n]*|/\*.*?\*/""",
+    r"""\b[eE]'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|(?<![\w$])(\$\w*\$).*?\1|--[^\r\n]*|/\*""",
     re.DOTALL,
 )
+_COMMENT_DELIMITER = re.compile(r"/\*|\*/")
 _PLACEHOLDER = re.compile(r"%(\([^)]*\))?[sbt]")
 _FIRST_LINE = b"skipped\n"
 """Precedes each batch, because Arrow would drop a byte order mark from the first value."""
@@ -48,18 +49,33 @@ def _bind_parameters(connection: Connection, statement: Statement) -> str:
     `COPY` takes no parameters, so the driver quotes the values. That is safe only for placeholders
     outside of quotes and comments.
     """
-
-    def blank(match: re.Match[str]) -> str:
-        if statement.parameters is not None and _PLACEHOLDER.search(match[0].replace("%%", "")):
+    text = statement.text
+    pieces = []
+    end = 0
+    while match := _QUOTED_OR_COMMENT.search(text, end):
+        pieces.append(text[end : match.start()])
+        end = _find_comment_end(text, match.start()) if match[0] == "/*" else match.end()
+        enclosed = text[match.start() : end]
+        if statement.parameters is not None and _PLACEHOLDER.search(enclosed.replace("%%", "")):
             raise BadQuery(
-                f"the statement has a placeholder inside {match[0]}. Write placeholders without "
+                f"the statement has a placeholder inside {enclosed}. Write placeholders without "
                 "quotes, and write a percent sign as %%"
             )
-        return (" " if match[0].startswith(("--", "/*")) else "x") * len(match[0])
-
-    code = _QUOTED_OR_COMMENT.sub(blank, statement.text).rstrip()
-    text = statement.text[: len(code) - 1] if code.endswith(";") else statement.text
+        pieces.append((" " if enclosed.startswith(("--", "/*")) else "x") * len(enclosed))
+    code = "".join([*pieces, text[end:]]).rstrip()
+    if code.endswith(";"):
+        text = text[: len(code) - 1]
     return str(psycopg.ClientCursor(connection).mogrify(text, statement.parameters))
+
+
+def _find_comment_end(text: str, start: int) -> int:
+    """Return the position after a block comment, which may contain other block comments."""
+    depth = 0
+    for delimiter in _COMMENT_DELIMITER.finditer(text, start):
+        depth += 1 if delimiter[0] == "/*" else -1
+        if depth == 0:
+            return delimiter.end()
+    return len(text)
 
 
 def _describe(connection: Connection, query: bytes, statement: Statement) -> list[ColumnParser]:

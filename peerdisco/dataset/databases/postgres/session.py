@@ -74,8 +74,9 @@ def _connection_string(address: Address) -> str:
     # An unescaped password spills into these fields, which connection errors would show.
     has_spilled = any("@" in str(given.get(name, "")) for name in ("host", "port", "dbname"))
     if not given or has_spilled:
+        # A complete example URL would be masked in the job's error, like a real password.
         raise BadQuery(
-            "the database URL is invalid. Write it as postgresql://USER:PASSWORD@HOST:PORT/NAME, "
+            "the database URL is invalid. After postgresql://, write USER:PASSWORD@HOST:PORT/NAME, "
             "and percent-encode special characters in the password, such as %40 for @"
         )
     defaults: dict[str, Any] = {f"keepalives_{name}": value for name, value in KEEPALIVE.items()}
