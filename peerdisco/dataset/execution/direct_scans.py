@@ -2,7 +2,7 @@
 
 DuckDB can then decode the columns of a filter or a join key first, and skip most of the other
 columns. A direct scan is used only where both readers return the same values: for flat columns
-that each file stores under their exact names and types.
+that each file stores under their exact names and types, with statistics that Arrow trusts.
 """
 
 from __future__ import annotations
@@ -92,6 +92,8 @@ def _scan(
     layout = parsed(footers[0]).schema
     if not _has_exact_columns(layout, schema):
         return None
+    names = set(schema.names)
+    columns = [index for index, column in enumerate(layout) if column.path in names]
     rows = size = 0
     condition = ""
     for (local, file), footer in zip(opened, footers, strict=True):
@@ -101,6 +103,9 @@ def _scan(
         number, count = (local.split.number, local.split.count) if local.split else (0, 1)
         first, indexes = row_groups(metadata, number, count)
         groups = list(map(metadata.row_group, indexes))
+        # Arrow hides the wrongly ordered statistics of old writers, but DuckDB would use them.
+        if not all(group.column(index).is_stats_set for group in groups for index in columns):
+            return None
         rows += sum(group.num_rows for group in groups if not bounds or may_hold(bounds, {}, group))
         size += os.fstat(file.fileno()).st_size // count
         if local.split:
@@ -115,9 +120,9 @@ def _scan(
     listed = ", ".join(map(literal, paths))
     table = f"read_parquet([{listed}], hive_partitioning = false, can_have_nan = true)"
     text = f"SELECT {', '.join(map(quoted, schema.names))} FROM {table} {condition}"  # noqa: S608
-    names = [local.origin or local.url for local, _ in opened]
+    origins = [local.origin or local.url for local, _ in opened]
     query = Query(schema, text, {}, has_scan=True)
-    return DirectScan(query, rows, size, dict(zip(paths, names, strict=True)))
+    return DirectScan(query, rows, size, dict(zip(paths, origins, strict=True)))
 
 
 def _link_file(file: BinaryIO, footer: bytes, number: int, ending: ExitStack) -> str:

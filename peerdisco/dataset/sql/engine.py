@@ -55,8 +55,11 @@ _Columns = list[tuple[pa.Field, DuckDBPyType]]
 
 _OPTIMIZERS = "expression_rewriter unused_columns column_lifetime common_subexpressions top_n"
 """The DuckDB optimizers that stay enabled. Others could reorder steps or scan a stream twice."""
-_SCAN_OPTIMIZERS = "filter_pushdown join_filter_pushdown statistics_propagation"
-"""The additional optimizers for a statement that reads Parquet files."""
+_SCAN_OPTIMIZERS = "filter_pushdown join_filter_pushdown"
+"""The additional optimizers for a statement that reads Parquet files.
+
+`statistics_propagation` must stay off: it takes `min` and `max` from footers, which are only bounds.
+"""
 _LOOPS = ("asof_loop_join_threshold", "nested_loop_join_threshold", "merge_join_threshold")
 """Thresholds that are set to 0, since DuckDB assumes streams are tiny and would pick loop joins."""
 _MACROS = """
@@ -167,6 +170,8 @@ class Engine:
         self._database.execute(
             "".join(f"SET GLOBAL {name} = 0; " for name in _LOOPS)
             + "SET GLOBAL parquet_metadata_cache = true; "
+            # Some writers store page indexes that would make DuckDB skip all rows.
+            + "SET GLOBAL parquet_use_page_index = false; "
             + "SET GLOBAL enable_external_file_cache = false; "
             + f"SET GLOBAL TimeZone = 'UTC'; {_MACROS}"
         )

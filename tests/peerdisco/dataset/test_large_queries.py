@@ -67,6 +67,24 @@ def test_statistics_do_not_hide_nan(tmp_path, scans):
     assert scans
 
 
+def test_extremes_come_from_the_rows_and_not_from_the_footer(tmp_path, scans):
+    numbers = stored(tmp_path / "t", pa.table({"x": [0.0, 7.0]}))
+    extremes = numbers.group_by().agg(low="min(x)", high="max(x)").collect(runner="inline")
+    assert repr(list(extremes.rows())) == "[(0.0, 7.0)]"
+    assert scans
+
+
+def test_statistics_that_arrow_distrusts_are_not_used(tmp_path, scans):
+    path = tmp_path / "t"
+    parquet.write_table(pa.table({"text": ["a", "é"]}), path)
+    writer = parquet.read_metadata(path).created_by.encode()
+    path.write_bytes(
+        path.read_bytes().replace(writer, b"parquet-mr version 1.7.0".ljust(len(writer)))
+    )
+    assert read(path.as_uri(), "parquet").filter("text = 'é'").count(runner="inline") == 1
+    assert not scans
+
+
 def test_splits_are_scanned_exactly_once(tmp_path, scans):
     numbers = stored(tmp_path / "t", pa.table({"n": range(5000)}), row_group_size=700)
     rows = numbers.filter("n <> 3").collect(runner="inline", split_size=3000)
