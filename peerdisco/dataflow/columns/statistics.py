@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -38,3 +39,14 @@ def may_hold(bounds: Iterable[Bound], constants: Mapping[str, object], group: An
             if _EXCLUDES[operator](least, most, value):
                 return False
     return True
+
+
+def has_misordered_decimals(metadata: Any) -> bool:
+    """Return True if a file has decimals whose minimum and maximum may be wrong.
+
+    Before version 1.10, parquet-mr compared the bytes of decimals as signed numbers.
+    """
+    if not re.match(r"parquet-mr($| \(| version 1\.\d\.)", metadata.created_by or ""):
+        return False
+    decimals = (column for column in metadata.schema if column.logical_type.type == "DECIMAL")
+    return any(column.physical_type.endswith("BYTE_ARRAY") for column in decimals)

@@ -19,7 +19,7 @@ from pyarrow import types
 
 from peerdisco.dataflow.columns.footers import footer_of, parsed
 from peerdisco.dataflow.columns.parquet import row_groups
-from peerdisco.dataflow.columns.statistics import may_hold
+from peerdisco.dataflow.columns.statistics import has_misordered_decimals, may_hold
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
@@ -98,7 +98,7 @@ def _scan(
     condition = ""
     for (local, file), footer in zip(opened, footers, strict=True):
         metadata = parsed(footer)
-        if not metadata.schema.equals(layout):
+        if not metadata.schema.equals(layout) or has_misordered_decimals(metadata):
             return None
         number, count = (local.split.number, local.split.count) if local.split else (0, 1)
         first, indexes = row_groups(metadata, number, count)

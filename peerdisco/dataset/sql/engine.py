@@ -58,7 +58,7 @@ _OPTIMIZERS = "expression_rewriter unused_columns column_lifetime common_subexpr
 _SCAN_OPTIMIZERS = "filter_pushdown join_filter_pushdown"
 """The additional optimizers for a statement that reads Parquet files.
 
-`statistics_propagation` must stay off: it takes `min` and `max` from footers, which are only bounds.
+`statistics_propagation` must stay off: it takes `min` and `max` from the bounds in footers.
 """
 _LOOPS = ("asof_loop_join_threshold", "nested_loop_join_threshold", "merge_join_threshold")
 """Thresholds that are set to 0, since DuckDB assumes streams are tiny and would pick loop joins."""

@@ -85,6 +85,21 @@ def test_statistics_that_arrow_distrusts_are_not_used(tmp_path, scans):
     assert not scans
 
 
+def test_the_decimal_statistics_of_old_writers_are_ignored(tmp_path):
+    path = tmp_path / "t"
+    table = pa.table({"x": pa.array([0x4142, 0x4344], pa.decimal128(6))})
+    parquet.write_table(table, path)
+    metadata = parquet.read_metadata(path)
+    writer = metadata.created_by.encode()
+    data = path.read_bytes()
+    start = len(data) - metadata.serialized_size - 8
+    footer = data[start:].replace(b"\0AB", b"\0CD")  # The minimum is now wrong.
+    footer = footer.replace(writer, b"parquet-mr version 1.8.2".ljust(len(writer)))
+    path.write_bytes(data[:start] + footer)
+    assert parquet.read_metadata(path).row_group(0).column(0).statistics.min == 0x4344
+    assert read(path.as_uri(), "parquet").filter(f"x = {0x4142}").count(runner="inline") == 1
+
+
 def test_splits_are_scanned_exactly_once(tmp_path, scans):
     numbers = stored(tmp_path / "t", pa.table({"n": range(5000)}), row_group_size=700)
     rows = numbers.filter("n <> 3").collect(runner="inline", split_size=3000)
