@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -9,7 +10,7 @@ from statistics import geometric_mean, median
 from typing import Any
 
 from common_parts import peers
-from common_parts.comparison import OURS, are_equal
+from common_parts.comparison import OURS, are_equal, checked
 from common_parts.system import System, SystemFailed
 from datasets_parts.data import generate, generate_tpcds
 from datasets_parts.suites import QUERY_COUNTS, copy_queries
@@ -39,7 +40,7 @@ def sql_equal(options: Any) -> Figures:
             for query in _chosen(options, suite):
                 expected = judge.do(query)["summary"]
                 try:
-                    _check(ours.do(f"{query}_stages"), judge, query, expected)
+                    _check(ours, judge, f"{query}_stages", expected)
                     count += 1
                     print(f"{query:12}equal, {expected[0]} rows", flush=True)
                 except SystemFailed as error:
@@ -93,7 +94,7 @@ def _ratios_to_sail(options: Any, suite: str) -> Iterator[float]:
         for query in _chosen(options, suite):
             answer = judge.do(query)
             rounds = range(options.rounds)
-            our_s = median(_check(ours.do(query), judge, query, answer["summary"]) for _ in rounds)
+            our_s = median(_check(ours, judge, query, answer["summary"]) for _ in rounds)
             line = f"{query:12}CPU s: duckdb {answer['cpu_s']:.2f}, {OURS} {our_s:.2f}"
             try:
                 # Sail's values are not compared: it rounds decimals and orders nulls differently.
@@ -106,14 +107,23 @@ def _ratios_to_sail(options: Any, suite: str) -> Iterator[float]:
             yield our_s / sail_s
 
 
-def _check(answer: dict[str, Any], judge: System, query: str, expected: Sequence[Any]) -> float:
+def _check(ours: System, judge: System, work: str, expected: Sequence[Any]) -> float:
     """Return our CPU time for a query, or raise SystemFailed if its result differs."""
-    # SQL leaves the order of tied rows open. Before a limit, peerdisco orders them by value.
+    answer = ours.do(work)
     if not are_equal(expected, answer["summary"]):
-        print(f"{query:12}is compared again, with DuckDB ordering ties by value", flush=True)
-        if not are_equal(judge.do(f"{query} untied")["summary"], answer["summary"]):
+        # SQL leaves the order of tied rows open, so both systems repeat the query without ties.
+        query = work.removesuffix("_stages")
+        print(f"{query:12}is compared again, with ties ordered by value", flush=True)
+        untied = judge.do(f"{query} untied")["summary"]
+        repeated = checked(ours, f"{query}_untied", untied)["summary"]
+        if _unordered_rows(*repeated) != _unordered_rows(*answer["summary"]):
             raise SystemFailed(f"{OURS}: its result of {query} is not the expected one")
     return float(answer["cpu_s"])
+
+
+def _unordered_rows(count: int, *values: Any) -> Counter[tuple[Any, ...]]:
+    width = len(values) // max(1, count)
+    return Counter(values[row * width : (row + 1) * width] for row in range(count))
 
 
 def _warm_up(systems: Sequence[System], suite: str) -> None:

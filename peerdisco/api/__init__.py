@@ -129,6 +129,7 @@ class Api:
             layout_group.join_after_s,
             feed.since,
             machine.build,
+            jobs.default_failed_inputs,
         )
 
         self.cluster = add(cluster)

@@ -113,6 +113,10 @@ class Jobs:
 
     # Submission.
 
+    def default_failed_inputs(self) -> float:
+        """Return the fraction of inputs that may fail in a job that does not set this option."""
+        return self._config.job.max_failed_inputs
+
     async def submit(self, pack: bytes) -> JobHandle:
         """Accept a job. Once this returns, the job survives any failure of one node.
 

@@ -17,6 +17,8 @@ from peerdisco_common.units import format_size
 SIZE = "{size}"
 NO_INPUT = ("raw://nothing",)
 """A placeholder input of a query, which creates a task that reads no file."""
+HAND_OVER = "peerdisco-hand-over"
+"""Begins the names of the placeholder inputs whose task runs the rest of a small query."""
 
 Contributions = Callable[[int], Mapping[str, Gathered]]
 """Returns the contributions of the stages before a given one."""

@@ -18,7 +18,7 @@ from datasets_parts.events import CHECKS, WINDOWS
 from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
 from datasets_parts.queries import QUERIES, WORST_ORDER, Database
 from datasets_parts.small_files import small_file_works
-from datasets_parts.suites import find_tables, saved_queries
+from datasets_parts.suites import break_ties, find_tables, saved_queries
 from jobs_parts.data import files
 
 import peerdisco
@@ -34,12 +34,6 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
     def query(name: str, hints: bool, memory: str | None = None) -> list[Any]:
         return cells(QUERIES[name](Database(data, hints=hints, peer=peers, memory=memory)))
-
-    def whole_query(text: str, memory: str | None = None) -> list[Any]:
-        return counted_cells(peerdisco.query(text, **tables).collect(memory=memory).rows())
-
-    def distributed_query(text: str) -> list[Any]:
-        return counted_cells(peerdisco.query(text, **tables).collect(single_task=False).rows())
 
     def worst(name: str) -> list[Any]:
         return cells(WORST_ORDER[name](Database(data, hints=False, peer=peers)))
@@ -77,12 +71,8 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         peers = ",".join(node.http for node in nodes)
         if (data / "words").exists():
             DDFS(peers).chunk(WORDS, files(data, "words"))
-        texts = saved_queries(data)
-        paths = find_tables(data) if texts else []
-        tables = {path.stem: read(path.as_uri(), peer=peers) for path in paths}
         yield {
-            **{name: partial(whole_query, text) for name, text in texts.items()},
-            **{f"{name}_stages": partial(distributed_query, text) for name, text in texts.items()},
+            **_sql_works(data, peers),
             **small_file_works(peers),
             **{name: partial(query, name, True) for name in QUERIES},
             **{f"{name}_unhinted": partial(query, name, False) for name in QUERIES},
@@ -95,3 +85,30 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
             "words": words,
             "words_job": words_job,
         }
+
+
+def _sql_works(data: Path, peers: str) -> dict[str, Work]:
+    """Return three workloads for each saved query: as it is, with all stages, and without ties."""
+    texts = saved_queries(data)
+    paths = find_tables(data) if texts else []
+    tables = {path.stem: read(path.as_uri(), peer=peers) for path in paths}
+
+    def whole_query(text: str, memory: str | None = None) -> list[Any]:
+        return counted_cells(peerdisco.query(text, **tables).collect(memory=memory).rows())
+
+    def distributed_query(text: str) -> list[Any]:
+        return counted_cells(peerdisco.query(text, **tables).collect(single_task=False).rows())
+
+    def untied_query(text: str) -> list[Any]:
+        return distributed_query(break_ties(text, len(peerdisco.query(text, **tables).columns)))
+
+    variants: dict[str, Work] = {
+        "": whole_query,
+        "_stages": distributed_query,
+        "_untied": untied_query,
+    }
+    return {
+        name + suffix: partial(work, text)
+        for name, text in texts.items()
+        for suffix, work in variants.items()
+    }

@@ -184,7 +184,8 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         failed_schedules: The number of active schedules whose latest finished run has failed.
         overdue_schedules: The number of active schedules that are late or blocked.
         lost_zones: The zones in which all storage nodes are down, with the names of those nodes.
-        wire: The highest wire version that all known nodes support; 0 before release 0.6.0.
+        wire: The highest wire version that all living nodes support; 0 before release 0.6.0.
+        max_failed_inputs: The responding node's default for the job option of that name.
     """
 
     cluster: str
@@ -216,6 +217,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     overdue_schedules: int = 0
     lost_zones: dict[str, tuple[str, ...]] = {}
     wire: int = 0
+    max_failed_inputs: float = 0.0
 
 
 class Level(enum.StrEnum):

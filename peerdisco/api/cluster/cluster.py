@@ -79,6 +79,7 @@ class ClusterApi:
         join_after_s: How long a node must be alive before it stores data.
         since: Returns when a member entered its current state.
         build: The hash of this node's code.
+        default_failed_inputs: Returns the default of the job option `max_failed_inputs`.
     """
 
     def __init__(
@@ -93,6 +94,7 @@ class ClusterApi:
         join_after_s: float = 0.0,
         since: Callable[[str], float] = lambda _: 0.0,
         build: str = "",
+        default_failed_inputs: Callable[[], float] = float,
     ) -> None:
         self._identity = identity
         self._config = config
@@ -103,6 +105,7 @@ class ClusterApi:
         self._now = now
         self._since = since
         self._build = build
+        self._default_failed_inputs = default_failed_inputs
         self._moved_at = -math.inf
         """When a permanent member last joined or left."""
         self._returned_at = -math.inf
@@ -181,6 +184,7 @@ class ClusterApi:
             node=self._identity.node_id,
             name=self._config.name,
             version=__version__,
+            max_failed_inputs=self._default_failed_inputs(),
             wire=self._common_wire(),
             replicas=layout.replicas,
             epoch=layout.epoch,

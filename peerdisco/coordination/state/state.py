@@ -66,7 +66,7 @@ from peerdisco.spec.contributions import Gathered
 from peerdisco.spec.findings import Findings, joined
 from peerdisco.spec.resources import memory_limit, resources_of
 from peerdisco.spec.sampling import STAGE_NAMES
-from peerdisco.spec.stage_inputs import read_later
+from peerdisco.spec.stage_inputs import HAND_OVER, read_later
 from peerdisco.spec.timing import Timing
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import MANIFEST
@@ -306,6 +306,9 @@ class JobState:
             return False
         if self.temporary.ready_at and supports(self.wire, Feature.CHECKSUMS):
             return False  # results that were ready never shrink
+        scanned = self.task((attempt.stage, attempt.task)).scanned
+        if scanned is not None and self.inputs and self.inputs[scanned].name.startswith(HAND_OVER):
+            return False  # This task has all rows of its query.
         has_one = attempt.stage > 0 or self.grouping(0) is Grouping.SPLIT
         return has_one and bool(self.spec.options.max_failed_inputs)
 
@@ -382,8 +385,10 @@ class JobState:
     @property
     def file_groups(self) -> tuple[FileGroups, ...]:
         """The job's rules for grouping small files, if its nodes can follow them."""
-        is_supported = supports(self.wire, Feature.FEWER_TASKS)
-        return self.spec.file_groups if self.spec and is_supported else ()
+        # The cluster's default may allow failed inputs, and a task would then lose many files.
+        if self.spec is None or self.spec.options.max_failed_inputs:
+            return ()
+        return self.spec.file_groups if supports(self.wire, Feature.FEWER_TASKS) else ()
 
     def is_alone(self, key: TaskKey) -> bool:
         """Whether a task receives all the data of its stage.

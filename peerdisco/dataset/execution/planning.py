@@ -17,7 +17,6 @@ from peerdisco.dataset.plan import shortcuts
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
 from peerdisco.dataset.plan.partitions import skip_folders
-from peerdisco.dataset.plan.programs import HAND_OVER
 from peerdisco.dataset.plan.rules import optimize
 from peerdisco.dataset.plan.stages import PhysicalPlan, lower
 from peerdisco.dataset.sources.files import File, list_files
@@ -30,6 +29,7 @@ from peerdisco.dataset.sources.statistics import (
 )
 from peerdisco.dataset.tables.schemas import is_wanted, lowercase_names
 from peerdisco.messages import Grouping, JobSpec
+from peerdisco.spec.stage_inputs import HAND_OVER
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.urls import BLOB, FILE, file_path, is_foreign
 
@@ -51,14 +51,14 @@ class Choices:
         may_use_one_task, may_hand_over: Whether to use each shortcut of `plan/shortcuts.py`.
         keeps_parts: Whether the result is stored for later queries, whose parallelism depends on
             its number of files.
-        is_upgraded: Returns whether the nodes can run a whole query in one task.
+        allows_one_task: Returns whether the cluster can run a whole query in one task.
     """
 
     may_read_less: bool = True
     may_use_one_task: bool = False
     may_hand_over: bool = False
     keeps_parts: bool = False
-    is_upgraded: Callable[[], bool] = lambda: True
+    allows_one_task: Callable[[], bool] = lambda: True
 
 
 def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choices:
@@ -77,10 +77,14 @@ def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choice
     return Choices(not has_fraction, may_use_one_task, may_hand_over)
 
 
-def is_upgraded(cluster: Cluster) -> bool:
-    """Return True if all nodes of a cluster can run a whole query in one task."""
-    wire = read_recorded("find the wire version", (), lambda: cluster.status().facts.wire)
-    return supports(wire, Feature.FEWER_TASKS)
+def allows_one_task(cluster: Cluster) -> bool:
+    """Return True if a cluster's release and default options allow a whole query in one task."""
+
+    def ask() -> bool:
+        facts = cluster.status().facts
+        return supports(facts.wire, Feature.FEWER_TASKS) and not facts.max_failed_inputs
+
+    return read_recorded("ask about single tasks", (), ask)
 
 
 def plan_query(query: Node, cluster: Cluster, choices: Choices | None = None) -> PhysicalPlan:
@@ -105,7 +109,7 @@ def _fits_one_task(plan: PhysicalPlan, cluster: Cluster, choices: Choices) -> bo
     if choices.keeps_parts and shortcuts.has_part_per_input(plan):
         return False
     loads = (_measure(node, cluster) for node in plan.reads.values())
-    return all(total < 1 for total in accumulate(loads)) and choices.is_upgraded()
+    return all(total < 1 for total in accumulate(loads)) and choices.allows_one_task()
 
 
 def _measure(read: Node, cluster: Cluster) -> float:

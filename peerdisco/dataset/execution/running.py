@@ -30,9 +30,9 @@ from peerdisco.dataset.execution.inference import Bindings
 from peerdisco.dataset.execution.limits import assign_call_limits
 from peerdisco.dataset.execution.planning import (
     Choices,
+    allows_one_task,
     choose,
     find_sql_inputs,
-    is_upgraded,
     map_sources,
     plan_query,
 )
@@ -147,7 +147,7 @@ class Run:
         query = self._with_limits(self._prepare(query), output.get("output", ""))
         choices = replace(self._choices(), keeps_parts=is_reused or "output" in output)
         if not self._is_inline:
-            choices = replace(choices, is_upgraded=partial(is_upgraded, self.cluster))
+            choices = replace(choices, allows_one_task=partial(allows_one_task, self.cluster))
         plan = plan_query(query, self.cluster, choices)
         job = Job(self._name, self._peer)
         arguments = self._arguments(plan, output.get("output", ""), layout) | output

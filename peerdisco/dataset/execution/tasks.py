@@ -30,13 +30,14 @@ from peerdisco.dataset.execution.small_sides import contributed_tables, is_broad
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Sharing, SmallSide
-from peerdisco.dataset.plan.programs import HAND_OVER, NO_ROWS, Operator, Program, find_reachable
+from peerdisco.dataset.plan.programs import NO_ROWS, Operator, Program, find_reachable
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.plan.sql_steps import EVERY, describe_keys
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings
 from peerdisco.functions.task import Task, values_with
+from peerdisco.spec.stage_inputs import HAND_OVER
 
 SPOOL_FRACTION = 1 / 2
 """The fraction of a task's buffer memory that may be used for buffered tables."""

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from peerdisco.dataset.plan.binding import Binding
 from peerdisco.dataset.plan.exchanges import Exchange, Limits
 from peerdisco.dataset.plan.nodes import Node
+from peerdisco.spec.stage_inputs import HAND_OVER
 
 NO_ROWS = " (no rows)"
 """The name suffix of a placeholder input, which ensures that an empty source gets a task."""
-HAND_OVER = "hand-over"
 
 
 @dataclass(frozen=True, eq=False, repr=False)

@@ -103,7 +103,7 @@ def allow_hand_overs(plan: PhysicalPlan) -> None:
         pending = tuple(side.limits for side in small_sides if side.arrival >= number)
         stage.program = replace(stage.program, may_hand_over=True, pending_joins=pending)
         name = hand_over_name(number)
-        last.inputs.append(StageInput(name, beyond=(name,), pool=name))
+        last.inputs.append(StageInput(name, beyond=(name,)))
         last.program = replace(last.program, rounds=tuple(_rounds(stages[first:])))
 
 

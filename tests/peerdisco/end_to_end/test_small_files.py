@@ -7,8 +7,9 @@ pytest.importorskip("duckdb")
 import pyarrow as pa
 from pyarrow import parquet
 
-from peerdisco import JobError, from_items, read
+from peerdisco import BadQuery, JobError, from_items, read
 from peerdisco.coordination.state.input_list import PIECE_INPUTS
+from tests.peerdisco.end_to_end.conftest import forked_daemons
 
 
 def write_days(folder, days):
@@ -57,3 +58,20 @@ def test_a_damaged_file_is_named_skipped_alone_and_can_be_repaired(cluster, tmp_
     rows = total.collect(resume=failure.value.job)
     assert list(rows) == [sum(range(60))]
     assert first_stage(rows).reused
+
+
+@pytest.mark.slow
+def test_a_default_for_failed_inputs_skips_single_files(tmp_path):
+    with forked_daemons(tmp_path, 1, ("--set", "coordination.job.max_failed_inputs=0.3")) as (
+        node,
+    ):
+        urls = write_days(tmp_path, range(40))
+        three, four, forty = (read(urls[:count], peer=node.http) for count in (3, 4, 40))
+        (tmp_path / "0001.parquet").write_bytes(b"damaged")
+        assert list(total_of(four).collect(retries=0)) == [5]
+        assert list(total_of(forty).collect(retries=0)) == [sum(range(40)) - 1]
+        # The placeholder input of a hand-over neither counts as a file, nor is it ever skipped.
+        with pytest.raises(JobError, match="1 of 3 inputs"):
+            three.group_by("k").agg(n="count(*)").sort("n").collect(retries=0)
+        with pytest.raises(BadQuery, match="late"):
+            forty.group_by("k").agg(n="count(*)").sort("error('late' || n)::int").collect(retries=0)

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from peerdisco.coordination.state.giving_up import lacks_too_many
 from peerdisco.coordination.state.tasks import StageState
 from peerdisco.messages import Input, JobSpec, TaskError
+from peerdisco.spec.stage_inputs import HAND_OVER
 
 
 @dataclass(slots=True)
@@ -41,7 +42,9 @@ class FailedInputs:
         if self.last_error is None:
             return None
         allowed = spec.options.max_failed_inputs or 0.0
-        shares = [(self.count, len(inputs)), *_pools(spec, inputs, stages)]
+        names = (listed.name for stage in spec.stages for listed in stage.inputs)
+        files = len(inputs) - sum(name.startswith(HAND_OVER) for name in names)
+        shares = [(self.count, files), *_pools(spec, inputs, stages)]
         errors = (lacks_too_many(*share, allowed, self.last_error) for share in shares)
         return next(filter(None, errors), None)
 
