@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 from peerdisco.client.jobs import inline, small_files
 from peerdisco.dataset.execution import direct_scans
-from peerdisco.dataset.plan import early_aggregation, semi_joins, shortcuts
+from peerdisco.dataset.plan import duplicates, early_aggregation, semi_joins, shortcuts
 
 
 @contextmanager
@@ -17,5 +17,6 @@ def eager_shortcuts():
         patch.multiple(direct_scans, ROWS_MIN=0),
         patch.multiple(semi_joins, REDUCED_ROWS_MIN=0, KEPT_FRACTION_MAX=1),
         patch.multiple(early_aggregation, ROWS_MIN=0, ROWS_PER_GROUP_MIN=0),
+        patch.multiple(duplicates, ROWS_MIN=0, GROWTH_MIN=0),
     ):
         yield

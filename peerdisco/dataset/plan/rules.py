@@ -15,6 +15,7 @@ from functools import partial
 from itertools import chain
 from typing import Any
 
+from peerdisco.dataset.plan.duplicates import drop_needless_duplicates
 from peerdisco.dataset.plan.early_aggregation import aggregate_before_joins
 from peerdisco.dataset.plan.filters import push_filters, push_table_filters
 from peerdisco.dataset.plan.join_order import order_joins
@@ -229,6 +230,7 @@ RULES: tuple[Callable[[Node], Node], ...] = (
     skip_row_groups,
     add_partial_aggregation,
     prune_columns,
+    drop_needless_duplicates,
     read_json_as_columns,
 )
 _CHANGING_READS = (
@@ -238,6 +240,7 @@ _CHANGING_READS = (
     order_joins,
     add_semi_joins,
     aggregate_before_joins,
+    drop_needless_duplicates,
 )
 
 

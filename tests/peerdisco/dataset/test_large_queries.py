@@ -175,3 +175,13 @@ def test_a_left_join_is_aggregated_early_where_that_is_equivalent(check, results
             f"select {key}, {results} from shops left join sales on shop = sold_in group by 1"
         )
         assert ("agg early 0" in plan) == is_early
+
+
+@pytest.mark.parametrize("is_counted", [False, True])
+def test_the_duplicates_of_a_join_are_dropped_unless_a_step_counts_them(check, is_counted):
+    pairs = "select sold_in from sales a join sales b using (sold_in) where a.amount > b.amount + 7"
+    result = "(select count(*) from pairs)" if is_counted else "city"
+    plan = check(
+        f"with pairs as ({pairs}) select shop, {result} from shops where shop in (from pairs)"
+    )
+    assert ("distinct rows, within each task" in plan) != is_counted
