@@ -13,6 +13,7 @@ validation:
 not_in_nav: |
   /docs/decisions/0*.md
   /peerdisco/*/README.md
+  /peerdisco/dataset/query/README.md
   /deploy/README.md
 
 theme:
