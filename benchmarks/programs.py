@@ -113,7 +113,7 @@ def time_query() -> float:
     for _ in range(STAGES - 1):
         query = query.with_columns(key="key // 3").group_by("key").agg(n="sum(n)")
     began = time.monotonic()
-    result = query.collect(show=False)
+    result = query.collect(show=False, single_task=False)
     took_s = time.monotonic() - began
     stages = result.jobs[0].status().stages
     assert sum(stage.done > 0 for stage in stages) == STAGES, "the plan has changed"

@@ -44,7 +44,7 @@ READABLE = re.compile(
     | (/api/v1)?/schedules(/\{name\})? | /api/v1/jobs/\{name\}/(run|output)
     | /events | /nodes/\{name\} | /api/v1/nodes/\{name\}(/history)?
     | /api/v1/cluster/(history|events|agreement)
-    | /api/v1/raft(/\{name\})? | /api/v1/blobs/\{id\}
+    | /api/v1/raft(/\{name\})? | /api/v1/blobs(/\{id\})?
     | /api/v1/jobs(/\{name\}(/(results|events|resumable|batches|timeline|stages/\{stage\}/tasks))?)?
     | /api/v1/tags(/\{name\}(/history|/attributes(/\{key\})?)?)?
     | (/proxy/\{proxied\}/GET)?(
