@@ -6,6 +6,7 @@ import sys
 import time
 
 import psutil
+import pytest
 
 from peerdisco.host.hardware import meter
 from peerdisco.host.hardware.meter import HostMeter, ProcessTree
@@ -26,6 +27,15 @@ if sys.argv[1] == "leaves":
 """
 
 
+@pytest.fixture
+def tree(monkeypatch):
+    """A tree that cannot see the daemons of other tests, whose use of memory and CPU varies."""
+    list_pids = psutil.pids
+    earlier = {child.pid for child in psutil.Process().children()}
+    monkeypatch.setattr(psutil, "pids", lambda: [pid for pid in list_pids() if pid not in earlier])
+    return ProcessTree()
+
+
 def burner(how):
     """A child whose own child has used 0.3 s."""
     command = [sys.executable, "-c", BURN, how]
@@ -35,15 +45,13 @@ def burner(how):
     return child
 
 
-def test_a_process_that_came_and_went_between_two_measurements_is_counted():
-    tree = ProcessTree()
+def test_a_process_that_came_and_went_between_two_measurements_is_counted(tree):
     before, _ = tree.measure()
     burner("waits").communicate()
     assert tree.measure()[0] >= before + 0.25
 
 
-def test_cpu_time_keeps_growing_after_a_process_has_escaped():
-    tree = ProcessTree()
+def test_cpu_time_keeps_growing_after_a_process_has_escaped(tree):
     before, bytes_before = tree.measure()
     child = burner("leaves")
     running, bytes_running = tree.measure()
