@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable, Hashable, Sequence
+from pathlib import Path
 from typing import Any, TypeVar
 
 from peerdisco.client.cluster import Cluster
@@ -13,6 +14,7 @@ from peerdisco.dataset.sources.files import File, inspect_files
 from peerdisco.spec.splits import MAGIC, footer_size
 from peerdisco.spec.table_changes import parsed
 from peerdisco_common.range_file import reading_at
+from peerdisco_common.urls import BLOB
 
 T = TypeVar("T")
 
@@ -26,7 +28,7 @@ def inspect_columns(
     """Like `inspect_files`, for a function that depends only on a file's schema and folder.
 
     The name of each part that peerdisco has written contains an ID of its schema. One footer
-    therefore serves for all parts with the same ID.
+    therefore serves for all parts of a tag that have the same ID.
     """
     schema_ids = [_schema_id(file) for file in files]
     if len(files) <= OPENED_FILES_MAX or None in schema_ids:
@@ -52,6 +54,9 @@ def inspect_columns(
 
 
 def _schema_id(file: File) -> str | None:
+    # Only blobs are immutable. Another tool can rewrite any other file and keep its name.
+    if isinstance(file.place, Path) or not file.place[0].startswith(BLOB):
+        return None
     part = parsed(file.name.rpartition("/")[2])
     return part.kind if part else None
 

@@ -13,7 +13,6 @@ from pyarrow import parquet
 from peerdisco import from_items, read
 from peerdisco.dataset.execution import planning, rounds
 from peerdisco.dataset.plan import joins
-from peerdisco.dataset.sources.files import File
 from peerdisco.messages import FileGroups, Input, Split
 from peerdisco.spec.file_groups import group_files
 from tests.differential.shortcuts import eager_shortcuts
@@ -122,14 +121,14 @@ def test_small_data_skips_the_remaining_stages(monkeypatch, handed_bytes, broadc
     assert (sum(tasks(rows)) == 4) == bool(handed_bytes)
 
 
-def test_reading_a_written_table_opens_one_footer(tmp_path):
+@pytest.mark.parametrize("day", [0, 7, 19])
+def test_a_column_that_another_tool_adds_to_one_part_is_read(tmp_path, day):
     days = from_items(pa.table({"day": range(20), "n": range(20)}))
     days.write((tmp_path / "table").as_uri() + "/", partition_by="day", runner="inline")
-    with patch.object(File, "open", autospec=True, side_effect=File.open) as opened:
-        table = read(tmp_path / "table")
-    assert opened.call_count == 1
-    rows = table.filter("day = 7").collect(runner="inline")
-    assert (tasks(rows), list(rows)) == ([1], [{"day": 7, "n": 7}])
+    (part,) = (tmp_path / "table" / f"day={day}").glob("*.parquet")
+    parquet.write_table(pa.table({"n": [day], "note": ["checked"]}), part)
+    rows = read(tmp_path / "table").filter(f"day = {day}").collect(runner="inline")
+    assert (tasks(rows), list(rows)) == ([1], [{"day": day, "n": day, "note": "checked"}])
 
 
 def groups_of(files, **rule):

@@ -1,5 +1,7 @@
 """Many small files on real daemons: grouped into tasks, cached, skipped and resumed."""
 
+from unittest.mock import patch
+
 import pytest
 
 pytest.importorskip("duckdb")
@@ -9,6 +11,7 @@ from pyarrow import parquet
 
 from peerdisco import BadQuery, JobError, from_items, read
 from peerdisco.coordination.state.input_list import PIECE_INPUTS
+from peerdisco.dataset.sources.files import File
 from tests.peerdisco.end_to_end.conftest import forked_daemons
 
 
@@ -46,6 +49,16 @@ def test_the_parts_of_a_tag_are_grouped_in_a_later_stage(cluster):
     stages = rows.jobs[0].status().stages
     assert sum(stage.done for stage in stages) < 50
     assert any("runs the rest" in text for stage in stages for text in stage.decided)
+
+
+@pytest.mark.quick
+def test_reading_a_written_tag_opens_one_footer(cluster):
+    days = from_items(pa.table({"day": range(20), "n": range(20)}), peer=cluster)
+    days.write("tag://small:footers", partition_by="day")
+    with patch.object(File, "open", autospec=True, side_effect=File.open) as opened:
+        table = read("tag://small:footers", peer=cluster)
+    assert opened.call_count == 1
+    assert list(table.filter("day = 7").collect()) == [{"day": 7, "n": 7}]
 
 
 def test_a_damaged_file_is_named_skipped_alone_and_can_be_repaired(cluster, tmp_path):
