@@ -23,6 +23,7 @@ from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.csv.source import csv_source
 from peerdisco.dataset.sources.declared import Columns, declared_schema, types_of
+from peerdisco.dataset.sources.delta.direct_reads import check_direct_read
 from peerdisco.dataset.sources.delta.source import delta_source, is_delta_table
 from peerdisco.dataset.sources.files import File, list_files, warn_of_folders
 from peerdisco.dataset.sources.json_files import with_documents
@@ -120,6 +121,7 @@ def build_source(
     if file_format == "csv":
         return csv_source(cluster, source, files, declared, dialect)
     if file_format == "parquet":
+        source = check_direct_read(source, files)
         return parquet_source(cluster, replace(source, encoding=None), files, declared)
     if file_format in ("json", "jsonl"):
         warn_of_folders(source.name, files, declared)

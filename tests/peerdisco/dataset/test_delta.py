@@ -4,7 +4,9 @@ import base64
 import json
 import string
 import struct
+import sys
 from datetime import UTC, date, datetime
+from pathlib import Path
 
 import pytest
 
@@ -181,11 +183,120 @@ def test_grouped_files_with_equal_contents_keep_their_own_deletions(tmp_path, no
     assert counts.jobs[0].status().stages[0].done < 40
 
 
-def test_a_partition_folder_is_refused(tmp_path):
-    write_deltalake(tmp_path, pa.table({"id": [1], "a": [2], "b": [3]}), partition_by=["a", "b"])
-    for location in (tmp_path / "a=2", f"{tmp_path}/a=2/b=3/", (tmp_path / "a=2").as_uri()):
-        with pytest.raises(BadInput, match="select the partition with filter"):
-            read(location)
+BYPASS = "bypass the log of the Delta table.*select rows with filter"
+
+
+@pytest.fixture
+def orders(tmp_path):
+    folder = tmp_path / "my orders"
+    table = pa.table({"id": [1, 2, 3], "a": ["x y", "x y", "z"], "b": [0, 0, 0]})
+    write_deltalake(folder, table, partition_by=["a", "b"])
+    return folder
+
+
+def ids_of(dataset):
+    return [number for (number,) in rows_of(dataset.select("id"))]
+
+
+@pytest.mark.filterwarnings("ignore:.*leaves out the columns")
+@pytest.mark.parametrize(("file_format", "has_checkpoint"), [(None, False), ("parquet", True)])
+@pytest.mark.parametrize(
+    "source", ["a=x%20y", "a=x%20y/b=0/", "a=x*", "*=x*/*/*.parquet", "a=x*/**/*.parquet"]
+)
+def test_files_are_read_directly_only_while_the_log_agrees(
+    orders, source, file_format, has_checkpoint, monkeypatch
+):
+    source = f"{orders}/{source}"
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, "deltalake", None)
+        earlier = read(source, file_format)
+        assert [1, 2] == ids_of(earlier)
+    DeltaTable(orders).delete("id = 1")
+    if has_checkpoint:
+        DeltaTable(orders).create_checkpoint()
+        (orders / f"_delta_log/{0:020}.json").unlink()
+    assert [3] == ids_of(read(orders / "a=z"))
+    for attempt in (
+        lambda: ids_of(earlier),
+        lambda: earlier.take(1, runner="inline"),
+        lambda: read(source, file_format),
+        lambda: read([orders / "a=z", source], file_format),
+    ):
+        with pytest.raises(BadInput, match=BYPASS):
+            attempt()
+    DeltaTable(orders).vacuum(0, dry_run=False, enforce_retention_duration=False)
+    assert [2] == ids_of(earlier)
+
+
+def test_a_table_is_found_from_within_and_from_above(tmp_path, monkeypatch):
+    table = tmp_path / "tenant=1"
+    for mode in ("append", "overwrite"):
+        write_deltalake(table, pa.table({"id": [1]}), mode=mode)
+    (tmp_path / ".link").symlink_to(table)
+    monkeypatch.chdir(table)
+    for source in (tmp_path, f"{tmp_path}/**/*.parquet", "../.link/*.parquet", "./*.parquet"):
+        with pytest.raises(BadInput, match=BYPASS):
+            read(source)
+
+
+@pytest.mark.filterwarnings("ignore:.*leaves out the columns")
+def test_named_files_and_other_contents_of_a_table_can_be_read(orders):
+    first_version = list(orders.glob("*/*/*.parquet"))
+    DeltaTable(orders).delete("id = 1")
+    DeltaTable(orders).create_checkpoint()
+    with pytest.warns(UserWarning, match=BYPASS):
+        assert [1, 2, 3] == ids_of(read(first_version))
+    assert 3 == read(f"{orders}/*/*/*.parquet", "files").count(runner="inline")
+    assert read(f"{orders}/_delta_log/*.parquet").select("add").count(runner="inline")
+    (orders / "export").mkdir()
+    parquet.write_table(pa.table({"id": [9]}), orders / "export/all.parquet")
+    assert [9] == ids_of(read(orders / "export"))
+
+
+@pytest.mark.parametrize(
+    ("number", "deleted", "reason"), [(None, [0], "rows of .* are deleted"), (1, [], "other names")]
+)
+def test_deletion_vectors_and_renamed_columns_need_the_log(tmp_path, number, deleted, reason):
+    create(tmp_path, [field("id", "long", number)], "deletionVectors")
+    (tmp_path / "Xy").mkdir()
+    parquet.write_table(pa.table({"id": [1, 2]}), tmp_path / "Xy/data.parquet")
+    add(tmp_path, "Xy/data.parquet", deleted)
+    with pytest.raises(BadInput, match=reason):
+        read(f"{tmp_path}/*/*.parquet")
+
+
+def test_sidecars_count_and_incomplete_checkpoints_do_not(tmp_path):
+    log = tmp_path / "_delta_log"
+    (log / "_sidecars").mkdir(parents=True)
+    parquet.write_table(pa.table({"add": [{"path": "new.parquet"}]}), log / "_sidecars/s.parquet")
+    (log / f"{7:020}.checkpoint.3a0d-65cd.json").write_text('{"sidecar": {"path": "s.parquet"}}')
+    (log / f"{8:020}.checkpoint.{1:010}.{2:010}.parquet").touch()
+    for name in ("old", "new"):
+        parquet.write_table(pa.table({"id": [1]}), tmp_path / f"{name}.parquet")
+    assert [1] == ids_of(read(f"{tmp_path}/n*.parquet"))
+    with pytest.raises(BadInput, match=r"old\.parquet is not in its current version"):
+        read(f"{tmp_path}/*.parquet")
+
+
+@pytest.mark.parametrize("source", ["a=1/", "a=1/**/*.parquet", "**/*.parquet"])
+def test_an_object_store_is_not_asked_about_each_partition(tmp_path, monkeypatch, source):
+    from fsspec.implementations.memory import MemoryFileSystem
+
+    table = pa.table({"id": range(80), "a": [1] * 80, "b": [*range(40)] * 2})
+    write_deltalake(tmp_path, table, partition_by=["a", "b"])
+    DeltaTable(tmp_path).delete("id = 79")
+    monkeypatch.setattr(MemoryFileSystem, "store", {})
+    monkeypatch.setattr(MemoryFileSystem, "pseudo_dirs", [""])
+    for path in filter(Path.is_file, tmp_path.rglob("*")):
+        MemoryFileSystem().pipe(f"/lake/t/{path.relative_to(tmp_path)}", path.read_bytes())
+    asked = []
+    isdir = MemoryFileSystem.isdir
+    monkeypatch.setattr(
+        MemoryFileSystem, "isdir", lambda self, path: asked.append(path) or isdir(self, path)
+    )
+    with pytest.raises(BadInput, match="Delta table memory://lake/t: a=1/b=39/"):
+        read(f"memory://lake/t/{source}")
+    assert sum(path.endswith("_delta_log") for path in asked) <= 3
 
 
 def test_an_unknown_reader_feature_is_refused(tmp_path):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping
 from functools import partial
 from hashlib import sha256
@@ -26,28 +25,11 @@ from peerdisco_common.urls import has_scheme
 
 T = TypeVar("T")
 
-_PARTITION_FOLDERS = re.compile(r"(/[^/=?]+(=|%3D)[^/]*)+/?$")
-
 
 def is_delta_table(location: str) -> bool:
-    """Return True if a path or URL is the folder of a Delta table.
-
-    Raises BadInput for one of a table's partition folders, which also contains deleted rows.
-    """
+    """Return True if a path or URL is the folder of a Delta table."""
     if "*" in location:
         return False
-    if _has_recorded_log(location):
-        return True
-    root = _PARTITION_FOLDERS.sub("", location)
-    if root and root != location and _has_recorded_log(root):
-        raise BadInput(
-            f"{shown(location)} is a partition of a Delta table, so its files may contain deleted "
-            f"and outdated rows. Read {shown(root)}, and select the partition with filter"
-        )
-    return False
-
-
-def _has_recorded_log(location: str) -> bool:
     return _recorded("look for a Delta log", location, None, partial(has_log, location))
 
 

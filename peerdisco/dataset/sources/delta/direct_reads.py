@@ -1,0 +1,185 @@
+"""Refuses to read the Parquet files of a Delta table directly if its log says otherwise.
+
+A file that a pattern or a folder has found within a table must be one of the table's current files,
+and the log must not change its rows or column names. That is true of a table that only receives
+appends. Files that the user has named are always read, because they may be an earlier version.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import cache, partial
+from pathlib import Path
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadInput
+from peerdisco.client.jobs.inputs import Input, find_inputs
+from peerdisco.client.jobs.output import is_external
+from peerdisco.client.runs.current import read_recorded
+from peerdisco.client.warnings import warn
+from peerdisco.dataset.sources.delta.current_files import read_current_files
+from peerdisco.dataset.sources.delta.log import LOG_FOLDER, has_log
+from peerdisco.dataset.sources.files import FILES_AT_ONCE, File
+from peerdisco.dataset.sources.listing import Lister
+from peerdisco.dataset.sources.source import Source
+from peerdisco.spec.table_folders import is_marker, is_partition
+from peerdisco.spec.written_output import shown
+from peerdisco.stores.urls import locate
+from peerdisco_common.urls import FILE, file_path, has_scheme, is_foreign, split_chain
+
+PROBES_MAX = 8
+"""With more remote folders than this, one recursive listing replaces a request for each folder."""
+
+_RANDOM_PREFIX = re.compile(r"[0-9A-Za-z]{2}")
+"""Some writers put data files into folders with such names, instead of partition folders."""
+
+
+@dataclass(frozen=True)
+class CheckedSource(Source):
+    """A Parquet source that checks its files for each action, which lists them again.
+
+    Attributes:
+        given: The inputs that were passed to `read`. It is empty once the files are fixed.
+    """
+
+    given: Sequence[Input] = ()
+
+    def with_fixed_files(self, cluster: Cluster, lister: Lister | None = None) -> Source:
+        fixed = super().with_fixed_files(cluster, lister)
+        assert isinstance(fixed, CheckedSource)
+        if self.given:
+            # Patterns remain among the inputs if one of the inputs is a protected tag.
+            patterns = [entry for entry in fixed.inputs if type(entry) is str]
+            files = [entry for entry in fixed.inputs if type(entry) is not str]
+            _check_found_files(self.given, [*files, *find_inputs(cluster, patterns)])
+        return replace(fixed, given=())
+
+
+def check_direct_read(source: Source, files: Sequence[File]) -> Source:
+    """Raise BadInput if Parquet files bypass a Delta log, now and before each later action."""
+    places = [file.place for file in files]
+    _check_found_files(source.inputs, places)
+    given = set(_locations(source.inputs))
+    named = [name for name in _locations(places) if name in given]
+    # A list may come from the program's own glob. Its first file is enough to find the table.
+    if len(named) > 1 and (problem := _recorded_problem(source.inputs, named, named[:1])):
+        warn(problem)
+    return CheckedSource(**vars(source), given=source.inputs)
+
+
+def _check_found_files(given: Sequence[Input], places: Iterable[Input]) -> None:
+    named = set(_locations(given))
+    found = [name for name in _locations(places) if name not in named and not is_marker(name)]
+    if found and (problem := _recorded_problem(given, found, found)):
+        raise BadInput(problem)
+
+
+def _locations(inputs: Iterable[Input]) -> Iterator[str]:
+    """Yield the paths and fsspec URLs among the inputs, with symbolic links to folders resolved."""
+    resolve = cache(os.path.realpath)
+    for entry in inputs:
+        name = str(entry) if isinstance(entry, str | Path) else next(iter(entry), "")
+        if name.startswith(FILE) or not has_scheme(name):
+            folder, file = os.path.split(file_path(name) if name.startswith(FILE) else name)
+            yield os.path.join(resolve(folder), file)
+        elif is_foreign(name) and not split_chain(name)[1]:
+            yield name
+
+
+def _recorded_problem(given: Sequence[Input], names: Sequence[str], probed: Sequence[str]) -> str:
+    perform = partial(_find_problem, given, names, probed)
+    if any(map(is_external, given)):
+        return read_recorded("compare files with Delta logs", given, perform)
+    return perform()
+
+
+def _find_problem(given: Sequence[Input], names: Sequence[str], probed: Sequence[str]) -> str:
+    """Explain the first conflict with the log of a table of the `probed` files, or return ""."""
+    folders = {name.rpartition("/")[0] for name in probed}
+    roots = _find_tables(given, {root for folder in folders for root in _possible_roots(folder)})
+    paths = defaultdict(list)
+    for name in names if roots else ():
+        root = name
+        while root and root not in roots:
+            root = root.rpartition("/")[0]
+        if root:
+            paths[root].append(name.removeprefix(f"{root}/"))
+    for root, selected in paths.items():
+        if reason := _compare_with_log(root, selected):
+            return (
+                f"these Parquet files bypass the log of the Delta table {shown(root)}: {reason}. "
+                f"Call read({shown(root)!r}) without a format, and select rows with filter"
+            )
+    return ""
+
+
+def _possible_roots(folder: str) -> Iterator[str]:
+    """Yield the folders whose table may keep its data files in this folder."""
+    yield folder
+    parent, _, name = folder.rpartition("/")
+    if not parent.strip("/") or parent.endswith(":/"):
+        return
+    if is_partition(name):
+        yield from _possible_roots(parent)
+    elif _RANDOM_PREFIX.fullmatch(name):
+        yield parent
+
+
+def _find_tables(given: Sequence[Input], candidates: Collection[str]) -> set[str]:
+    """Return the folders that contain a log.
+
+    Where an input was found by a recursive listing, the same listing shows all logs. Any other
+    pattern has cost a request for each of its folders already.
+    """
+    tables = {folder for folder in candidates if not is_foreign(folder) and has_log(folder)}
+    remote = set(filter(is_foreign, candidates))
+    for url in _locations(given) if len(remote) > PROBES_MAX else ():
+        if is_foreign(url) and (url.endswith("/") or "**" in url):
+            top = url.partition("*")[0].rpartition("/")[0]
+            below = {folder for folder in remote if folder.startswith(f"{top}/")}
+            with suppress(Exception):  # fsspec's exceptions have no common base class.
+                tables |= below.intersection(_list_tables(top) if below else ())
+                remote -= below
+    if remote:
+        with ThreadPoolExecutor(FILES_AT_ONCE) as pool:
+            answers = zip(remote, pool.map(_has_remote_log, remote), strict=True)
+            tables.update(folder for folder, is_table in answers if is_table)
+    return tables
+
+
+def _list_tables(top: str) -> Iterator[str]:
+    system, path = locate(top)
+    for name in system.find(path):
+        table, found, _ = (
+            name.lstrip("/").removeprefix(path.strip("/")).partition(f"/{LOG_FOLDER}/")
+        )
+        if found:
+            yield top + table
+
+
+def _has_remote_log(folder: str) -> bool:
+    """Look for a log, using any listings that fsspec has kept from expanding the inputs."""
+    with suppress(Exception):  # A user may have access to only a part of the bucket.
+        system, path = locate(folder)
+        return bool(system.isdir(f"{path.rstrip('/')}/{LOG_FOLDER}"))
+    return False
+
+
+def _compare_with_log(root: str, paths: Sequence[str]) -> str:
+    """Return the reason why a table's files must not be read directly, or ""."""
+    try:
+        current = read_current_files(root)
+    except Exception as error:  # This includes the errors of fsspec and of a damaged log.
+        return f"the log cannot be read ({type(error).__name__}: {error})"
+    for path in paths:
+        if path not in current.deletions:
+            return f"{path} is not in its current version, so its rows may be deleted or outdated"
+        if current.deletions[path]:
+            return f"some rows of {path} are deleted"
+    return "its columns have other names in the files" if current.renames_columns else ""
