@@ -1,4 +1,4 @@
-"""Recognises the jobs of queries that 0.4.0 has planned, whose tasks no later plan has. Pure."""
+"""Recognises the queries of earlier releases, whose tasks may not fit today's plans. Pure."""
 
 from __future__ import annotations
 
@@ -11,5 +11,13 @@ DATASET = "a dataset's SQL, types and tables"
 
 def is_earlier_query(spec: JobSpec) -> bool:
     """Whether a program with 0.4.0 has made this job of a dataset."""
-    is_query = any(stage == 0 and name == DATASET for stage, name, _ in spec.traits)
-    return is_query and spec.wire < Feature.STAGE_INPUTS.since
+    return _is_query(spec) and spec.wire < Feature.STAGE_INPUTS.since
+
+
+def may_be_replanned(spec: JobSpec) -> bool:
+    """Return True for a query from before 0.6.0, which was the first to record its plan."""
+    return _is_query(spec) and not spec.stages[0].plan
+
+
+def _is_query(spec: JobSpec) -> bool:
+    return any(stage == 0 and name == DATASET for stage, name, _ in spec.traits)

@@ -68,15 +68,19 @@ def test_datasets_of_a_release_run_on_an_upgraded_node(tmp_path, version):
 
 RESUMED = """
 import sys
+import pyarrow as pa
 from peerdisco import from_items
 
-peer, resume = sys.argv[1:]
+peer, resume, kind = sys.argv[1:]
 
 def check(row):
     assert resume or row["n"] != 2
     return row
 
-rows = from_items([{"n": n} for n in range(3)], tasks=3, peer=peer).map(check, schema={"n": int})
+rows = from_items([{"n": n} for n in range(3)], tasks=3, peer=peer)
+if kind == "replanned":  # 0.5.0 broadcasts the large input, and later releases filter it.
+    rows = rows.join(from_items(pa.table({"n": range(2_000_000)}), peer=peer), "n", how="semi")
+rows = rows.map(check, schema={"n": int})
 try:
     result = rows.distinct().collect(max_cores=1, retries=0, resume=resume or None)
     print(len(list(result)), result.jobs[-1].status().stages[0].reused)
@@ -86,7 +90,8 @@ except AssertionError as error:
 
 
 @pytest.mark.slow
-def test_a_failed_query_of_0_5_0_is_resumed_after_an_upgrade(tmp_path):
+@pytest.mark.parametrize(("kind", "reused"), [("unchanged", 2), ("replanned", 0)])
+def test_a_failed_query_of_0_5_0_is_resumed_after_an_upgrade(tmp_path, capfd, kind, reused):
     try:
         released = take_out(RELEASES["0.5.0"].commit, tmp_path / "released")
     except NoHistory as reason:
@@ -97,11 +102,13 @@ def test_a_failed_query_of_0_5_0_is_resumed_after_an_upgrade(tmp_path):
     def run(source, resume):
         node.run(source)
         node.wait_ready()
-        command, variables = [sys.executable, program, node.http, resume], environment(source)
-        return subprocess.check_output(command, env=os.environ | variables, cwd=tmp_path, text=True)
+        command = [sys.executable, program, node.http, resume, kind]
+        variables = os.environ | environment(source)
+        return subprocess.check_output(command, env=variables, cwd=tmp_path, text=True)
 
     try:
         failed = run(released, "").strip()
-        assert "3 2\n" == run(ROOT, failed)
+        assert f"3 {reused}\n" == run(ROOT, failed)
+        assert ("planned by 0.5.0" in capfd.readouterr().err) == (not reused)
     finally:
         node.stop()

@@ -22,7 +22,7 @@ from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
 from peerdisco.messages import EARLIER_MAX, WIRE, ErrorKind, JobSpec, Reuse, StageSpec
 from peerdisco.spec.auto_labels import label_count
-from peerdisco.spec.earlier_queries import is_earlier_query
+from peerdisco.spec.earlier_queries import is_earlier_query, may_be_replanned
 from peerdisco.spec.wire_versions import Feature, outputs_wire, supports
 from peerdisco_common.display import moment
 from peerdisco_common.rest.jobs import JobState, JobView
@@ -30,6 +30,8 @@ from peerdisco_common.urls import blob_id
 
 AFRESH = "Run it without resume"
 EARLIER_QUERY = "its query was planned by 0.4.0, and this release plans it in another way"
+REPLANNED_QUERY = "its query was planned by 0.5.0, and this job has a different plan"
+SAME_OR_AFRESH = "Make them the same, or run it without resume"
 
 
 class ResumedJob:
@@ -65,7 +67,12 @@ class ResumedJob:
         if is_earlier_query(self.spec):
             warn(f"no task of job {self.spec.name} is kept, since {EARLIER_QUERY}")
             return spec
-        if misfit := next(_misfits(self.spec, spec, count, taken), ""):
+        if misfit := next(_option_misfits(self.spec, spec), ""):
+            raise _refusal(self.spec.name, misfit)
+        if misfit := next(_stage_misfits(self.spec, spec, count, taken), ""):
+            if may_be_replanned(self.spec):  # The user cannot restore the earlier plan.
+                warn(f"no task of job {self.spec.name} is kept, since {REPLANNED_QUERY}")
+                return spec
             raise _refusal(self.spec.name, misfit)
         before = self.spec.reuse or Reuse()
         groups = self.spec.file_groups if supports(self._view.wire, Feature.FEWER_TASKS) else ()
@@ -174,13 +181,20 @@ def _why_unknown(cluster: Cluster, name: str) -> str:
     return instead_of_shorthand(cluster, name) or unknown
 
 
-def _misfits(old: JobSpec, new: JobSpec, count: int | None, taken: Sequence[int]) -> Iterator[str]:
-    """Yield reasons why the `taken` stages do not fit a job that resumes `count` stages, or all."""
-    remedy = "Make them the same, or run it without resume"
+def _option_misfits(old: JobSpec, new: JobSpec) -> Iterator[str]:
+    """Yield reasons why no task of the old job fits the new job."""
+    remedy = SAME_OR_AFRESH
     if old.python != new.python:
         yield f"it ran with Python {old.python}, and this job has Python {new.python}. {remedy}"
     if (theirs := _partitions(old)) != (ours := _partitions(new)):
         yield f"it had partitions={theirs}, and this job has partitions={ours}. {remedy}"
+
+
+def _stage_misfits(
+    old: JobSpec, new: JobSpec, count: int | None, taken: Sequence[int]
+) -> Iterator[str]:
+    """Yield reasons why the `taken` stages do not fit a job that resumes `count` stages, or all."""
+    remedy = SAME_OR_AFRESH
     theirs, ours = _stages(old.stages, count), _stages(new.stages, count)
     if theirs != ours:
         yield f"it had the stages {theirs}, and this job has {ours}. {remedy}"
