@@ -1,6 +1,7 @@
 """Whole SQL queries have DuckDB's names, types and values, however they are distributed."""
 
 from contextlib import nullcontext
+from datetime import timedelta
 from pathlib import Path
 from unittest.mock import patch
 
@@ -10,6 +11,7 @@ from hypothesis import strategies as st
 from tests.differential.examples import differential
 
 pytest.importorskip("duckdb")
+pa = pytest.importorskip("pyarrow")
 parquet = pytest.importorskip("pyarrow.parquet")
 
 from peerdisco import from_items, read  # noqa: E402 - after the skips
@@ -92,6 +94,8 @@ SPANS = """with spans as (
         "select hour(x) from (select span x from spans union all select difference from spans)",
         "select hour(span) from spans group by rollup (span)",
         "select list_transform(list(difference), lambda x: hour(x)) from spans",
+        "select x::struct(a varchar, b interval) from (select {a: span, b: span} x from spans)",
+        "select time_bucket(span, start::timestamptz, 'Europe/Oslo') from spans",
     ],
 )
 def test_the_parts_of_an_interval_from_an_earlier_step_are_refused(text):
@@ -110,6 +114,49 @@ def test_the_parts_of_an_interval_from_an_earlier_step_are_refused(text):
 )
 def test_other_uses_of_an_interval_equal_duckdb(database, text):
     check_query(database, {}, SPANS + text, ["single task", "shuffled"])
+
+
+@pytest.fixture(params=["s", "ns"])
+def waits(request, database, tmp_path):
+    """A table with durations, as a dataset from Parquet and as an Arrow table in DuckDB."""
+    values = [None, *(timedelta(hours=hours, seconds=1) for hours in (1, 24, 40, -40, 1001, 77))]
+    table = pa.table(
+        {
+            "id": range(len(values)),
+            "wait": pa.array(values, pa.duration(request.param)),
+            "step": [{"name": "a", "wait": value} for value in values],
+        }
+    )
+    database.register("waits", table)
+    parquet.write_table(table, tmp_path / "waits.parquet")
+    return {"waits": read(str(tmp_path / "waits.parquet"))}
+
+
+def test_the_parts_of_a_duration_from_a_table_are_refused(waits):
+    for text in (
+        "select hour(wait) from waits",
+        "select id from waits where day(wait) = 1",
+        "select b.id from waits a, waits b where b.wait::varchar < '2' and a.id = b.id",
+        "select hour(max(wait)) from waits",
+        "select to_json(waits) from waits",
+        "select hour(x) from (select step.wait x from waits)",
+        "select id from waits order by date_trunc('day', wait)",
+    ):
+        with pytest.raises(BadQuery, match=r"of the interval .* measure it with epoch"):
+            query(text, **waits)
+
+
+def test_other_uses_of_a_duration_from_a_table_equal_duckdb(database, waits):
+    for text in (
+        "select epoch(wait), hour(to_microseconds(epoch_us(wait))), upper(step.name) from waits",
+        "select id, date '2026-01-31' + wait from waits where wait > interval 1 day",
+        "select epoch_us(x / 7), epoch_us(x * 0.0123457) from (select distinct wait x from waits)",
+        "select b.id from waits a join waits b using (id) where epoch_us(b.wait / 7) % 2 = 0",
+        "select epoch_us(avg(wait)), epoch(max(wait)) from waits group by rollup (id > 3)",
+        "select id, epoch_us(avg(wait) over (order by id)) from waits",
+        "select id, (select max(epoch(wait) + range) from range(3)) from waits",
+    ):
+        check_query(database, waits, text, ["single task", "shuffled"])
 
 
 @pytest.mark.parametrize("table", ["range(3)", "'{folder}/numbers.csv'"])

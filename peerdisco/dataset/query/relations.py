@@ -53,10 +53,16 @@ class Relation:
 
 @dataclass(frozen=True, eq=False)
 class Scan(Relation):
-    """The rows of a plan node. `sources` maps each column to its name in that node."""
+    """The rows of a plan node.
+
+    Attributes:
+        sources: For each column, its name in the node.
+        is_table: True for a user's table, and False for an already planned part of the query.
+    """
 
     node: Node
     sources: Mapping[str, str]
+    is_table: bool = False
 
     @cached_property
     def columns(self) -> Columns:

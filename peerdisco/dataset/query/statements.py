@@ -84,7 +84,7 @@ def bind_statement(
     try:
         with _database(os.getpid()).cursor() as cursor:
             for name, schema in schemas.items():
-                rows = empty_table(to_duckdb_schema(visible_schema(schema)))
+                rows = empty_table(to_duckdb_schema(with_sql_durations(visible_schema(schema))))
                 cursor.register(name, rows.to_reader())
             result = cursor.sql(text)
             names = map(from_duckdb_name, result.columns)
@@ -94,6 +94,14 @@ def bind_statement(
         if has_parameters:  # The excerpt would show their values, which may be secret.
             message = message.partition("\nLINE ")[0]
         raise BadQuery(message.strip()) from None
+
+
+def with_sql_durations(schema: pa.Schema) -> pa.Schema:
+    """Give nanosecond durations the type that they have when a step computes with them."""
+    return pa.schema(
+        field.with_type(pa.duration("us")) if field.type == pa.duration("ns") else field
+        for field in schema
+    )
 
 
 def _with_values(statement: Tree, source: Sql) -> str:

@@ -65,7 +65,8 @@ def _open_table(name: str, alias: str, context: Context) -> Result:
         return context.common_tables[name.lower()](alias)
     node = context.open_table(name)
     sources = {context.names.allocate(own, alias): own for own in visible_names(node.schema)}
-    return Result(Scan([], node, sources), [Field(own, column) for column, own in sources.items()])
+    fields = [Field(own, column) for column, own in sources.items()]
+    return Result(Scan([], node, sources, is_table=True), fields)
 
 
 def _analyze_values(rows: Sequence[Sequence[Tree]], context: Context) -> Result:

@@ -10,10 +10,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from pyarrow import types
+
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.query.aggregates import value_after_outer_join
 from peerdisco.dataset.query.conditions import partition
 from peerdisco.dataset.query.grammar import refuse
+from peerdisco.dataset.query.planning.nodes import arrow_type
 from peerdisco.dataset.query.planning.steps import StepBuilder
 from peerdisco.dataset.query.relations import (
     Columns,
@@ -104,7 +107,7 @@ class Domain:
         """Rename the domain's columns in a relation, for a join with rows that have them too."""
         copies = {self._names.allocate(name, "outer"): name for name in self._columns}
         others = {name: name for name in sorted(relation.columns.difference(self._columns))}
-        match = template("$1 = $2", _encode(self._columns), _encode(list(copies)))
+        match = template("$1 = $2", self._encode(self._columns), self._encode(list(copies)))
         return Decorrelated(View([relation], others | copies), [match])
 
     def _push(self, relation: Relation) -> Relation:
@@ -198,10 +201,11 @@ class Domain:
     def _partition(self, window: Tree) -> Tree:
         return window | {"partitions": [*map(reference, self._columns), *window["partitions"]]}
 
-
-def _encode(columns: Sequence[str]) -> Tree:
-    """Encode columns as one binary join key, in which null is a value like any other."""
-    arguments = []
-    for name in columns:
-        arguments += [reference(name), string_constant("ASC NULLS LAST")]
-    return call("create_sort_key", arguments)
+    def _encode(self, columns: Sequence[str]) -> Tree:
+        """Encode the domain's columns or their copies as one join key, in which nulls match."""
+        arguments = []
+        for name, original in zip(columns, self._columns, strict=True):
+            is_duration = types.is_duration(arrow_type(self._values.node, original))
+            value = template("epoch_us($1)", name) if is_duration else reference(name)
+            arguments += [value, string_constant("ASC NULLS LAST")]
+        return call("create_sort_key", arguments)

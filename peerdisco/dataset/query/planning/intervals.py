@@ -1,17 +1,29 @@
-"""Refusal of expressions whose result would depend on how an interval is stored between steps.
+"""Handling of expressions whose result would depend on how an interval is stored between steps.
 
 DuckDB distinguishes 40 hours from 1 day and 16 hours, but a step stores only an interval's length.
 A column is called *reshaped* if that may have changed how its values are split into days and hours.
+Every interval of a table is reshaped: its source may have had either form.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 
+import pyarrow as pa
+
+from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.query.grammar import refuse
-from peerdisco.dataset.query.relations import columns_in
-from peerdisco.dataset.query.trees import arguments_of, column_name, function_of, is_aggregate
-from peerdisco.dataset.sql.expressions import Tree, walk_tree
+from peerdisco.dataset.query.relations import Columns, columns_in
+from peerdisco.dataset.query.trees import (
+    arguments_of,
+    column_name,
+    function_of,
+    is_aggregate,
+    substitute,
+    template,
+)
+from peerdisco.dataset.sql.expressions import Tree, replace_nodes, walk_tree
 from peerdisco.errors import BadQuery
 
 FindType = Callable[[Tree], str]
@@ -23,15 +35,37 @@ _SELECTING = frozenset(
 """Aggregates and window functions that return one of their input values."""
 _HARMLESS = frozenset(
     {
-        *("+", "-", "*", "/", "date_add", "time_bucket", "range", "generate_series"),
+        *("+", "-", "*", "/", "date_add", "range", "generate_series"),
         *("epoch", "epoch_ms", "epoch_us", "epoch_ns", "typeof", "len", "length"),
         *("least", "greatest", "nullif", "unnest", "row", "struct_pack", "struct_extract"),
         *("list_value", "list_extract", "list_sort", "list_contains"),
     }
 )
 """Functions that pass an interval on, or that use only its length."""
+_ROUNDING = frozenset({"*", "/", "avg", "mean", "epoch"})
+"""Functions that round the days and the rest of an interval separately."""
 _FORMATTING = ("string_agg", "group_concat", "listagg", "json_")
 """The prefixes of aggregates that convert their input to strings."""
+
+
+def has_durations(stored: pa.DataType) -> bool:
+    """Return True if an Arrow type is a duration, or contains one."""
+    return any(map(pa.types.is_duration, types_within(stored)))
+
+
+def restore_hours(tree: Tree, durations: set[str]) -> Tree:
+    """Make an expression round a table's `durations` as DuckDB does, which reads them as hours."""
+
+    def restore(node: Tree) -> Tree | None:
+        if node.get("function_name", "").lower() not in _ROUNDING:
+            return None
+        names = columns_in(node) & durations
+        return substitute(
+            node, {name: template("to_microseconds(epoch_us($1))", name) for name in names}
+        )
+
+    restored: Tree = replace_nodes(tree, restore) if durations else tree
+    return restored
 
 
 def keeps_shape(tree: Tree, reshaped: set[str], find_type: FindType) -> bool:
@@ -51,15 +85,45 @@ def check_interval_uses(tree: Tree, reshaped: set[str], find_type: FindType) -> 
     """Raise BadQuery if an expression may look at the days or hours of a reshaped column."""
     for node in walk_tree(tree) if reshaped else ():
         for operand in _inspected_operands(node):
-            names = columns_in(operand) & reshaped
-            if not names or not _may_have_intervals(operand, find_type):
-                continue
-            if node["class"] != "CAST" or not _may_have_intervals(node, find_type):
+            names = _reshaped_sources(operand, reshaped, find_type)
+            if names and not _casts_other_members(node, find_type):
+                name = min(names)
                 refuse(
-                    f"{function_of(node) or 'a cast'} of the interval {min(names)!r} from an "
-                    "earlier step, which stores 40 hours as 1 day and 16 hours",
-                    "measure it with epoch, or do this in the expression that creates the interval",
+                    f"{function_of(node) or 'a cast'} of the interval {name!r} from a table or an "
+                    "earlier step, which cannot tell 40 hours from 1 day and 16 hours",
+                    f"measure it with epoch, or write to_microseconds(epoch_us({name})) for the "
+                    "form without days",
                 )
+
+
+def _reshaped_sources(tree: Tree, reshaped: set[str], find_type: FindType) -> Columns:
+    """Return the reshaped columns whose days and hours may reach the value of an expression."""
+    sources: set[str] = set()
+
+    def visit(node: Tree) -> Tree | None:
+        if reshaped.isdisjoint(columns_in(node)) or not _may_have_intervals(node, find_type):
+            return node
+        if name := column_name(node):
+            sources.add(name)
+        return None
+
+    replace_nodes(tree, visit)
+    return Columns(sources)
+
+
+def _casts_other_members(node: Tree, find_type: FindType) -> bool:
+    """Return True for a cast that keeps all intervals, such as one that widens a struct."""
+    if node["class"] != "CAST":
+        return False
+    try:
+        before, after = find_type(node["child"]), find_type(node)
+    except BadQuery:
+        return False
+    return _interval_places(before) == _interval_places(after)
+
+
+def _interval_places(sql_type: str) -> list[str]:
+    return re.findall(r"[^,(]*INTERVAL", sql_type)
 
 
 def _inspected_operands(node: Tree) -> list[Tree]:

@@ -9,7 +9,7 @@ from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.sql_steps import Distinct, Filter, Project, Sort, SqlStep, Step
 from peerdisco.dataset.query.relations import Columns
-from peerdisco.dataset.sql.uses import check_uses
+from peerdisco.dataset.sql.uses import check_uses, computable_schema
 from peerdisco.dataset.tables.schemas import narrow_schema, visible_names
 from peerdisco.errors import BadQuery
 
@@ -42,7 +42,8 @@ def add_step(step: Step, *inputs: Node) -> Node:
     schema = _passed_schema(step, *schemas)
     if schema is not None and isinstance(step, SqlStep):
         for side, input_schema in enumerate(schemas):
-            check_uses(step.uses(side), input_schema)
+            uses = step.uses(side)
+            check_uses(uses, computable_schema(input_schema, uses))
         return Node(step, inputs, schema, depth=1 + max(child.depth for child in inputs))
     node = build_node(step, *inputs)
     if node.schema is None:

@@ -109,13 +109,15 @@ class Planner:
 
     def _plan_scan(self, scan: Scan, wanted: Columns, conditions: Sequence[Tree]) -> Node:
         """Filter a table before renaming its columns, so that its reader can skip rows."""
+        if scan.is_table:
+            self._steps.track_table(scan)
         is_renamed = any(name != source for name, source in scan.sources.items())
         if not is_renamed and scan.columns == columns_of(scan.node):
             return self._steps.filter(scan.node, conditions)
         early, late = partition(conditions, partial(_can_use_source_names, scan=scan))
         needed = wanted | columns_in(late)
         sources = {name: reference(source) for name, source in scan.sources.items()}
-        steps = self._steps.for_table()
+        steps = self._steps.for_table(scan)
         node = steps.filter(scan.node, [substitute(condition, sources) for condition in early])
         node = steps.select(node, {name: sources[name] for name in sources if name in needed})
         return self._steps.filter(node, late)

@@ -30,9 +30,15 @@ from peerdisco.dataset.plan.windows import add_window_steps
 from peerdisco.dataset.query.conditions import AND, combine
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.names import Names
-from peerdisco.dataset.query.planning.intervals import check_interval_uses, keeps_shape
+from peerdisco.dataset.query.planning.intervals import (
+    check_interval_uses,
+    has_durations,
+    keeps_shape,
+    restore_hours,
+)
 from peerdisco.dataset.query.planning.nodes import add_step, arrow_type, may_widen
-from peerdisco.dataset.query.relations import SortKey
+from peerdisco.dataset.query.relations import Scan, SortKey
+from peerdisco.dataset.query.statements import with_sql_durations
 from peerdisco.dataset.query.trees import call, column_name, reference, substitute, template
 from peerdisco.dataset.sql.engine import planning_engine
 from peerdisco.dataset.sql.expressions import (
@@ -44,7 +50,6 @@ from peerdisco.dataset.sql.expressions import (
     tree_to_sql,
 )
 from peerdisco.dataset.sql.types import AS_TEXT
-from peerdisco.dataset.sql.uses import computable_schema
 from peerdisco.dataset.sql.windows import Windows
 from peerdisco.dataset.tables.schemas import lowercase_names, narrow_schema, visible_names
 
@@ -78,14 +83,28 @@ class StepBuilder:
         """For each column that is stored in another type, the expression that restores it."""
         self._reshaped: set[str] = set()
         """The interval columns of which only the length is reliable (see `intervals.py`)."""
+        self._durations: set[str] = set()
+        """The duration columns of tables, and their copies."""
 
-    def for_table(self) -> StepBuilder:
+    def for_table(self, scan: Scan) -> StepBuilder:
         """Return a builder for steps that use a table's own names, which need not be unique."""
-        return StepBuilder(self.names, self._parameters)
+        builder = StepBuilder(self.names, self._parameters)
+        if scan.is_table:
+            builder.track_table(replace(scan, sources={own: own for own in scan.sources.values()}))
+        return builder
+
+    def track_table(self, scan: Scan) -> None:
+        """Remember which columns of a user's table contain intervals."""
+        for name, own in scan.sources.items():
+            stored = arrow_type(scan.node, own)
+            if has_durations(stored):
+                self._reshaped.add(name)
+            if pa.types.is_duration(stored):
+                self._durations.add(name)
 
     def expression(self, tree: Tree, order: str = "") -> Expression:
         """Convert a tree to the expression of a step."""
-        typed = substitute(tree, self._restored)
+        typed = self._restore(tree)
         return check_expression(typed, self._source(tree), aggregates=True, order=order)
 
     def condition(self, conditions: Sequence[Tree], *inputs: Node) -> Expression:
@@ -160,12 +179,15 @@ class StepBuilder:
         """Add the results of window functions whose partition keys are columns."""
         windows = Windows()
         for name, tree in calls.items():
-            typed = substitute(tree, self._restored) | {"partitions": tree["partitions"]}
+            typed = self._restore(tree) | {"partitions": tree["partitions"]}
             windows.add(name, typed, self._source(tree))
         result = add_window_steps(node, windows)
         self._remember_types(node, result, {call.name: call.expression for call in windows.calls})
         self._track_intervals(node, result, calls)
         return result
+
+    def _restore(self, tree: Tree) -> Tree:
+        return substitute(restore_hours(tree, self._durations), self._restored)
 
     def _source(self, tree: Tree) -> Sql:
         return Sql(tree_to_sql(tree), self._parameters)
@@ -196,10 +218,11 @@ class StepBuilder:
         find_type = partial(self._find_type, [rows])
         for tree in trees.values():
             check_interval_uses(tree, self._reshaped, find_type)
+        self._durations |= {name for name in trees if column_name(trees[name]) in self._durations}
         self._reshaped |= {
             name
             for name, tree in trees.items()
-            if "duration[" in str(arrow_type(result, name))
+            if has_durations(arrow_type(result, name))
             and not keeps_shape(tree, self._reshaped, find_type)
         }
 
@@ -239,5 +262,5 @@ def _bind_types(schema: pa.Schema, expressions: Sequence[Expression]) -> list[st
     used = narrow_schema(schema, lowercase_names(use.column for use in uses))
     terms = ", ".join(expression.text for expression in expressions)
     statement = f"SELECT {terms} FROM {FIRST}"  # noqa: S608
-    columns = output_columns(planning_engine(), statement, computable_schema(used, uses))
+    columns = output_columns(planning_engine(), statement, with_sql_durations(used))
     return [str(sql_type) for _, sql_type in columns]
