@@ -1,7 +1,7 @@
 """`read_sql` with PostgreSQL."""
 
 import traceback
-from datetime import date
+from datetime import date, timedelta
 
 import pytest
 
@@ -89,3 +89,15 @@ def test_the_advice_for_an_invalid_url_is_not_masked(database, nodes):
     cluster.secrets.set("INVALID", database.url.replace(PASSWORD, "50%mistaken"))
     with pytest.raises(BadQuery, match="USER:PASSWORD@HOST"):
         read_sql("select 1", secret("INVALID"), peer=cluster)
+
+
+@pytest.mark.parametrize("style", ["postgres", "postgres_verbose", "sql_standard", "iso_8601"])
+def test_intervals_mean_what_they_mean_in_psql(database, monkeypatch, style):
+    monkeypatch.setenv("SHOP", f"{database.url}?options=-cIntervalStyle%3D{style}")
+    hours = {"0": 0, "-1 +2:00": -22, "1 -2:00": 22, "-1:30": -1.5, "3 days": 72, "-3 days": -72}
+    hours["-1 2:00"] = -26 if style == "sql_standard" else -22
+    intervals = read("select unnest(%s::interval[]) as value", params=[list(hours)])
+    assert [timedelta(hours=count) for count in hours.values()] == rows_of(intervals)
+    for text in ("1 month", "-1 year -1 day", "1 month -1 day"):
+        with pytest.raises(BadQuery, match="no fixed length"):
+            read("select %s::interval", params=[text])

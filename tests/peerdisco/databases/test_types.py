@@ -122,7 +122,7 @@ def test_the_last_instant_of_the_year_9999_is_read_in_any_time_zone(database):
         ("0044-03-15 BC", "date"),
         ("0044-03-15 12:00:00 BC", "timestamp"),
         ("24:00:00", "time"),
-        ("1 mon", "interval"),
+        ("0-1", "interval"),
         ("NaN", "numeric"),
         ("NaN", "numeric(5,2)"),
         ("1" * 39, "numeric"),
@@ -179,7 +179,7 @@ def test_values_of_other_types_are_converted_if_nothing_is_lost(database):
         "date": ("2026-03-04", "2026-03-04"),
         "timestamp": (date(2026, 3, 4), "2026-03-04 00:00"),
         "timestamptz": (datetime.fromisoformat("2026-03-04 05:00"), "2026-03-04 05:00Z"),
-        "interval": ("1 mon", "1 mon"),
+        "interval": ("0-1", "0-1"),
         "jsonb": ({"a": [1, None]}, '{"a": [1, null]}'),
     }
     columns = ", ".join(f'"{name}" {name}' for name in cases)

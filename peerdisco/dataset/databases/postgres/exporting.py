@@ -2,31 +2,26 @@
 
 from __future__ import annotations
 
-import re
 import selectors
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
 
-import psycopg
 import pyarrow as pa
-from psycopg import pq
-from psycopg.errors import error_from_result
-from psycopg.pq.abc import PGconn, PGresult
+from psycopg.pq.abc import PGconn
 from pyarrow import csv
 
 from peerdisco.dataset.databases.address import Address
 from peerdisco.dataset.databases.postgres.column_types import look_up_type
+from peerdisco.dataset.databases.postgres.parameters import bind_parameters
 from peerdisco.dataset.databases.postgres.parsing import ColumnParser
-from peerdisco.dataset.databases.postgres.session import Connection, transaction
-from peerdisco.dataset.databases.statement import BATCH_BYTES, Statement
-from peerdisco.errors import BadQuery
-
-_QUOTED_OR_COMMENT = re.compile(
-    r"""\b[eE]'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|(?<![\w$])(\$\w*\$).*?\1|--[^\r\n]*|/\*""",
-    re.DOTALL,
+from peerdisco.dataset.databases.postgres.session import (
+    Connection,
+    check_result,
+    describe_statement,
+    transaction,
 )
-_COMMENT_DELIMITER = re.compile(r"/\*|\*/")
-_PLACEHOLDER = re.compile(r"%(\([^)]*\))?[sbt]")
+from peerdisco.dataset.databases.statement import BATCH_BYTES, Statement
+
 _FIRST_LINE = b"skipped\n"
 """Precedes each batch, because Arrow would drop a byte order mark from the first value."""
 
@@ -36,46 +31,11 @@ def read_rows(
 ) -> pa.Schema:
     """Pass the statement's rows to `store` in batches, and return their final schema."""
     with transaction(address, "run the statement", is_read_only=True) as connection:
-        query = _bind_parameters(connection, statement).encode()
+        query = bind_parameters(connection, statement).encode()
         parsers = _describe(connection, query, statement)
         for data in _copy_out(connection.pgconn, query):
             store(_parse_batch(data, parsers))
     return pa.schema({parser.name: parser.final_type for parser in parsers})
-
-
-def _bind_parameters(connection: Connection, statement: Statement) -> str:
-    """Return the statement with its values, and without a final semicolon.
-
-    `COPY` takes no parameters, so the driver quotes the values. That is safe only for placeholders
-    outside of quotes and comments.
-    """
-    text = statement.text
-    pieces = []
-    end = 0
-    while match := _QUOTED_OR_COMMENT.search(text, end):
-        pieces.append(text[end : match.start()])
-        end = _find_comment_end(text, match.start()) if match[0] == "/*" else match.end()
-        enclosed = text[match.start() : end]
-        if statement.parameters is not None and _PLACEHOLDER.search(enclosed.replace("%%", "")):
-            raise BadQuery(
-                f"the statement has a placeholder inside {enclosed}. Write placeholders without "
-                "quotes, and write a percent sign as %%"
-            )
-        pieces.append((" " if enclosed.startswith(("--", "/*")) else "x") * len(enclosed))
-    code = "".join([*pieces, text[end:]]).rstrip()
-    if code.endswith(";"):
-        text = text[: len(code) - 1]
-    return str(psycopg.ClientCursor(connection).mogrify(text, statement.parameters))
-
-
-def _find_comment_end(text: str, start: int) -> int:
-    """Return the position after a block comment, which may contain other block comments."""
-    depth = 0
-    for delimiter in _COMMENT_DELIMITER.finditer(text, start):
-        depth += 1 if delimiter[0] == "/*" else -1
-        if depth == 0:
-            return delimiter.end()
-    return len(text)
 
 
 def _describe(connection: Connection, query: bytes, statement: Statement) -> list[ColumnParser]:
@@ -84,8 +44,7 @@ def _describe(connection: Connection, query: bytes, statement: Statement) -> lis
     Preparing the query proves that it is one complete statement. It also locks the query's tables,
     so their columns cannot change before the rows are read.
     """
-    _check(connection.pgconn.prepare(b"", query))
-    result = _check(connection.pgconn.describe_prepared(b""))
+    result = describe_statement(connection, query)
     names = [(result.fname(index) or b"").decode() for index in range(result.nfields)]
     statement.check_columns(names)
     look_up = cache(partial(look_up_type, connection))
@@ -97,20 +56,12 @@ def _describe(connection: Connection, query: bytes, statement: Statement) -> lis
     ]
 
 
-def _check(result: PGresult | None) -> PGresult:
-    if result is None:
-        raise psycopg.OperationalError("the server sent no result")
-    if result.status not in (pq.ExecStatus.COMMAND_OK, pq.ExecStatus.COPY_OUT):
-        raise error_from_result(result)
-    return result
-
-
 def _copy_out(connection: PGconn, query: bytes) -> Iterator[bytearray]:
     """Yield whole CSV rows in batches. This avoids the cost per row of psycopg's `Copy` object.
 
     The job's `timeout` and TCP keepalives limit the wait for the server.
     """
-    _check(connection.exec_(b"COPY (" + query + b"\n) TO STDOUT (FORMAT csv)"))
+    check_result(connection.exec_(b"COPY (" + query + b"\n) TO STDOUT (FORMAT csv)"))
     next_row = connection.get_copy_data
     batch = bytearray(_FIRST_LINE)
     with selectors.DefaultSelector() as selector:
@@ -127,7 +78,7 @@ def _copy_out(connection: PGconn, query: bytes) -> Iterator[bytearray]:
                 connection.consume_input()
             else:
                 break
-    _check(connection.get_result())  # The statement may have failed after some of its rows.
+    check_result(connection.get_result())  # The statement may have failed after some of its rows.
     if batch != _FIRST_LINE:
         yield batch
 

@@ -22,6 +22,8 @@ from peerdisco.errors import BadQuery
 _ELEMENT = re.compile(r'"((?:[^"\\]|\\.)*+)"|([^,]+)', re.DOTALL)
 _ESCAPE = re.compile(r"\\(.)", re.DOTALL)
 _INTERVAL = re.compile(r"(?:([-+]?\d+) days? ?)?(?:([-+]?)(\d+):(\d+):(\d+)(?:\.(\d+))?)?")
+_STANDARD_DAYS = re.compile(r"(?:[-+]0-0 )?([-+]?)(\d+) ([-+]?)(?=\d)")
+"""The start of an interval in the style sql_standard, whose time has the days' sign by default."""
 
 
 class ColumnParser:
@@ -144,7 +146,9 @@ def _parse_instant(text: str) -> datetime:
 
 def _parse_interval(text: str) -> int:
     """Return the length of an interval in microseconds."""
-    match = _INTERVAL.fullmatch(text)
+    if start := _STANDARD_DAYS.match(text):
+        text = f"{start[1]}{start[2]} days {start[3] or start[1]}{text[start.end() :]}"
+    match = _INTERVAL.fullmatch("" if text == "0" else text)
     if not match:
         raise ValueError("months and years have no fixed length")
     days, sign, hours, minutes, seconds, fraction = match.groups("0")

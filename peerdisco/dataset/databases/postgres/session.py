@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import Any, TypeAlias
 
 import psycopg
 from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
+from psycopg.errors import error_from_result
+from psycopg.pq.abc import PGresult
 
 from peerdisco.dataset.databases.address import Address, DatabaseUnavailable, resolve_url
 from peerdisco.errors import BadQuery
@@ -25,9 +27,11 @@ TRANSIENT_STATES = ("08", "40001", "40P01", "53300", "57P01", "57P02", "57P03")
 """The SQLSTATE prefixes of lost connections, conflicts, deadlocks, overload and restarts."""
 
 # The time zone is left alone, because it determines what expressions such as `t::date` mean.
+# So is the IntervalStyle sql_standard, in which the sign of '-1 2:00' applies to both fields.
 _SETTINGS = f"""
     SET LOCAL DateStyle = ISO;
-    SET LOCAL IntervalStyle = postgres;
+    SELECT set_config('IntervalStyle', 'postgres', true)
+        WHERE current_setting('IntervalStyle') <> 'sql_standard';
     SET LOCAL extra_float_digits = 3;
     SET LOCAL bytea_output = hex;
     SET LOCAL array_nulls = on;
@@ -64,6 +68,23 @@ def transaction(address: Address, action: str, *, is_read_only: bool) -> Iterato
             if is_lost or connection.broken or (error.sqlstate or "").startswith(TRANSIENT_STATES):
                 raise DatabaseUnavailable(f"PostgreSQL failed to {action}: {error}") from None
             raise BadQuery(f"PostgreSQL refused to {action}: {error}") from None
+
+
+def describe_statement(
+    connection: Connection, statement: bytes, parameter_types: Sequence[int] = ()
+) -> PGresult:
+    """Return the types of a statement's parameters and columns, without running it."""
+    check_result(connection.pgconn.prepare(b"", statement, parameter_types))
+    return check_result(connection.pgconn.describe_prepared(b""))
+
+
+def check_result(result: PGresult | None) -> PGresult:
+    """Return the result of a direct call to libpq, or raise its error."""
+    if result is None:
+        raise psycopg.OperationalError("the server sent no result")
+    if result.status not in (pq.ExecStatus.COMMAND_OK, pq.ExecStatus.COPY_OUT):
+        raise error_from_result(result)
+    return result
 
 
 def _connection_string(address: Address) -> str:
