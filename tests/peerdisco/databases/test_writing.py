@@ -6,7 +6,7 @@ import pytest
 
 import peerdisco
 from peerdisco import BadQuery
-from tests.peerdisco.databases.inline import write
+from tests.peerdisco.databases.inline import read, rows_of, write
 
 pytestmark = pytest.mark.slow
 
@@ -37,6 +37,29 @@ def test_columns_are_matched_by_name_and_the_others_keep_their_values(database):
     write([{"n": 2, "id": 1}, {"n": 3, "id": 7}], mode="upsert", key="id")
     write([{"id": 7}], mode="upsert", key="id")
     assert [(1, "kept", 2, 4), (7, "new", 3, 6)] == database.run("select * from t order by id")
+
+
+def test_an_upsert_needs_required_columns_only_for_new_rows(database):
+    database.run(
+        "create table t (id int primary key, name text not null, n int) partition by list (id);"
+        "create table one partition of t for values in (1);"
+        "create table rest partition of t default;"
+        "insert into t values (1, 'a', 1), (2, 'b', 2), (3, 'c', 3)"
+    )
+    write([{"id": 1, "n": 10}, {"id": 3, "n": None}], mode="upsert", key="id")
+    write([{"id": 2}], mode="upsert", key="id")
+    with pytest.raises(BadQuery, match='null value in column "name"'):
+        write([{"id": 2, "n": 20}, {"id": 4, "n": 40}], mode="upsert", key="id")
+    assert [(1, "a", 10), (2, "b", 2), (3, "c", None)] == database.run("table t order by id")
+
+
+@pytest.mark.parametrize("encoding", ["latin1", "sql_ascii"])
+def test_text_survives_in_a_database_with_another_encoding(database, monkeypatch, encoding):
+    database.psql(f"create database {encoding} owner team encoding {encoding} template template0")
+    monkeypatch.setenv("SHOP", database.url.removesuffix("postgres") + encoding)
+    write([{"größe": "Zürich", "tags": {"ä": "é"}}])
+    statement = """select "größe" || (tags ->> 'ä') as value from t where "größe" = %s"""
+    assert ["Züriché"] == rows_of(read(statement, params=["Zürich"]))
 
 
 def test_replace_keeps_indexes_grants_views_and_the_snapshots_of_readers(database):
@@ -151,14 +174,21 @@ def test_concurrent_writes_create_one_table_and_do_not_mix(database, mode, count
     assert [(count, count // 1000)] == counts
 
 
-def test_a_retry_ends_an_attempt_that_is_stuck_in_the_middle_of_its_rows(database):
+@pytest.mark.parametrize("has_default_role", [False, True])
+def test_a_retry_ends_an_attempt_that_is_stuck_in_the_middle_of_its_rows(
+    database, has_default_role
+):
     import pyarrow as pa
 
     from peerdisco.dataset.databases.address import DatabaseUnavailable
     from peerdisco.dataset.databases.postgres.loading import write_once
     from peerdisco.dataset.databases.target import Target
 
-    target = Target(database.url, ("t",), "append", ())
+    url = database.url
+    if has_default_role:
+        database.psql("create user ada password 'ada' in role team; alter user ada set role = team")
+        url = database.admin_url.replace("admin", "ada:ada")
+    target = Target(f"{url}?options=-clock_timeout%3D20s", ("t",), "append", ())
     table = pa.table({"id": [1]})
 
     def stuck():
@@ -169,3 +199,4 @@ def test_a_retry_ends_an_attempt_that_is_stuck_in_the_middle_of_its_rows(databas
     with pytest.raises(DatabaseUnavailable):
         write_once(target, table.schema, stuck(), "same")
     assert [(2,)] == database.run("select count(*) from t")
+    assert [("team",)] == database.run("select tableowner from pg_tables where tablename = 't'")

@@ -25,6 +25,11 @@ _LIST_COLUMNS = """
     SELECT attname, atttypid, atttypmod FROM pg_attribute
     WHERE attrelid = %s::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum
 """
+_LIST_REQUIRED_COLUMNS = """
+    SELECT attname FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
+    WHERE attrelid = %s::regclass AND attnum > 0 AND (attnotnull OR typnotnull)
+        AND NOT atthasdef AND attidentity = ''
+"""
 _FIND_CASCADES = """
     WITH RECURSIVE family(member) AS (
         SELECT %s::regclass::oid
@@ -90,6 +95,11 @@ class DatabaseTable:
             match = name if name in existing else similar[0]
             columns[match] = look_up(*existing[match])
         return columns
+
+    def requires_other_columns(self, names: Sequence[str]) -> bool:
+        """Return True if a column besides these is `NOT NULL` and has no default."""
+        required = self._connection.execute(_LIST_REQUIRED_COLUMNS, [str(self)])
+        return any(name not in names for (name,) in required)
 
     def refuse_cascades(self) -> None:
         """Raise BadQuery if deleting the table's rows would change another table."""

@@ -170,7 +170,10 @@ def _format_json(scalar: pa.Scalar) -> str:
     if types.is_struct(data_type) or types.is_map(data_type):
         is_map = types.is_map(data_type)
         pairs = ((entry[0], entry[1]) for entry in scalar.values) if is_map else scalar.items()
-        members = (f"{json.dumps(str(key))}:{_format_json(item)}" for key, item in pairs)
+        members = (
+            f"{json.dumps(str(key), ensure_ascii=False)}:{_format_json(item)}"
+            for key, item in pairs
+        )
         return "{" + ",".join(members) + "}"
     if is_list(data_type):
         return "[" + ",".join(map(_format_json, scalar.values)) + "]"

@@ -36,7 +36,7 @@ _NEW_ROWS = "pg_temp.peerdisco_new_rows"
 _END_OTHER_ATTEMPTS = """
     SELECT pg_terminate_backend(pid) FROM pg_stat_activity
     WHERE application_name = %s AND pid <> pg_backend_pid()
-        AND usename = current_user AND datname = current_database()
+        AND usename = session_user AND datname = current_database()
 """
 
 
@@ -91,7 +91,11 @@ def _end_other_attempts(connection: Connection, identity: str) -> None:
     """Disconnect earlier attempts of this write, whose frozen node would hold locks forever."""
     name = f"peerdisco write {blake2b(identity.encode(), digest_size=16).hexdigest()}"
     connection.execute("SELECT set_config('application_name', %s, true)", [name])
+    # Only the login may end its own connections, not a default role that the login has assumed.
+    ((role,),) = connection.execute("SELECT current_setting('role')")
+    connection.execute("SET LOCAL ROLE NONE")
     connection.execute(_END_OTHER_ATTEMPTS, [name])
+    connection.execute("SELECT set_config('role', %s, true)", [role])
 
 
 def _claim(connection: Connection, table: DatabaseTable, write_id: str) -> bool:
@@ -162,7 +166,29 @@ def _upsert(
         ) from None
     _copy_in(connection, _NEW_ROWS, columns, tables)
     _check_keys(connection, _join(key))
+    if table.requires_other_columns(list(columns)):
+        _update_existing_rows(connection, table, columns, key)
     connection.execute(insert)
+
+
+def _update_existing_rows(
+    connection: Connection, table: DatabaseTable, columns: Iterable[str], key: Sequence[str]
+) -> None:
+    """Apply and remove the new rows whose key exists.
+
+    `ON CONFLICT` checks a row as an insert first, so it refuses a row without a required column.
+    """
+    matches = " AND ".join(f"target.{name} = fresh.{name}" for name in map(quoted, key))
+    updates = [f"{quoted(name)} = fresh.{quoted(name)}" for name in columns if name not in key]
+    existing = f"SELECT fresh.ctid FROM {table} AS target JOIN {_NEW_ROWS} AS fresh ON {matches}"
+    if updates:
+        existing = (
+            f"UPDATE {table} AS target SET {', '.join(updates)} FROM {_NEW_ROWS} AS fresh "
+            f"WHERE {matches} RETURNING fresh.ctid"
+        )
+    connection.execute(
+        f"WITH existing AS ({existing}) DELETE FROM {_NEW_ROWS} WHERE ctid IN (TABLE existing)"
+    )
 
 
 def _check_keys(connection: Connection, key: str) -> None:

@@ -146,6 +146,8 @@ def _parse_instant(text: str) -> datetime:
 
 def _parse_interval(text: str) -> int:
     """Return the length of an interval in microseconds."""
+    if text.endswith("infinity"):
+        raise ValueError("a duration must be finite")
     if start := _STANDARD_DAYS.match(text):
         text = f"{start[1]}{start[2]} days {start[3] or start[1]}{text[start.end() :]}"
     match = _INTERVAL.fullmatch("" if text == "0" else text)

@@ -44,6 +44,11 @@ _SETTINGS = f"""
         WHERE current_setting('synchronous_commit') = 'off'
 """
 _IS_FULL = re.compile(r"too many|connection slots|no more connections")
+_IS_TLS_REFUSAL = re.compile(
+    r"certificate (verify|file|for|present)|private key file|alert .*(certificate|unknown ca)"
+    r"|does not support SSL"
+)
+"""Matches errors in the TLS setup, which a ping would mistake for a server that is down."""
 
 
 @contextmanager
@@ -119,6 +124,8 @@ def _connect(connection_string: str) -> Connection:
         except psycopg.Error as error:
             message = f"cannot connect to PostgreSQL: {error}"
             is_timeout = isinstance(error, psycopg.errors.ConnectionTimeout)
+        if _IS_TLS_REFUSAL.search(message):
+            raise BadQuery(message)
         outages = (pq.Ping.REJECT, pq.Ping.NO_RESPONSE)
         if (
             is_timeout
