@@ -135,6 +135,8 @@ select sum(b) as b, max(id) as a from t group by t.a having b > 1 and a > 0 and 
 select -a as a from t group by -a having -a > 0
 select a % 2 as a, count(*) from t group by a
 select a, list(id), first(s), string_agg(s) from (from t order by id desc) group by a
+with w as (select id, a from t order by b, id desc) select distinct on (a) a, id from w where id <= (select max(id) from w)
+with w as (select a from t order by id desc) select list(a), (select first(a) from w) from w
 select distinct on (a) a, id from t order by a, id desc -- ordered
 select distinct a + 1 from t order by a + 1 desc nulls first -- ordered
 

@@ -167,6 +167,27 @@ def test_a_tuple_from_an_earlier_step_has_no_field_names(database, tmp_path, tab
     check_query(database, {}, text, ["single task", "shuffled"])
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select (select orders.a from {file}) as a from (select 7 as a) orders",
+        "select ORDERS.*, orders, orders.s.upper() from {file} where orders.a > 0",
+        "select * exclude (orders.a) from {file}",
+        "select orders.a from {file} as other, (select 7 as a) orders",
+        "select (select count(*) from {file})",
+    ],
+)
+def test_a_file_is_a_table_with_its_base_name(database, tmp_path, text):
+    path = tmp_path / "Orders.v1.csv"
+    path.write_text("a,s\n1,x\n")
+    check_query(database, {}, text.format(file=f"'{path}'"), ["single task"])
+
+
+def test_a_union_column_is_refused():
+    with pytest.raises(BadQuery, match="the UNION column 'x'"):
+        query("select union_tag(x) from (select distinct union_value(k := null::int) x)")
+
+
 def test_a_variant_column_is_refused():
     with pytest.raises(BadQuery, match="the VARIANT column 'x'"):
         query("select variant_typeof(x) from (select 1::variant x)")

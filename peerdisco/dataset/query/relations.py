@@ -256,8 +256,23 @@ def extend(relation: Relation, results: Mapping[str, Tree]) -> Relation:
 
 def inherited_order(relation: Relation) -> Sequence[SortKey]:
     """Return the order that a relation's rows have from an ORDER BY in a subquery, if any."""
-    while isinstance(relation, Extension | Product | Ordering) and len(relation.inputs) == 1:
+    *later, first = order_keeping_chain(relation)
+    order = first.order if isinstance(first, Ordering) else ()
+    for view in reversed(later):
+        if isinstance(view, View):
+            names = {source: name for name, source in view.sources.items()}
+            if not all(key.column in names for key in order):
+                return ()
+            order = [key._replace(column=names[key.column]) for key in order]
+    return order
+
+
+def order_keeping_chain(relation: Relation) -> list[Relation]:
+    """Return a relation and its inputs, back to the first that sorts or does not keep an order."""
+    chain = [relation]
+    while isinstance(relation, Extension | Product | Ordering | View) and len(relation.inputs) == 1:
         if isinstance(relation, Ordering) and relation.order:
-            return relation.order
+            break
         (relation,) = relation.inputs
-    return ()
+        chain.append(relation)
+    return chain

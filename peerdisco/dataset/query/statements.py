@@ -107,6 +107,11 @@ def with_sql_durations(schema: pa.Schema) -> pa.Schema:
 def _with_values(statement: Tree, source: Sql) -> str:
     """Return the text of a statement, with constants in place of its parameters."""
     query = replace_nodes(statement["node"], lambda node: substitute_parameter(node, source))
+    return query_to_sql(query)
+
+
+def query_to_sql(query: Tree) -> str:
+    """Convert the syntax tree of a whole query back to SQL."""
     document = json.dumps({"error": False, "statements": [{"node": query}]})
     return str(planning_engine().rows("SELECT json_deserialize_sql(?)", document)[0][0])
 

@@ -5,9 +5,10 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import pyarrow as pa
 
@@ -48,6 +49,38 @@ class Tables:
         """The columns of each table."""
         return {name: node.schema for name, node in self._nodes.items()}
 
+    @property
+    def unsampled_columns(self) -> list[str]:
+        """The CSV columns that count as strings only because the sample has no values for them."""
+        steps = (node.step for node in walk(*self._nodes.values()))
+        return sorted({name for step in steps if isinstance(step, Read) for name in step.unseen})
+
+    def with_file_aliases(self, statement: Tree) -> Tree:
+        """Give `FROM 'data/orders.csv'` the alias `orders`, as DuckDB does.
+
+        Only aliases that the statement may use are added, since they change generated column names.
+        """
+        parts = list(walk_syntax(statement))
+        used = {part.get("relation_name") or part.get("table", "") for part in parts}
+        for part in parts:
+            path = part.get("column_names") or part.get("qualified_name", {}).get("path", [])[:-1]
+            used.update(path[:1])
+        names = lowercase_names(used)
+        sources = self._nodes.keys() - self._datasets.keys()
+
+        def add_aliases(part: Any) -> Any:
+            if isinstance(part, list):
+                return list(map(add_aliases, part))
+            if not isinstance(part, dict):
+                return part
+            source = part.get("table_name", "")
+            if source.lower() in sources and not part["alias"] and _stem(source).lower() in names:
+                return part | {"alias": _stem(source)}
+            return {key: add_aliases(value) for key, value in part.items()}
+
+        aliased: Tree = add_aliases(statement) if sources else statement
+        return aliased
+
     def open(self, name: str) -> Node:
         """Return the plan node for one mention of a table.
 
@@ -77,6 +110,13 @@ class Tables:
 def single_row_table() -> Node:
     """Return a table with one row, which a SELECT without FROM reads."""
     return from_items(pa.table({"single_row": pa.nulls(1)}))._table
+
+
+def _stem(source: str) -> str:
+    """Return a file's name without folders and extensions, or an empty string for a pattern."""
+    if re.search(r"[*?[]", source):
+        return ""
+    return source.rpartition("/")[2].lstrip(".").partition(".")[0]
 
 
 def _common_table_names(statement: Tree) -> frozenset[str]:

@@ -15,15 +15,25 @@ from peerdisco.dataset.query.planning.nodes import arrow_type
 from peerdisco.dataset.query.planning.planner import Planner
 from peerdisco.dataset.query.planning.steps import StepBuilder
 from peerdisco.dataset.query.relations import Columns, Scan
-from peerdisco.dataset.query.statements import ResultColumn, bind_statement, parameter_names
+from peerdisco.dataset.query.statements import (
+    ResultColumn,
+    bind_statement,
+    parameter_names,
+    query_to_sql,
+)
 from peerdisco.dataset.query.tables import Tables, single_row_table
 from peerdisco.dataset.query.trees import reference
 from peerdisco.dataset.sql.expressions import Sql, Tree
+from peerdisco.errors import BadQuery
 
 
 def translate(statement: Tree, source: Sql, tables: Tables) -> Node:
     """Return the logical plan of a statement, or raise BadQuery."""
-    expected = bind_statement(statement, source, tables.schemas)
+    aliased = tables.with_file_aliases(statement)
+    if aliased != statement:
+        statement = aliased
+        source = Sql(query_to_sql(statement["node"]), source.values)
+    expected = _bind(statement, source, tables)
     names = Names()
     single_row = Scan([], single_row_table(), {})
     context = Context(source, names, tables.open, single_row, analyze_query)
@@ -47,6 +57,19 @@ def translate(statement: Tree, source: Sql, tables: Tables) -> Node:
         node = planner.plan(relation, Columns(columns))
     _check_types(steps, node, columns, expected)
     return steps.select(node, dict(zip(titles, map(reference, columns), strict=True)))
+
+
+def _bind(statement: Tree, source: Sql, tables: Tables) -> list[ResultColumn]:
+    try:
+        return bind_statement(statement, source, tables.schemas)
+    except BadQuery as error:
+        if "VARCHAR" not in str(error) or not tables.unsampled_columns:
+            raise
+        raise BadQuery(
+            f"{error}\nThese CSV columns have no values in the sample, and count as strings: "
+            f"{', '.join(tables.unsampled_columns)}. Cast them, or pass their types to read with "
+            "schema="
+        ) from None
 
 
 def _check_types(

@@ -89,6 +89,20 @@ def test_a_guessed_type_is_widened_and_not_rounded(tmp_path, monkeypatch):
         assert [(0.25,)] == run(query(text, t=guessed)), text
     with pytest.raises(BadQuery, match="whose type is guessed"):
         query("from t join (select '0.25' as x) on n = x", t=guessed)
+    with pytest.raises(BadQuery, match="an ENUM within 'x'"):
+        query("select max(x) from (select {e: k::enum('b', 'a')} x from t)", t=guessed)
+
+
+def test_a_column_without_sampled_values_is_not_rounded(tmp_path, monkeypatch):
+    monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 10)
+    monkeypatch.setattr(csv_source, "SAMPLE_BYTES", 100)
+    (tmp_path / "a.csv").write_text("k,n\n" + "a,\n" * 70_000 + "b,0.25\n" + "a,\n" * 30_000)
+    sparse = read(str(tmp_path / "a.csv"))
+    with pytest.raises(BadQuery, match=r"joining the string 'n' .* no values in the sample"):
+        query("from t join range(2) on n = range", t=sparse)
+    assert [] == run(query("from t join range(2) on n::double = range", t=sparse))
+    with pytest.raises(BadQuery, match=r"count as strings: n\. Cast them"):
+        query("select sum(n) from t", t=sparse)
 
 
 def test_json_files_are_typed_by_a_job(tmp_path, nodes):
@@ -151,6 +165,7 @@ ERRORS = {
     "select (select sum(t.a)) from t": "an aggregate of only outer columns",
     "select (select id from u where u.a = t.a order by random() limit 1) from t": "random",
     "from t where exists (select 1 from u where u.a = t.a group by rollup (b))": "ROLLUP",
+    "select list(x) from (select unnest([b, a]) x from (from t order by id))": "then unnested",
     "from (from t order by id) x join u using (a) limit 3": "the order of a sort",
 }
 

@@ -17,6 +17,7 @@ from peerdisco.dataset.query.relations import (
     columns_in,
     extend,
     inherited_order,
+    order_keeping_chain,
 )
 from peerdisco.dataset.query.trees import (
     column_name,
@@ -25,6 +26,7 @@ from peerdisco.dataset.query.trees import (
     is_aggregate,
     reference,
     template,
+    unnests,
 )
 from peerdisco.dataset.sql.expressions import (
     Tree,
@@ -93,6 +95,12 @@ class Aggregation:
         if order and takes_input_order(call):
             if function_of(call) in function_names("macro"):
                 refuse(f"{function_of(call)} of sorted rows", "use to_json(list(x ORDER BY y))")
+            if any(any(map(unnests, step.expressions)) for step in order_keeping_chain(self._rows)):
+                refuse(
+                    f"{function_of(call)} of rows that are sorted and then unnested",
+                    f"write {function_of(call)}(x ORDER BY y, position), with a position from "
+                    "generate_subscripts",
+                )
             terms = [key.to_syntax() for key in order]
             call = call | {"order_bys": call["order_bys"] | {"orders": terms}}
         return self._calls.find_or_add(call, alias)

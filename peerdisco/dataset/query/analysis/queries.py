@@ -10,7 +10,7 @@ from peerdisco.dataset.query.analysis.scopes import Context, Field, Result
 from peerdisco.dataset.query.analysis.select import analyze_select
 from peerdisco.dataset.query.analysis.set_operations import analyze_set_operation
 from peerdisco.dataset.query.grammar import table_mentions
-from peerdisco.dataset.query.relations import View
+from peerdisco.dataset.query.relations import View, inherited_order
 from peerdisco.dataset.sql.expressions import Tree
 
 
@@ -44,6 +44,9 @@ class _CommonTable:
             column = self.context.names.allocate(field.name, alias)
             fields.append(Field(field.name, column))
             sources[column] = field.column
+        for key in inherited_order(self._shared.relation):
+            if key.column not in sources.values():
+                sources[self.context.names.allocate(key.column, alias)] = key.column
         return Result(View([self._shared.relation], sources, is_shared=True), fields)
 
     @cached_property

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from pyarrow import types
 
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node
+from peerdisco.dataset.plan.nodes import Node, has_unsampled_column
 from peerdisco.dataset.query.conditions import NOT_DISTINCT, equated_sides
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.planning.nodes import add_step, arrow_type, columns_of, may_widen
@@ -99,6 +99,12 @@ def _convert_keys(steps: StepBuilder, *operands: Operand) -> list[Tree]:
                 f"joining the string {operands[text].column!r} to {operands[other].column!r}, "
                 "whose type is guessed",
                 "cast one of them, or pass the type to read with schema=",
+            )
+        if has_unsampled_column(operands[text].node):  # The cast could round its actual values.
+            refuse(
+                f"joining the string {operands[text].column!r} to {operands[other].column!r} if "
+                "a CSV column has no values in the sample",
+                "cast one of them, or pass that column's type to read with schema=",
             )
         keys[text] = template(f"$1::{sql_types[other]}", keys[text])
         return keys

@@ -16,6 +16,7 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.dataflow.columns.json_types import has_json
+from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
@@ -232,9 +233,17 @@ class StepBuilder:
         for name, sql_type in zip(names, sql_types, strict=True):
             if _VARIANT.search(sql_type):  # As strings, 1 and '1' would be the same value.
                 refuse(f"the VARIANT column {name!r}", "cast it to JSON or to a specific type")
+            if any(map(pa.types.is_union, types_within(arrow_type(result, name)))):
+                # Arrow drops the tag of a null member.
+                refuse(f"the UNION column {name!r}", "use a struct, or extract its members")
             if sql_type.startswith(AS_TEXT):
                 self._restored[name] = template(f"$1::{sql_type}", name)
             elif _CONVERTED_MEMBERS.search(sql_type):
+                if "ENUM(" in sql_type and may_widen(rows):  # Only a cast would restore its order.
+                    refuse(
+                        f"an ENUM within {name!r} if the types of a table are guessed",
+                        "cast the ENUM to VARCHAR, or pass all types to read with schema=",
+                    )
                 is_tuple = sql_type.startswith("TUPLE(") and sql_type.endswith(")")
                 stored = _rebuild_tuple(result, name) if is_tuple else reference(name)
                 self._restored[name] = convert(stored, sql_type, rows)
