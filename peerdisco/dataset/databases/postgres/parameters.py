@@ -28,7 +28,7 @@ _PERCENT_OR_PLACEHOLDER = re.compile(f"%%|{_PLACEHOLDER.pattern}")
 _NAME_TYPES = "SELECT format_type(unnest(%s::oid[]), -1)"
 
 
-class _HexDumper(Dumper):
+class _HexDumper(Dumper):  # type: ignore[misc, unused-ignore]  # psycopg may not be installed
     """Formats bytes. The driver's own text depends on `standard_conforming_strings`."""
 
     oid = psycopg.adapters.types["bytea"].oid
