@@ -101,3 +101,12 @@ def test_jobs_name_the_libraries_that_packages_same_must_install(nodes):
     assert [1] == read_sql("select 1 as value", lambda: sqlite3.connect(""), peer=cluster).take(1)
     packs = [jobpack.parse(cluster.job_pack(job.name)) for job in cluster.jobs().jobs]
     assert 2 == sum(library.module == "duckdb" for pack in packs for library in pack.spec.libraries)
+
+
+@pytest.mark.parametrize("text", ["infinity", "-infinity"])
+def test_the_infinite_intervals_of_newer_servers_are_refused(text):
+    pytest.importorskip("psycopg")
+    from peerdisco.dataset.databases.postgres.parsing import _parse_interval
+
+    with pytest.raises(ValueError, match="must be finite"):
+        _parse_interval(text)
