@@ -51,8 +51,8 @@ if TYPE_CHECKING:
     from peerdisco.client.items.mapping import Map
     from peerdisco.client.items.mapping import map as map  # noqa: A004 - see _NOT_STARRED
     from peerdisco.client.remembered import Remembered as Remembered
-    from peerdisco.client.runs.current import run_interval as run_interval
-    from peerdisco.client.runs.current import run_time as run_time
+    from peerdisco.client.runs.interval import run_interval as run_interval
+    from peerdisco.client.runs.interval import run_time as run_time
     from peerdisco.client.runs.run import Run as Run
     from peerdisco.client.runs.run import run_program as run_program
     from peerdisco.dataflow.columns.columns import Columns
@@ -70,7 +70,7 @@ if TYPE_CHECKING:
     from peerdisco.items.shared import shared as shared
     from peerdisco.program.per_process import per_process
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 __all__ = [
     "Job",
@@ -127,7 +127,7 @@ _NOT_STARRED = [
 _HOMES = {
     **dict.fromkeys(("read", "read_sql", "from_items", "Dataset"), "peerdisco.dataset.dataset"),
     **dict.fromkeys(("run_program", "Run"), "peerdisco.client.runs.run"),
-    **dict.fromkeys(("run_time", "run_interval"), "peerdisco.client.runs.current"),
+    **dict.fromkeys(("run_time", "run_interval"), "peerdisco.client.runs.interval"),
     "secret": "peerdisco.dataset.databases.address",
     "query": "peerdisco.dataset.query.api",
     "sql": "peerdisco.dataset.sql.expressions",

@@ -78,6 +78,11 @@ class Feature(enum.Enum):
     CONNECTORS = 6, "Tasks read and write databases, and read Delta tables."
     AUTHORS = 6, "A job's events say who has killed it, or who has submitted it as a rerun."
 
+    HOLDS = 7, "A schedule can be held, retried and backfilled, and keeps its previous program."
+    NOTIFICATIONS = 7, "Nodes send the cluster's notifications to a webhook."
+    RUN_MODULES = 7, "A run may execute a module, check its own restart, and keep file modes."
+    INTERVALS = 7, "Nodes have the conditions of `run_interval().contains`."
+
     def __init__(self, since: int, _description: str) -> None:
         self.since = since
 

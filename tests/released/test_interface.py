@@ -11,7 +11,11 @@ from tests.released.interface import describe, lost
 
 pytestmark = pytest.mark.quick
 
-RECORDS = {"0.1.0": "interface.json", "0.5.0": "interface-0.5.0.json"}
+RECORDS = {
+    "0.1.0": "interface.json",
+    "0.5.0": "interface-0.5.0.json",
+    "0.6.0": "interface-0.6.0.json",
+}
 
 
 @pytest.mark.parametrize("release", RECORDS)

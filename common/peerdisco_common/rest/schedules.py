@@ -51,13 +51,20 @@ class NewSchedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
 
 class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
-    """A run of a schedule, which covers the interval from `since` (0 for no start) to `time`."""
+    """A run of a schedule, which covers the interval from `since` (0 for no start) to `time`.
+
+    Attributes:
+        error: Why the run has failed. Only the newest few runs keep their errors.
+        is_backfill: Whether the run covers a past interval without moving the schedule's position.
+    """
 
     name: str
     cause: Cause
     since: float
     time: float
     state: RunState
+    error: str = ""
+    is_backfill: bool = False
 
 
 class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
@@ -72,6 +79,7 @@ class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
         since: The end of the interval of the latest successful run, or 0.
         program_tag: The internal tag that lists the job pack, followed by its wheels.
         runs: The recent runs, newest first.
+        held: Why the schedule waits for a person's decision, or "" if the schedule is not held.
     """
 
     name: str
@@ -88,6 +96,7 @@ class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
     since: float
     program_tag: str
     runs: tuple[ScheduledRunView, ...]
+    held: str = ""
 
     def describe_timing(self) -> str:
         """Return a phrase that says when the schedule runs."""

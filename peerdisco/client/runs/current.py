@@ -5,11 +5,9 @@ Outside a run, the hooks only perform the step. `main.py` installs the journal o
 
 from __future__ import annotations
 
-import functools
 import hashlib
 import os
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
 from typing import ClassVar, TypeVar
 
 import msgspec
@@ -113,6 +111,9 @@ class Steps:
         del pack
         return send()
 
+    def add_marker(self, marker: str) -> None:
+        """Durably add one of the markers in `run_logs.py` to the journal, unless it is there."""
+
     def note_ended(self, job: str, *, is_visible: bool = True) -> None:
         """Record that a job has ended.
 
@@ -142,40 +143,3 @@ def _refuse_in_child_process(action: str) -> None:
             "repeat that step. Use the program's own process or a thread. If repeating the step "
             f"is harmless, remove {RUN_VARIABLE} from the child's environment"
         )
-
-
-def run_time() -> datetime:
-    """Return the logical time of this run, which is the same in every attempt.
-
-    Use this function instead of `datetime.now()` in a program that you start with `peerdisco run`.
-    For a scheduled run, the result is the time at which the run was due, in the schedule's time
-    zone. For any other run, it is the time of submission in UTC. Outside a run, it is the time of
-    the first call, so the same program also works on your own machine.
-
-    Example:
-        >>> import peerdisco
-        >>> peerdisco.run_time() == peerdisco.run_time()
-        True
-    """
-    return run_interval()[1]
-
-
-def run_interval() -> tuple[datetime | None, datetime]:
-    """Return the start and the end of the interval that this run covers.
-
-    The end is `run_time()`. The start is the time of the schedule's last successful run, so the
-    interval includes any runs that were missed or failed. Without such a run, the start is None.
-    """
-    from zoneinfo import ZoneInfo
-
-    attempt = current_attempt()
-    if attempt is None:
-        return None, _time_of_first_call()
-    zone = ZoneInfo(attempt.timezone) if attempt.timezone else UTC
-    start = datetime.fromtimestamp(attempt.since, zone) if attempt.since else None
-    return start, datetime.fromtimestamp(attempt.time, zone)
-
-
-@functools.cache
-def _time_of_first_call() -> datetime:
-    return datetime.now(UTC)

@@ -70,6 +70,11 @@ class FencedLog:
                 entry = self.cluster.put_blob(record, owner=self._attempt.run).url
             self._append_entries([entry, *markers])
 
+    def append_marker(self, marker: str) -> None:
+        """Append a marker entry to the log, durably."""
+        with self._interrupting():
+            self._append_entries([marker])
+
     def _claim(self) -> None:
         for tries_left in reversed(range(CLAIMS_MAX)):
             self._read()

@@ -85,6 +85,7 @@ class Journal(Steps):
         self._replay = Replay(steps.values())
         self._numbers = itertools.count(max(steps, default=0) + 1)
         self._position = 0
+        self._markers = set(itertools.filterfalse(run_logs.is_record, self._log.earlier))
         self._unawaited_jobs: set[str] = set()
         self._thread = _ThreadState()
         self._lock = threading.Condition()
@@ -141,6 +142,12 @@ class Journal(Steps):
             request = Request(name, (), is_change=False, position=OTHER_THREAD)
             self._write(Step(0, request, "", 0.0), run_logs.JOB + name)
         return self._wait_out_outages(send)
+
+    def add_marker(self, marker: str) -> None:
+        if self._is_scheduled and marker not in self._markers:
+            with _restarting_if_interrupted():
+                self._log.append_marker(marker)
+            self._markers.add(marker)
 
     def note_ended(self, job: str, *, is_visible: bool = True) -> None:
         if self._thread.step is None:
