@@ -3,10 +3,37 @@
 from __future__ import annotations
 
 import functools
-from datetime import UTC, datetime
+from datetime import UTC, datetime, tzinfo
+from typing import NamedTuple
 
 from peerdisco.client.runs.current import Steps, current_attempt
+from peerdisco.client.runs.interval_condition import build_condition
 from peerdisco.spec import run_logs
+
+
+class Interval(NamedTuple):
+    """The period of time whose data a run processes. It includes its start, but not its end."""
+
+    start: datetime | None
+    end: datetime
+
+    def contains(self, column: str, *, zone: str | tzinfo | None = None) -> str:
+        """Return a SQL condition that selects the rows whose timestamp is in this interval.
+
+        Pass the condition both to `filter` and as `replace_where`, and the load is safe to repeat.
+        If the interval has no start, that write refuses to remove rows, except those that an
+        earlier try of the same schedule's first run has written.
+
+        Args:
+            column: The name of a column of timestamps. Datasets refuse dates and strings, because
+                an interval can split a day.
+            zone: The time zone of timestamps that have none, such as `"Europe/Berlin"`. The default
+                is UTC. It has no effect on a column that has a zone.
+
+        Returns:
+            A string, which you can combine with other SQL, as in `f"{night} and shop = 7"`.
+        """
+        return build_condition(column, self.start, self.end, zone)
 
 
 def run_time() -> datetime:
@@ -25,14 +52,24 @@ def run_time() -> datetime:
     return _find_bounds()[1]
 
 
-def run_interval() -> tuple[datetime | None, datetime]:
+def run_interval() -> Interval:
     """Return the start and the end of the interval that this run covers.
 
     The end is `run_time()`. The start is the time of the schedule's last successful run, so the
     interval includes any runs that were missed or failed. Without such a run, the start is None.
+
+    The result is a pair, whose method `contains(column, zone=None)` returns the SQL condition for a
+    column of timestamps. Timestamps without a zone are in UTC, unless you pass `zone`.
+
+    Example:
+        >>> import datetime, peerdisco
+        >>> start, end = peerdisco.run_interval()
+        >>> events = peerdisco.from_items([{"created": datetime.datetime(2020, 1, 1)}])
+        >>> events.filter(peerdisco.run_interval().contains("created")).count()
+        1
     """
     Steps.current.add_marker(run_logs.INTERVAL_USED)
-    return _find_bounds()
+    return Interval(*_find_bounds())
 
 
 def _find_bounds() -> tuple[datetime | None, datetime]:

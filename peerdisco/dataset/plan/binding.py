@@ -31,8 +31,11 @@ from peerdisco.dataset.plan.sql_steps import (
     SqlStep,
     Step,
     output_columns,
+    substitute_inputs,
 )
 from peerdisco.dataset.sql.engine import Engine, planning_engine, quoted
+from peerdisco.dataset.sql.expressions import Expression
+from peerdisco.dataset.sql.time_comparisons import check_interval_columns, check_offsets
 from peerdisco.dataset.sql.types import AS_TEXT, result_type
 from peerdisco.dataset.sql.uses import check_uses, computable_schema, is_function
 from peerdisco.dataset.tables.schemas import (
@@ -153,8 +156,10 @@ def _bind_sql(
     )
     try:
         _check_columns(step, typed)
+        check_interval_columns(*_expressions_and_fields(step, typed))
         statement = step.statement(engine, *typed)
         columns = output_columns(engine, statement, *typed)
+        _check_offsets(step, engine, typed)
         if isinstance(step, Aggregate) and step.division:
             statement = step.merge_statement(engine, *typed)
         named = _index_inputs(step, step.named(*written_for))
@@ -193,6 +198,28 @@ def _check_columns(step: SqlStep, inputs: tuple[pa.Schema, ...]) -> None:
             known.add(next(names, "").lower())  # An output column may refer to earlier ones.
         for name in filter(is_function, missing):
             raise BadQuery(f'column "{name}" not found')
+
+
+def check_time_comparisons(step: SqlStep, engine: Engine, inputs: Sequence[pa.Schema]) -> None:
+    """Raise BadQuery if a step would misjudge times, given the types of its inputs."""
+    check_interval_columns(*_expressions_and_fields(step, inputs))
+    _check_offsets(step, engine, inputs)
+
+
+def _expressions_and_fields(
+    step: SqlStep, inputs: Sequence[pa.Schema]
+) -> tuple[Sequence[Expression], list[pa.Field]]:
+    expressions = [step.where] if isinstance(step, Join) and step.where else step.expressions
+    return expressions, [field for schema in inputs for field in schema]
+
+
+def _check_offsets(step: SqlStep, engine: Engine, inputs: Sequence[pa.Schema]) -> None:
+    def explain(edit: Callable[[str], str]) -> str:
+        statement = edit(step.statement(engine, *inputs))
+        views = {f"t{side}": schema for side, schema in enumerate(inputs)}
+        return engine.explain(substitute_inputs(statement, list(views)), views)
+
+    check_offsets(*_expressions_and_fields(step, inputs), explain)
 
 
 def _check_parts(step: PartialAggregate, child: Node, parts: list[pa.Field]) -> None:

@@ -67,8 +67,6 @@ def list_version(cluster: Cluster, tag: object, version: int) -> tuple[Entries, 
         )
     reference = parse_tag(tag)
     entries = read_entries(cluster, reference.name, reference.token, version)
-    if not entries:
-        raise BadInput(f"version {version} of the tag {reference.name} is empty")
     return entries, Listing(TAG + reference.name, _paths_in(entries), version)
 
 

@@ -103,6 +103,8 @@ def build_source(
         inputs = list(entries)
         listings.append(listing)
         name = f"{name} (version {version})"
+        if not entries:  # A table's first version is empty, so no file tells the format.
+            file_format = file_format or "parquet"
     files = list_files(cluster, inputs, 1 if file_format in ("text", "jsonl", "files") else None)
     file_format = file_format or _detect_format(name, files)
     if file_format not in FORMATS:

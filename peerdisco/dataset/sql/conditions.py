@@ -48,6 +48,7 @@ _LOGIC = ("CONJUNCTION_AND", "CONJUNCTION_OR", "OPERATOR_NOT")
 _TESTS = re.compile(r"COMPARE_\w+|OPERATOR_IS_(NOT_)?NULL")
 _TOTAL_FUNCTIONS = re.compile(
     r"!?~~\*?|starts_with|ends_with|contains|prefix|suffix|lower|upper|length|year|month|day"
+    r"|typeof"
 )
 """Functions that never raise an error. The `~~` operators are `like` and `ilike`."""
 _DAYS_MAX = 100_000_000

@@ -204,11 +204,7 @@ class Engine:
         return list(columns)
 
     def _columns(self, text: str, schemas: Mapping[str, pa.Schema]) -> _Columns:
-        with self._planning_cursor() as cursor, ExitStack() as ending:
-            for name, schema in schemas.items():
-                reader = pa.RecordBatchReader.from_batches(to_duckdb_schema(schema), [])
-                cursor.register(name, _OpaqueStream(reader))
-                ending.callback(cursor.unregister, name)
+        with self._cursor_with_views(schemas) as cursor:
             relation = cursor.sql(text)
             kinds = relation.types
             names = relation.columns
@@ -220,6 +216,26 @@ class Engine:
                     self._arrow_types.put(str(kind), arrow_type)
             fields = map(pa.field, map(from_duckdb_name, names), arrow_types)
             return list(zip(fields, kinds, strict=True))
+
+    def explain(self, text: str, schemas: Mapping[str, pa.Schema]) -> str:
+        """Return a statement's unoptimized plan as JSON, which shows all implicit casts."""
+        with self._cursor_with_views(schemas) as cursor:
+            cursor.execute("SET explain_output = 'all'")
+            return str(
+                dict(cursor.execute(f"EXPLAIN (FORMAT JSON) {text}").fetchall())["logical_plan"]
+            )
+
+    @contextmanager
+    def _cursor_with_views(
+        self, schemas: Mapping[str, pa.Schema]
+    ) -> Iterator[duckdb.DuckDBPyConnection]:
+        """Yield this thread's planning cursor, with an empty table for each schema."""
+        with self._planning_cursor() as cursor, ExitStack() as ending:
+            for name, schema in schemas.items():
+                reader = pa.RecordBatchReader.from_batches(to_duckdb_schema(schema), [])
+                cursor.register(name, _OpaqueStream(reader))
+                ending.callback(cursor.unregister, name)
+            yield cursor
 
     def run(self, query: Query) -> Iterator[pa.Table]:
         """Run a query and yield its result tables. Input stream errors propagate unchanged."""

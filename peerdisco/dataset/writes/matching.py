@@ -157,7 +157,7 @@ def match_keys(new_rows: Node, key: Sequence[str], compute: Compute) -> Match:
                 "such rows out, or choose another key"
             )
         if summary["keys"] and any(check(field.type) for check in _HAVE_RANGES):
-            ranges.append(_range(field.name, summary[f"least {number}"], summary[f"most {number}"]))
+            ranges.append(_range(field, summary[f"least {number}"], summary[f"most {number}"]))
     if summary["duplicate"] is not None:
         raise BadQuery(
             f"the new rows have a duplicate key: ({', '.join(names)}) = "
@@ -168,14 +168,17 @@ def match_keys(new_rows: Node, key: Sequence[str], compute: Compute) -> Match:
     return Match(new_rows, replace(condition, shown="the range of the new keys"), names)
 
 
-def _range(name: str, least: str, most: str) -> str:
+def _range(field: pa.Field, least: str, most: str) -> str:
     """Return a SQL condition that a column lies between two values, inclusive.
 
     The values are string literals, which SQL casts to the column's type.
     """
+    name = quoted(field.name)
     if least == most:
-        return f"{quoted(name)} = {literal(least)}"
-    return f"{quoted(name)} BETWEEN {literal(least)} AND {literal(most)}"
+        return f"{name} = {literal(least)}"
+    # Without the cast, strings that look like times with offsets would be refused.
+    cast = "::VARCHAR" if types.is_string(field.type) else ""
+    return f"{name} BETWEEN {literal(least)}{cast} AND {literal(most)}{cast}"
 
 
 def aggregate(rows: Node, keys: tuple[str, ...], results: dict[str, str]) -> Node:

@@ -36,9 +36,11 @@ from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.filenames import with_filename
 from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.sql.time_comparisons import is_unbounded_interval
 from peerdisco.dataset.tables.evolution import fit_batches, missing_columns
 from peerdisco.dataset.tables.schemas import HIDDEN, UNKNOWN, lowercase_names
 from peerdisco.dataset.writes.committing import add_partition_step, build_snapshot, commit, conflict
+from peerdisco.dataset.writes.first_load import check_history_is_kept, first_load_suffix
 from peerdisco.dataset.writes.jobs import WriteJobs
 from peerdisco.dataset.writes.matching import Match, aggregate, match_condition, match_keys
 from peerdisco.dataset.writes.notices import warn_of_missing_columns
@@ -133,6 +135,11 @@ class _Merge:
             changed = set(read.listed).symmetric_difference(table.parts).union(read.partly_listed)
             self._check_unrelated(match, table, changed)
         rewritten, rows = self._plan_rows(match)
+        suffix = ""
+        if is_unbounded_interval(match.condition):
+            matching = (table.parts[path] for path in rewritten)
+            check_history_is_kept(self._jobs.cluster, self._request.target, matching)
+            suffix = first_load_suffix()
         tries = 1
         while True:
             snapshot = TableSnapshot(tuple(table.parts), (), rewritten, match.folders(table))
@@ -140,7 +147,8 @@ class _Merge:
                 self._change, earlier=self._jobs.earlier, snapshot=snapshot
             )
             try:
-                return commit(self._jobs.run(), rows, self._request, self._layout, change).job
+                run = self._jobs.run(suffix)
+                return commit(run, rows, self._request, self._layout, change).job
             except WriteConflict as error:
                 current = Table(self._jobs.cluster, self._request.target)
                 if tries == COMMITS_MAX or not self._may_repeat(match, table, current):

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pyarrow as pa
 
-from peerdisco.dataset.plan.binding import build_node
+from peerdisco.dataset.plan.binding import build_node, check_time_comparisons
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.sql_steps import Distinct, Filter, Project, Sort, SqlStep, Step
 from peerdisco.dataset.query.relations import Columns
+from peerdisco.dataset.sql.engine import planning_engine
 from peerdisco.dataset.sql.uses import check_uses, computable_schema
 from peerdisco.dataset.tables.schemas import narrow_schema, visible_names
 from peerdisco.errors import BadQuery
@@ -41,9 +42,10 @@ def add_step(step: Step, *inputs: Node) -> Node:
     schemas: list[pa.Schema] = [child.schema for child in inputs]
     schema = _passed_schema(step, *schemas)
     if schema is not None and isinstance(step, SqlStep):
-        for side, input_schema in enumerate(schemas):
-            uses = step.uses(side)
-            check_uses(uses, computable_schema(input_schema, uses))
+        typed = [computable_schema(each, step.uses(side)) for side, each in enumerate(schemas)]
+        for side, input_schema in enumerate(typed):
+            check_uses(step.uses(side), input_schema)
+        check_time_comparisons(step, planning_engine(), typed)
         return Node(step, inputs, schema, depth=1 + max(child.depth for child in inputs))
     node = build_node(step, *inputs)
     if node.schema is None:

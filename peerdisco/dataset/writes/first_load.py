@@ -1,0 +1,42 @@
+"""Protects a table's history from a `replace_where` whose interval has no start.
+
+Such a condition matches all of the past, although the source may have only recent rows. The write
+may therefore remove only what an earlier try of the same first load has written. Those jobs are
+recognized in the tag's history by a suffix of their names, which stands for the schedule. Their
+parts contain no other rows, because these jobs obeyed the same rule.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.runs.current import current_attempt
+from peerdisco.client.tagging.tagnames import default_token
+from peerdisco.errors import BadQuery
+from peerdisco.spec.table_changes import PartName
+from peerdisco.spec.written_output import mark_of, shown
+from peerdisco_common.urls import tag_name
+
+
+def first_load_suffix() -> str:
+    """Return the suffix for the job of a first load, which is empty outside a schedule."""
+    attempt = current_attempt()
+    return f"-first-{mark_of(attempt.schedule)}" if attempt and attempt.schedule else ""
+
+
+def check_history_is_kept(cluster: Cluster, target: str, matching: Iterable[PartName]) -> None:
+    """Raise BadQuery unless this schedule's first load has written all parts with matching rows."""
+    marks = {part.mark for part in matching}
+    suffix = first_load_suffix()
+    if marks and suffix:
+        history = cluster.tag_history(tag_name(target), token=default_token(write=False))
+        jobs = (event.job for event in history.events)
+        marks -= {mark_of(job) for job in jobs if job.partition("@")[0].endswith(suffix)}
+    if marks:
+        command = "peerdisco schedule add --replace" if suffix else "peerdisco run"
+        raise BadQuery(
+            f"the run's interval has no start, so replace_where would remove all earlier rows of "
+            f"{shown(target)}, including rows that were loaded in another way. Nothing was "
+            f"written. Give the interval a start with `{command} --since TIME`"
+        )
