@@ -437,6 +437,9 @@ class TableChange(Message, frozen=True, array_like=True):
         checked: If the schema may evolve, the marks of the parts that the client has checked.
         depends_on_values: Whether a new schema is right only for the values in those parts.
         snapshot: What the write has read of its target; None if it has not read it.
+        database_table: The table that the job itself changes, if that table is in a database.
+        is_repeatable: Whether the rows of an append in a scheduled run were computed from its own
+            target, so that a later run would not add them again.
     """
 
     mode: str = "replace"
@@ -447,6 +450,8 @@ class TableChange(Message, frozen=True, array_like=True):
     checked: tuple[str, ...] | None = None
     depends_on_values: bool = False
     snapshot: TableSnapshot | None = None
+    database_table: str = ""
+    is_repeatable: bool = False
 
 
 class RunInfo(Message, frozen=True, array_like=True):

@@ -9,11 +9,18 @@ import click
 
 from peerdisco.cli.output import client_command, warnings_printed
 from peerdisco.cli.run import program_flags, program_options
+from peerdisco_common.units import duration, span
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
-    from peerdisco_common.rest.schedules import ScheduleView
+    from peerdisco_common.rest.schedules import ScheduledRunView, ScheduleView
+
+SCHEDULE_FLAGS = (
+    *("cron", "timezone", "when", "replace", "paused", "since"),
+    *("hold", "repeat_failed", "repeat_delay", "keep_runs"),
+)
+"""The flags of `add` that describe the schedule, and not its program."""
 
 
 @click.group()
@@ -36,6 +43,24 @@ def schedule() -> None:
     metavar="TIME",
     help="The start of the next run's interval, such as 2026-01-31T00:00Z.",
 )
+@click.option(
+    "--hold/--no-hold",
+    default=None,
+    help="Whether to wait for `schedule resolve` if a run fails after appending to a table. "
+    "With --no-hold, the next run appends the same interval again.  [default: hold]",
+)
+@click.option(
+    "--repeat-failed",
+    type=int,
+    metavar="COUNT",
+    help="How often to repeat a failed run that has not appended.  [default: 0]",
+)
+@click.option(
+    "--repeat-delay", type=duration, help="The wait before each repetition.  [default: 5m]"
+)
+@click.option(
+    "--keep-runs", type=int, metavar="COUNT", help="How many runs to keep.  [default: 20]"
+)
 @program_flags
 @client_command
 def add_schedule(
@@ -49,12 +74,10 @@ def add_schedule(
     """Store a program in the cluster, and run it on a schedule.
 
     The cluster keeps a copy of the program. After you edit the program, repeat this command with
-    --replace and with all of the program's arguments and options. If you omit both --cron and
-    --when, the schedule keeps its timing.
+    --replace and with all of the program's arguments and options. The schedule keeps its timing,
+    --hold, --repeat-failed, --repeat-delay and --keep-runs, unless you pass them.
     """
-    own = {
-        key: flags.pop(key) for key in ("cron", "timezone", "when", "replace", "paused", "since")
-    }
+    own = {key: flags.pop(key) for key in SCHEDULE_FLAGS}
     with warnings_printed():
         view = cluster.schedules.add(name, program, arguments, **own, **program_options(flags))
     output.value(view, f"Stored the schedule {name}. {_describe_next(view)}")
@@ -89,23 +112,25 @@ def show_schedule(name: str, cluster: Cluster, output: Printer) -> None:
     view = cluster.schedules.show(name)
     facts = {
         "Schedule": view.name,
-        "State": f"paused ({view.paused})" if view.paused else view.state,
+        "State": f"paused ({view.paused})" if view.state == "paused" else view.state,
         "Program": view.command,
+        "Version": _describe_version(view),
+        "Options": "; ".join(f"--{key} {value}" for key, value in view.options.items()),
         "Owner": view.owner,
         "Timing": view.describe_timing(),
+        "On failure": view.describe_policy(),
+        "Kept runs": view.keep_runs,
         "Next run": view.next_time and view.format_time(view.next_time),
         "Done until": view.since and view.format_time(view.since),
         "Last error": view.error,
         "Blocked by": view.problem,
     }
-    output.value(view, "\n".join(f"{key + ':':12}{fact}" for key, fact in facts.items() if fact))
+    lines = [f"{key + ':':12}{fact}" for key, fact in facts.items() if fact]
+    output.value(view, "\n".join([*lines, *_describe_choices(view)]))
     if view.runs and not output.json:
         click.echo()
-        rows = [
-            (run.name, run.state, run.cause, *map(view.format_time, (run.since, run.time)))
-            for run in view.runs
-        ]
-        output.table(("Run", "State", "Cause", "From", "Until"), rows, view.runs)
+        columns = ("Run", "State", "Cause", "From", "Until", "Duration", "Version")
+        output.table(columns, [_describe_run(view, run) for run in view.runs], view.runs)
 
 
 @schedule.command("pause")
@@ -135,11 +160,89 @@ def trigger_schedule(name: str, wait: bool, cluster: Cluster, output: Printer) -
 
     If a run is active, the new run starts after it.
     """
-    view = cluster.schedules.trigger(name, wait=wait)
+    with warnings_printed():
+        view = cluster.schedules.trigger(name, wait=wait)
     if wait:
         output.value(view, f"The run of the schedule {name} has succeeded.")
     else:
         output.value(view, f"Triggered the schedule {name}.{_describe_active(view)}")
+
+
+@schedule.command("resolve")
+@click.argument("name")
+@click.option("--undo", is_flag=True, help="Remove the run's appended rows, and run it again.")
+@click.option("--accept", is_flag=True, help="Keep the rows, and count the interval as done.")
+@click.option("--repeat", is_flag=True, help="Keep the rows, and run the interval again anyway.")
+@client_command
+def resolve_schedule(name: str, cluster: Cluster, output: Printer, **flags: bool) -> None:
+    """Decide what happens to a held schedule.
+
+    A schedule is held if a run has failed after appending to a table, because repeating its
+    interval would double rows. If --undo is impossible for any table, nothing is changed.
+    """
+    decisions: list[Any] = [decision for decision, is_given in flags.items() if is_given]
+    if len(decisions) != 1:
+        raise click.UsageError("specify exactly one of --undo, --accept and --repeat")
+    view = cluster.schedules.resolve(name, decisions[0])
+    done = {
+        "undo": "Removed the rows that the failed run had appended.",
+        "accept": "The interval of the failed run counts as done.",
+        "repeat": "The interval of the failed run will be loaded again.",
+    }
+    output.value(view, f"{done[decisions[0]]} Released the schedule {name}. {_describe_next(view)}")
+
+
+@schedule.command("backfill")
+@click.argument("name")
+@click.option(
+    "--since",
+    required=True,
+    type=datetime.fromisoformat,
+    metavar="TIME",
+    help="The start of the interval, such as 2026-01-01. The default zone is the schedule's.",
+)
+@click.option(
+    "--until",
+    required=True,
+    type=datetime.fromisoformat,
+    metavar="TIME",
+    help="The end of the interval, which is not part of the interval.",
+)
+@click.option("-y", "--yes", is_flag=True, help="Proceed although the schedule's runs append.")
+@click.option("--wait", is_flag=True, help="Wait for the run, and fail if the run fails.")
+@client_command
+def backfill_schedule(
+    name: str,
+    since: datetime,
+    until: datetime,
+    yes: bool,
+    wait: bool,
+    cluster: Cluster,
+    output: Printer,
+) -> None:
+    """Run a schedule's program for a past interval.
+
+    The schedule's position does not move. If a run is active, the backfill starts after it.
+    """
+    with warnings_printed():
+        view = cluster.schedules.backfill(name, since, until, confirmed=yes, wait=wait)
+    if wait:
+        output.value(view, f"The backfill of the schedule {name} has succeeded.")
+    else:
+        output.value(view, f"Requested a backfill of the schedule {name}.{_describe_active(view)}")
+
+
+@schedule.command("rollback")
+@click.argument("name")
+@client_command
+def roll_back_schedule(name: str, cluster: Cluster, output: Printer) -> None:
+    """Return to the previous program and its options.
+
+    The schedule keeps its timing and its position. A second rollback undoes the first.
+    """
+    view = cluster.schedules.rollback(name)
+    text = f"The schedule {name} now runs version {view.version}: {view.command}"
+    output.value(view, f"{text}\n{_describe_next(view)}{_describe_active(view)}")
 
 
 @schedule.command("rm")
@@ -152,10 +255,46 @@ def remove_schedule(name: str, cluster: Cluster, output: Printer) -> None:
     if view.since:
         since = datetime.fromtimestamp(view.since, UTC).isoformat()
         text += f"\nTo continue after its last successful run, add it again with --since {since}"
+    if view.held:
+        text += f"\nBefore you add it again, check its tables: {view.held}."
     output.value(view, text)
 
 
+def _describe_version(view: ScheduleView) -> str:
+    if not view.previous_version:
+        return str(view.version)
+    return f"{view.version} (a rollback returns to version {view.previous_version})"
+
+
+def _describe_run(view: ScheduleView, run: ScheduledRunView) -> tuple[str, ...]:
+    return (
+        run.name,
+        run.describe_state(),
+        run.describe_cause(),
+        view.format_time(run.since),
+        view.format_time(run.time),
+        span(run.duration) if run.duration else "-",
+        str(run.version or "-"),
+    )
+
+
+def _describe_choices(view: ScheduleView) -> list[str]:
+    """Return the lines that explain a hold, and the commands that resolve it."""
+    if not view.held:
+        return []
+    command = f"  peerdisco schedule resolve {view.name}"
+    return [
+        "",
+        f"The schedule is held, because {view.held}. Choose one:",
+        f"{command} --undo      # Remove the run's rows, and load the interval again.",
+        f"{command} --accept    # Keep the rows, and count the interval as done.",
+        f"{command} --repeat    # Keep the rows, and load the interval again anyway.",
+    ]
+
+
 def _describe_next(view: ScheduleView) -> str:
+    if view.held:
+        return f"It is held: see `peerdisco schedule show {view.name}`."
     if view.paused:
         return "It is paused."
     if view.next_time:

@@ -7,8 +7,10 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 from urllib.parse import quote
+
+import msgspec
 
 from peerdisco.client.earlier_nodes import newer_route
 from peerdisco.client.errors import BadInput, NotFound, PeerdiscoError
@@ -18,11 +20,19 @@ from peerdisco.client.transport.session import Session
 from peerdisco.client.warnings import warn
 from peerdisco_common.rest.messages import USER_HEADER
 from peerdisco_common.rest.schedules import (
+    KEEP_RUNS_MAX,
+    REPEAT_DELAY_S_MAX,
+    REPEATS_MAX,
     SCHEDULE_NAME,
     SCHEDULE_NAME_RULE,
+    TIME_MAX,
+    Backfill,
     Cause,
+    Decision,
     NewSchedule,
+    Resolution,
     RunState,
+    ScheduledRunView,
     SchedulePage,
     ScheduleView,
 )
@@ -36,9 +46,10 @@ class Schedules:
     """Runs programs at fixed times, or after a tag has changed. Available as `Cluster.schedules`.
 
     The methods return a view of the schedule with the attributes `name`, `state`, `command`,
-    `cron`, `timezone`, `when`, `next_time`, `since`, `paused`, `error`, `problem` and `runs`. The
-    runs are listed newest first, each with a `name`, `state`, `cause`, `since` and `time`. Times
-    are seconds since the epoch. The methods raise NotFound for an unknown schedule.
+    `version`, `options`, `cron`, `timezone`, `when`, `next_time`, `since`, `paused`, `held`,
+    `error`, `problem` and `runs`. The runs are listed newest first, each with a `name`, `state`,
+    `cause`, `since`, `time`, `duration`, `version` and `is_backfill`. Times are seconds since the
+    epoch. The methods raise NotFound for an unknown schedule.
     """
 
     def __init__(self, session: Session, upload_program: Callable[..., None]) -> None:
@@ -57,6 +68,10 @@ class Schedules:
         replace: bool = False,
         paused: bool = False,
         since: datetime | None = None,
+        hold: bool | None = None,
+        repeat_failed: int | None = None,
+        repeat_delay: float | None = None,
+        keep_runs: int | None = None,
         files: Iterable[str | Path] = (),
         **options: Any,
     ) -> ScheduleView:
@@ -73,38 +88,55 @@ class Schedules:
             timezone: The IANA time zone of `cron` and of `run_time`. The default is UTC.
             when: A tag. The program runs after the tag's contents have changed.
             replace: Whether to replace an existing schedule. The schedule keeps its history and
-                stays paused if it was. It keeps its timing unless you pass `cron` or `when`.
+                stays paused if it was. It also keeps `cron`, `when`, `timezone`, `hold`,
+                `repeat_failed`, `repeat_delay` and `keep_runs`, unless you pass them.
             paused: Whether to add the schedule in the paused state.
             since: The start of the next run's interval. It must have a time zone. With `replace`,
-                this also clears the schedule's history.
+                this also clears the schedule's history, and releases a hold.
+            hold: Whether to wait for `resolve` if a run fails after it has appended to a table.
+                The default is True. With False, the next run appends the same interval again.
+            repeat_failed: How often to repeat a failed run that has not appended. The default is 0.
+            repeat_delay: The seconds to wait before each repetition. The default is 300.
+            keep_runs: How many runs to keep, with their output. The default is 20.
             files: Files and folders to copy into the program's working directory.
             options: The job options that `run_program` accepts.
 
         Raises:
-            BadInput: `name` or `since` is invalid.
+            BadInput: `name`, `since` or a number is invalid.
             BadJob: A file is missing, the program has a syntax error, or an option is invalid.
             Refused: The timing is invalid, a secret is missing, or the schedule already exists.
         """
         _check_name(name)
         if since is not None and since.utcoffset() is None:
             raise BadInput("since needs a time zone, as in 2026-01-31T00:00Z")
+        _check_range("repeat_failed", repeat_failed, 0, REPEATS_MAX)
+        _check_range("repeat_delay", repeat_delay, 0, REPEAT_DELAY_S_MAX)
+        _check_range("keep_runs", keep_runs, 1, KEEP_RUNS_MAX)
+        request = NewSchedule(
+            pack="",
+            cron=cron or "",
+            timezone=timezone or "",
+            when=when or "",
+            paused=paused,
+            replace=replace,
+            since=_to_seconds("since", since) if since else None,
+            hold=hold,
+            repeat_failed=repeat_failed,
+            repeat_delay=repeat_delay,
+            keep_runs=keep_runs,
+        )
+        replaced = self._find(name) if replace else None
         stored: list[ScheduleView] = []
 
         def store(pack: str) -> None:
-            request = NewSchedule(
-                pack=pack,
-                cron=cron or "",
-                timezone=timezone or "",
-                when=when or "",
-                paused=paused,
-                replace=replace,
-                since=since.timestamp() if since else None,
-            )
-            stored.append(call_schedule(self._session, "PUT", name, value=request))
+            complete = msgspec.structs.replace(request, pack=pack)
+            stored.append(call_schedule(self._session, "PUT", name, value=complete))
 
         self._upload_program(name, Path(program), arguments, files, options, store)
         if when:
             self._warn_if_missing(tag_name(when))
+        if replaced is not None:
+            _warn_of_dropped_options(replaced, stored[-1])
         return stored[-1]
 
     def show(self, name: str) -> ScheduleView:
@@ -126,20 +158,97 @@ class Schedules:
             name: The name of the schedule.
             wait: Whether to wait for the run's end, and raise PeerdiscoError unless it succeeds.
         """
-        # A restarted run replays these steps, so it does not trigger the schedule again.
-        path = read_recorded("name a trigger", name, lambda: f"/trigger?id={secrets.token_hex(8)}")
 
-        def send() -> ScheduleView:
-            view = call_schedule(self._session, "POST", name, path)
-            return self._wait_for_triggered(view) if wait else view
+        def send(query: str) -> ScheduleView:
+            view = call_schedule(self._session, "POST", name, f"/trigger{query}")
+            return self._wait_for_run(view, _is_triggered) if wait else view
 
-        return read_recorded("trigger a schedule", name, send)
+        return _request_once("trigger", name, send)
+
+    def resolve(self, name: str, decision: Literal["undo", "accept", "repeat"]) -> ScheduleView:
+        """Release a schedule that is held because a run has failed after appending to a table.
+
+        Args:
+            name: The name of the schedule.
+            decision: `"undo"` removes the rows that the run has appended, and then repeats the
+                interval. `"accept"` counts the interval as done. `"repeat"` repeats the interval
+                without removing any rows.
+
+        Raises:
+            Refused: The schedule is not held, or the rows of a table cannot be removed.
+        """
+        if decision not in list(Decision):
+            raise BadInput(f"unknown decision {decision!r}: use one of {', '.join(Decision)}")
+
+        def send(query: str) -> ScheduleView:
+            # Naming the run keeps a late retry from resolving the hold of a later run.
+            held = self.show(name).held_run
+            request = Resolution(decision=Decision(decision), run=held.name if held else "")
+            return call_schedule(self._session, "POST", name, f"/resolve{query}", request)
+
+        return _request_once("resolve", name, send)
+
+    def backfill(
+        self,
+        name: str,
+        since: datetime,
+        until: datetime,
+        *,
+        confirmed: bool = False,
+        wait: bool = False,
+    ) -> ScheduleView:
+        """Run the program for a past interval, without moving the schedule's position.
+
+        The run starts as soon as no other run is active, even if the schedule is paused.
+
+        Args:
+            name: The name of the schedule.
+            since: The start of the interval. Without a time zone, the schedule's zone applies.
+            until: The end of the interval, which the program also sees as `run_time()`.
+            confirmed: Whether to proceed although the schedule's runs append to a table.
+            wait: Whether to wait for the run's end, and raise PeerdiscoError unless it succeeds.
+
+        Raises:
+            Refused: The backfill needs confirmation, or the schedule is held.
+        """
+
+        def send(query: str) -> ScheduleView:
+            zone = self.show(name).timezone
+            request = Backfill(
+                since=_to_seconds("since", since, zone),
+                until=_to_seconds("until", until, zone),
+                confirmed=confirmed,
+            )
+            view = call_schedule(self._session, "POST", name, f"/backfill{query}", request)
+            return self._wait_for_run(view, lambda run: run.is_backfill) if wait else view
+
+        return _request_once("backfill", name, send)
+
+    def rollback(self, name: str) -> ScheduleView:
+        """Return to the program that the last `add` has replaced, with that program's options.
+
+        The schedule keeps its timing and its position. A second rollback undoes the first.
+        """
+
+        def send(query: str) -> ScheduleView:
+            return call_schedule(self._session, "POST", name, f"/rollback{query}")
+
+        return _request_once("roll back", name, send)
 
     def remove(self, name: str) -> ScheduleView:
         """Remove a schedule. Its runs remain as ordinary jobs, and an active run continues."""
         return call_schedule(self._session, "DELETE", name)
 
-    def _wait_for_triggered(self, view: ScheduleView) -> ScheduleView:
+    def _find(self, name: str) -> ScheduleView | None:
+        try:
+            return self.show(name)
+        except NotFound:
+            return None
+
+    def _wait_for_run(
+        self, view: ScheduleView, is_requested: Callable[[ScheduledRunView], bool]
+    ) -> ScheduleView:
+        """Wait for the end of the first requested run that is not yet listed in `view`."""
         earlier = {run.name for run in view.runs}
         while True:
             threading.Event().wait(POLL_S)
@@ -147,14 +256,20 @@ class Schedules:
             if view.problem not in ("", before.problem):
                 warn(f"the schedule {view.name} is waiting: {view.problem}")
             new = [run for run in view.runs if run.name not in earlier]
-            run = next((run for run in reversed(new) if run.cause is Cause.TRIGGER), None)
+            run = next(filter(is_requested, reversed(new)), None)
             if run is None:
                 if not view.next_time:
-                    raise PeerdiscoError(f"{view.name} was paused before its run could start")
+                    reason = "held" if view.held else "paused"
+                    raise PeerdiscoError(f"{view.name} was {reason} before its run could start")
             elif run.state is RunState.DONE:
                 return view
             elif run.state in (RunState.FAILED, RunState.KILLED):
-                raise PeerdiscoError(f"the run {run.name} did not succeed: {view.error}")
+                message = f"the run {run.name} did not succeed: {run.error or view.error}"
+                if view.held:
+                    message += (
+                        f"\nThe schedule is now held: see `peerdisco schedule show {view.name}`"
+                    )
+                raise PeerdiscoError(message)
 
     def _warn_if_missing(self, tag: str) -> None:
         try:
@@ -170,13 +285,55 @@ class Schedules:
 
 
 def call_schedule(
-    session: Session, method: str, name: str, action: str = "", value: NewSchedule | None = None
+    session: Session, method: str, name: str, action: str = "", value: object = None
 ) -> ScheduleView:
     """Send a request about one schedule."""
     _check_name(name)
     path, headers = f"{PATH}/{name}{action}", {USER_HEADER: quote(owner())}
     with newer_route("schedules"):
         return session.call(method, path, ScheduleView, value=value, headers=headers)
+
+
+def _request_once(verb: str, name: str, send: Callable[[str], ScheduleView]) -> ScheduleView:
+    """Call `send` with a query that identifies the request, so that the cluster ignores retries.
+
+    A restarted run replays both steps, so it does not repeat the request either.
+    """
+    query = read_recorded("name a request", name, lambda: f"?id={secrets.token_hex(8)}")
+    return read_recorded(f"{verb} a schedule", name, lambda: send(query))
+
+
+def _is_triggered(run: ScheduledRunView) -> bool:
+    return run.cause is Cause.TRIGGER and not run.is_backfill
+
+
+def _warn_of_dropped_options(old: ScheduleView, new: ScheduleView) -> None:
+    dropped = [
+        f"--{name} {value}" for name, value in old.options.items() if name not in new.options
+    ]
+    if dropped:
+        warn(
+            f"the new program of {new.name} lacks these options of the old program: "
+            f"{'; '.join(dropped)}. Add the schedule again with them, or return to the old "
+            f"program with `peerdisco schedule rollback {new.name}`"
+        )
+
+
+def _to_seconds(name: str, time: datetime, default_zone: str = "UTC") -> float:
+    from zoneinfo import ZoneInfo
+
+    if not isinstance(time, datetime):
+        raise TypeError(f"{name} must be a datetime, as in datetime(2026, 1, 31); got {time!r}")
+    if time.utcoffset() is None:
+        time = time.replace(tzinfo=ZoneInfo(default_zone))
+    if not 0 <= time.timestamp() <= TIME_MAX:
+        raise BadInput(f"{name} must be between the years 1970 and 5000; got {time.isoformat()}")
+    return time.timestamp()
+
+
+def _check_range(name: str, number: float | None, least: float, most: float) -> None:
+    if number is not None and not least <= number <= most:
+        raise BadInput(f"{name} must be between {least:g} and {most:g}; got {number!r}")
 
 
 def _check_name(name: str) -> None:

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import hashlib
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 
 import msgspec
@@ -103,6 +103,8 @@ class Jobs:
         self.listing = Listing(ports, self._archive, config)
         self._submissions = asyncio.Semaphore(config.submissions_max)
         self._spawn: Spawn | None = None
+        self.before_run_purge: Callable[[str], Awaitable[None]] | None = None
+        """Receives the name of an ended run that is about to be deleted. An error prevents that."""
 
     async def run(self) -> None:
         """Run the tasks that outlive a call, until cancelled."""
@@ -534,9 +536,12 @@ class Jobs:
         """Delete the tags and files of an ended job; return the owners of its blobs."""
         owners = [name, PINNED_INPUTS_TAG + name]
         if (job := await self._left_to_purge(name)) is not None:
+            is_run = job.spec is None or job.spec.run is not None  # a lost job may have been a run
+            if is_run and self.before_run_purge is not None:
+                await self.before_run_purge(name)
             await self._drop_finished(job.status)
             await self.folders.clear(job)
-            if job.spec is None or job.spec.run is not None:  # a lost job may have been a run
+            if is_run:
                 for tag in (journal_tag(name), output_tag(name)):
                     if await self._ports.tags.exists(tag):
                         await self._ports.tags.delete(tag, now=True)

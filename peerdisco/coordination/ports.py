@@ -14,7 +14,8 @@ from peerdisco.peers import Peers
 from peerdisco.reuse.entries import EntryTags
 from peerdisco.spec.remembered import Shelf
 from peerdisco.status.pauses import Pauses
-from peerdisco_dht import Blobs, Registers, StorageError, Tags, Usage
+from peerdisco_dht import Blobs, Registers, StorageError, Usage
+from peerdisco_dht.versions.versioned_tags import VersionedTags
 from peerdisco_election import Groups, RaftError
 
 RAFT_ERRORS = (RaftError, OSError)
@@ -45,7 +46,7 @@ class Ports:
     groups: Groups
     registers: Registers
     blobs: Blobs
-    tags: Tags
+    tags: VersionedTags
     usage: Usage
     entries: EntryTags
     execution: Runner

@@ -1,5 +1,7 @@
 """Schedules start runs at fixed times, or after a tag has changed.
 
-`core.py` has the rules, `store.py` keeps all schedules in one register, and `scheduler.py` applies
-the rules on one node. `cron.py`, `clock.py` and `watched_tags.py` provide the rules' inputs.
+`state.py` defines a schedule, and `store.py` keeps all schedules in one register. `core.py` has the
+rules for runs, which `scheduler.py` applies on one node. `cron.py`, `clock.py`, `watched_tags.py`
+and `outcomes.py` provide the rules' inputs. `requests.py` has the rules for the requests of users,
+and `undo.py` removes the rows of a failed run.
 """

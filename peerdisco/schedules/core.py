@@ -1,8 +1,16 @@
-"""The state of a schedule, and the rules that change it. Pure.
+"""The rules that decide when a schedule starts a run, and which interval the run covers. Pure.
 
 A run is first recorded here under a fixed name, and only then submitted. Submitting is idempotent,
 so any node can finish what another node has begun. The next run begins only after this one's end
 is recorded.
+
+The interval of a failed run normally stays open, and the next run covers it too. That would double
+any rows that the failed run has appended, so such a run *holds* the schedule instead:
+
+    Monday     done     the position moves to Monday
+    Tuesday    failed   before any append; the position stays
+    Wednesday  failed   covers Monday to Wednesday, and has appended; the schedule is held
+    Thursday   no run, until a person undoes, accepts or repeats Wednesday's run (`requests.py`)
 """
 
 from __future__ import annotations
@@ -11,14 +19,24 @@ import math
 from contextlib import suppress
 from typing import NamedTuple
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from peerdisco.schedules.cron import latest_due, next_due
-from peerdisco_common.codec import Message
-from peerdisco_common.rest.schedules import Cause, RunState, ScheduledRunView, ScheduleView
+from peerdisco.schedules.state import Contents, Hold, Interval, Run, Schedule
+from peerdisco.spec import run_logs
+from peerdisco_common.rest.schedules import (
+    Cause,
+    HoldView,
+    RunState,
+    ScheduledRunView,
+    ScheduleView,
+)
 from peerdisco_common.urls import tag_url
 
-RUNS_KEPT = 20
+HISTORY_RUNS_MIN = 20
+"""The history is at least this long, even if a schedule keeps the jobs of fewer runs."""
+HELD_TABLES_MAX = 6
+TABLE_CHARACTERS_MAX = 100
 ERROR_CHARACTERS_MAX = 300
 OVERDUE_AFTER_S = 900.0
 FUTURE_S_MAX = 3600.0
@@ -39,34 +57,6 @@ class Now(NamedTuple):
     latest: float
 
 
-class Definition(Message, frozen=True, array_like=True):
-    """What a schedule runs, and when.
-
-    Attributes:
-        pack: The blob ID of the job pack.
-        program_tag: The tag that protects the pack and its wheels from garbage collection.
-        when: The name of the watched tag, if any.
-    """
-
-    pack: str
-    program_tag: str
-    command: str
-    owner: str
-    cron: str
-    timezone: str
-    when: str
-
-
-class Contents(Message, frozen=True, array_like=True):
-    """The version number and content hash of a tag that a schedule watches.
-
-    The default values represent a tag that does not exist.
-    """
-
-    version: int = 0
-    digest: bytes = b""
-
-
 class Authors(NamedTuple):
     """Records whether a watched tag was changed by the schedule's own run or by other writers.
 
@@ -78,56 +68,23 @@ class Authors(NamedTuple):
     is_complete: bool = True
 
 
-class Run(Message, frozen=True, array_like=True):
-    """One run in a schedule's history. See `ScheduledRunView` for the fields."""
-
-    name: str
-    cause: Cause
-    since: float
-    time: float
-    state: RunState = RunState.STARTING
-
-
-class Schedule(Message, frozen=True, array_like=True):
-    """The whole state of a schedule. See also `ScheduleView`.
+class Outcome(NamedTuple):
+    """How a run has ended.
 
     Attributes:
-        starts_at: Only later due times count.
-        first_since: The start of the first run's interval.
-        token: The ID of the access token that has added the schedule, if any.
-        runs: The recent runs, newest first.
-        active: The definition that the newest run uses, until that run ends.
-        is_cancelled: Whether the active run is to be withdrawn unless its job already exists.
-        seen: The contents of the watched tag that need no further run.
-        owed: The cause of a run that is needed whatever the time is.
-        owed_at: When the owed or triggered run became due.
-        trigger_id: The ID of the latest trigger request, by which its retries are recognized.
-        uncertain_runs: See `UNCERTAIN_RUNS_MAX`.
-        old_runs, old_tags: The jobs and the program tags that remain to be deleted.
-        is_removed: Whether the schedule only waits for its last run and its cleanup.
-        chain: How many scheduled runs have triggered each other in a row to cause the newest run.
+        began_at: When the run was submitted.
+        has_used_interval: Whether the program has called `run_interval`.
+        has_appended: Whether the run may have appended to any table.
+        doubled_tables: The tables whose rows would be doubled if the run's appends were repeated.
     """
 
-    definition: Definition
-    starts_at: float
-    first_since: float = 0.0
-    token: str = ""
-    paused: str = ""
-    runs: tuple[Run, ...] = ()
-    active: Definition | None = None
-    is_cancelled: bool = False
-    seen: Contents = Contents()
-    owed: Cause | None = None
-    owed_at: float = 0.0
-    is_triggered: bool = False
-    trigger_id: str = ""
-    uncertain_runs: int = 0
+    state: RunState
     error: str = ""
-    problem: str = ""
-    old_runs: tuple[str, ...] = ()
-    old_tags: tuple[str, ...] = ()
-    is_removed: bool = False
-    chain: int = 0
+    began_at: float = 0.0
+    duration_s: float = 0.0
+    has_used_interval: bool = False
+    has_appended: bool = False
+    doubled_tables: tuple[str, ...] = ()
 
 
 # Times.
@@ -140,7 +97,7 @@ def covered_until(schedule: Schedule, now: Now) -> float | None:
     None if no time remains.
     """
     horizon = now.latest + FUTURE_S_MAX
-    times = [run.time for run in schedule.runs if run.time <= horizon][:1]
+    times = [run.time for run in schedule.regular_runs if run.time <= horizon][:1]
     if schedule.starts_at <= horizon:
         times.append(schedule.starts_at)
     return max(times, default=None)
@@ -152,12 +109,13 @@ def succeeded_until(schedule: Schedule, now: Now) -> float:
     That interval includes the intervals of any runs that have failed since the last success.
     """
     horizon = now.latest + FUTURE_S_MAX
-    for run in schedule.runs:
-        if run.state is RunState.DONE and run.time <= horizon:
+    runs = schedule.regular_runs
+    for run in runs:
+        if (run.state is RunState.DONE or run.is_accepted) and run.time <= horizon:
             return run.time
         if run.since <= horizon:
             return run.since
-    return schedule.starts_at if schedule.runs else schedule.first_since
+    return schedule.starts_at if runs else schedule.first_since
 
 
 def next_time(schedule: Schedule, now: Now) -> float:
@@ -165,6 +123,18 @@ def next_time(schedule: Schedule, now: Now) -> float:
 
     Raises ValueError for an unknown time zone.
     """
+    if schedule.hold is not None:
+        return math.inf
+    times = [_next_new_interval(schedule, now)]
+    if schedule.backfill is not None:
+        times.append(min(schedule.owed_at, now.earliest))
+    if schedule.repeat_at and not schedule.paused:
+        times.append(schedule.repeat_at)
+    return min(times)
+
+
+def _next_new_interval(schedule: Schedule, now: Now) -> float:
+    """Return the time at which the next run is due that is neither a backfill nor a repetition."""
     definition = schedule.definition
     times = [math.inf]
     if schedule.is_triggered or (schedule.owed and not schedule.paused):
@@ -199,28 +169,76 @@ def follow_clock(schedule: Schedule, now: Now) -> Schedule:
 
 
 def begin_run(schedule: Schedule, name: str, now: Now, contents: Contents) -> Schedule:
-    """Return the schedule with a new active run.
+    """Return the schedule with a new active run. A run must be due.
 
-    This single run covers all cron times, tag changes and triggers that are due.
+    Unless it is a backfill, this single run covers all cron times, tag changes, triggers and
+    repetitions that are due.
     """
-    definition = schedule.definition
-    cause = Cause.TRIGGER if schedule.is_triggered else schedule.owed or Cause.CRON
-    if cause is Cause.CRON:
-        first = next_time(schedule, now)
-        time = latest_due(definition.cron, definition.timezone, first, now.earliest)
-    else:
-        time = max(now.earliest, covered_until(schedule, now) or 0.0)
+    if schedule.backfill is not None and _is_turn_of_backfill(schedule, now):
+        since, time = schedule.backfill.since, schedule.backfill.time
+        run = Run(name, Cause.TRIGGER, since, time, is_backfill=True)
+        return _add_run(replace(schedule, backfill=None), run)
+    is_repeat = _next_new_interval(schedule, now) > now.earliest
+    cause, time = _plan_repeat(schedule, now) if is_repeat else _plan_new_interval(schedule, now)
     since = succeeded_until(schedule, now)
-    runs = (Run(name, cause, since, max(since, time)), *schedule.runs)
-    return replace(
+    covered = replace(
         schedule,
-        runs=runs[:RUNS_KEPT],
-        old_runs=(*schedule.old_runs, *(run.name for run in runs[RUNS_KEPT:])),
-        active=definition,
-        is_cancelled=False,
         seen=contents,
         owed=None,
         is_triggered=False,
+        repeat_at=0.0,
+        repeats=schedule.repeats + 1 if is_repeat else 0,
+    )
+    return _add_run(covered, Run(name, cause, since, max(since, time)))
+
+
+def _is_turn_of_backfill(schedule: Schedule, now: Now) -> bool:
+    """Let backfills and regular runs take turns, so that neither kind can starve the other."""
+    if schedule.is_triggered:  # Clients of 0.6.0 would take the backfill for their triggered run.
+        return False
+    follows_backfill = bool(schedule.runs) and schedule.runs[0].is_backfill
+    return not follows_backfill or next_time(replace(schedule, backfill=None), now) > now.earliest
+
+
+def _plan_new_interval(schedule: Schedule, now: Now) -> tuple[Cause, float]:
+    definition = schedule.definition
+    cause = Cause.TRIGGER if schedule.is_triggered else schedule.owed or Cause.CRON
+    if cause is not Cause.CRON:
+        return cause, max(now.earliest, covered_until(schedule, now) or 0.0)
+    first = _next_new_interval(schedule, now)
+    return cause, latest_due(definition.cron, definition.timezone, first, now.earliest)
+
+
+def _plan_repeat(schedule: Schedule, now: Now) -> tuple[Cause, float]:
+    """Return the cause and the time of the failed run, unless that run is unknown."""
+    for failed in schedule.regular_runs[:1]:
+        if failed.time <= now.latest + FUTURE_S_MAX:
+            return failed.cause, failed.time
+    return Cause.TRIGGER, now.earliest
+
+
+def _add_run(schedule: Schedule, run: Run) -> Schedule:
+    runs = (replace(run, version=schedule.definition.version), *schedule.runs)
+    return trim_history(
+        replace(schedule, runs=runs, active=schedule.definition, is_cancelled=False)
+    )
+
+
+def trim_history(schedule: Schedule) -> Schedule:
+    """Mark the runs that a schedule no longer keeps for purging, and shorten its history."""
+    kept_count = schedule.policy.keep_runs
+    # No number of backfills may displace the position. It needs two runs, because the newer run
+    # can still be withdrawn.
+    needed = [run.name for run in schedule.regular_runs[:2]]
+    others = [run.name for run in schedule.runs if run.name not in needed]
+    listed = frozenset(needed + others[: max(kept_count, HISTORY_RUNS_MIN) - len(needed)])
+    history = [run for run in schedule.runs if run.name in listed]
+    kept = frozenset(run.name for run in history[:kept_count])
+    expired = [run.name for run in schedule.runs if run.name not in kept and not run.is_purged]
+    return replace(
+        schedule,
+        runs=tuple(replace(run, is_purged=True) if run.name in expired else run for run in history),
+        old_runs=(*schedule.old_runs, *expired),
     )
 
 
@@ -229,9 +247,28 @@ def set_run_state(schedule: Schedule, state: RunState) -> Schedule:
     return replace(schedule, runs=(replace(schedule.runs[0], state=state), *schedule.runs[1:]))
 
 
-def end_run(schedule: Schedule, state: RunState, error: str) -> Schedule:
-    """Record the outcome of the active run."""
-    return replace(set_run_state(schedule, state), active=None, error=error[:ERROR_CHARACTERS_MAX])
+def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
+    """Record the outcome of the active run. After a failure, hold the schedule or plan a repeat."""
+    error = outcome.error[:ERROR_CHARACTERS_MAX]
+    run = replace(
+        schedule.runs[0],
+        state=outcome.state,
+        error=error,
+        duration_s=math.ceil(outcome.duration_s),
+        appends=bool(outcome.doubled_tables),
+    )
+    # The register has room for the error of only one run.
+    earlier = [replace(other, error="") if error else other for other in schedule.runs[1:]]
+    ended = replace(schedule, runs=(run, *earlier), active=None)
+    if not run.is_backfill:
+        ended = replace(ended, error=error)
+    if must_hold(schedule, outcome):
+        return replace(ended, hold=_build_hold(run, outcome), is_triggered=False, backfill=None)
+    # Somebody has decided to stop a killed run, so only a failed run is repeated.
+    may_repeat = run.state is RunState.FAILED and not run.is_backfill and not outcome.has_appended
+    if may_repeat and schedule.repeats < schedule.policy.repeat_failed:
+        return replace(ended, repeat_at=now.earliest + schedule.policy.repeat_delay_s)
+    return ended
 
 
 def withdraw_run(schedule: Schedule) -> Schedule:
@@ -240,12 +277,21 @@ def withdraw_run(schedule: Schedule) -> Schedule:
     The run must be the active run, and it must be certain that its job will never start.
     """
     run = schedule.runs[0]
-    is_triggered = run.cause is Cause.TRIGGER and not schedule.is_cancelled
-    return replace(
+    withdrawn = replace(
         schedule,
         runs=schedule.runs[1:],
         old_runs=(*schedule.old_runs, run.name),
         active=None,
+    )
+    if run.is_backfill:
+        if schedule.paused and schedule.is_cancelled:
+            return withdrawn
+        return replace(withdrawn, backfill=schedule.backfill or Interval(run.since, run.time))
+    if schedule.repeats:
+        return replace(withdrawn, repeat_at=run.time, repeats=schedule.repeats - 1)
+    is_triggered = run.cause is Cause.TRIGGER and not schedule.is_cancelled
+    return replace(
+        withdrawn,
         owed=schedule.owed if run.cause is Cause.CRON else run.cause,
         owed_at=run.time,
         is_triggered=schedule.is_triggered or is_triggered,
@@ -270,63 +316,74 @@ def note_contents(schedule: Schedule, contents: Contents, authors: Authors, now:
     return schedule
 
 
-# Requests of users.
+# Holds.
 
 
-def redefine(old: Schedule, new: Schedule, *, keeps_place: bool) -> Schedule:
-    """Replace a schedule's definition. An active run continues with the old program."""
-    before, after = old.definition, new.definition
-    old_tags = (*old.old_tags, before.program_tag)
-    paused = new.paused if old.is_removed else new.paused or old.paused
-    if not keeps_place:
-        return replace(new, paused=paused, old_runs=old.old_runs, old_tags=old_tags)
-    has_same_times = (before.cron, before.timezone) == (after.cron, after.timezone)
-    return replace(
-        old,
-        definition=after,
-        starts_at=old.starts_at if has_same_times else new.starts_at,
-        seen=old.seen if before.when == after.when else new.seen,
-        token=new.token,
-        paused=paused,
-        problem="",
-        old_tags=old_tags,
-        is_cancelled=True,
-        is_removed=False,
+def must_hold(schedule: Schedule, outcome: Outcome) -> bool:
+    """Return True if the next run would double rows that a failed run has appended."""
+    if outcome.state is RunState.DONE or not schedule.policy.hold:
+        return False
+    return outcome.has_used_interval and bool(outcome.doubled_tables)
+
+
+def _build_hold(run: Run, outcome: Outcome) -> Hold:
+    tables = outcome.doubled_tables
+    return Hold(
+        run=run.name,
+        since=run.since,
+        time=run.time,
+        is_backfill=run.is_backfill,
+        tables=tuple(table[:TABLE_CHARACTERS_MAX] for table in tables[:HELD_TABLES_MAX]),
+        other_tables=len(tables[HELD_TABLES_MAX:]),
+        began_at=outcome.began_at,
     )
 
 
-def pause(schedule: Schedule, reason: str) -> Schedule:
-    """Return the schedule in the paused state.
+def release_hold(schedule: Schedule) -> Schedule:
+    """Remove a schedule's hold, if any, and mark the list of the run's appends for deletion."""
+    if schedule.hold is None or not schedule.hold.run:
+        return replace(schedule, hold=None)
+    old_tags = (*schedule.old_tags, run_logs.appends_tag(schedule.hold.run))
+    return replace(schedule, hold=None, old_tags=old_tags)
 
-    No further runs start, unless they are triggered manually after this call.
+
+def may_append(schedule: Schedule) -> bool:
+    """Return True if the recent runs have appended to a table, or if that is unknown.
+
+    Runs of an earlier program count only until the current program has succeeded once.
     """
-    return replace(schedule, paused=reason, is_triggered=False, is_cancelled=True)
+    if not schedule.runs:  # Resetting the interval clears the history.
+        return schedule.definition.version > 1
+    ended = schedule.runs[1:] if schedule.active and schedule.runs[1:] else schedule.runs
+    current = [run for run in ended if run.version == schedule.definition.version]
+    has_succeeded = any(run.state is RunState.DONE for run in current)
+    return any(run.appends is not False for run in (current if has_succeeded else ended))
 
 
-def revoke(schedule: Schedule, token: str) -> Schedule:
-    """Pause a schedule if it was created with the given revoked token.
-
-    The schedule can then be resumed without the token.
-    """
-    if schedule.token != token:
-        return schedule
-    return replace(pause(schedule, f"the token {token} was revoked"), token="")
+# Display.
 
 
-def trigger(schedule: Schedule, request_id: str, now: Now) -> Schedule:
-    """Request a manual run, which starts as soon as the schedule has no active run."""
-    if request_id and request_id == schedule.trigger_id:
-        return schedule
-    return replace(schedule, is_triggered=True, trigger_id=request_id, owed_at=now.earliest)
+def describe_hold(hold: Hold) -> str:
+    """Return a clause that says why a schedule is held."""
+    tables = ", ".join(hold.tables) + (
+        f" and {hold.other_tables} more" if hold.other_tables else ""
+    )
+    kind = "backfill" if hold.is_backfill else "run"
+    run = f"the {kind} {hold.run}" if hold.run else f"a {kind} before the backup"
+    return (
+        f"{run} did not succeed, but may have appended to {tables}, so repeating its interval "
+        "could double rows"
+    )
 
 
 def describe(name: str, schedule: Schedule, now: Now) -> ScheduleView:
-    """Return a schedule's settings and status for display to users."""
-    definition = schedule.definition
+    """Return a schedule's settings and status, with its whole history, for display to users."""
+    definition, policy, hold = schedule.definition, schedule.policy, schedule.hold
     due = math.inf
     with suppress(ValueError):
         due = next_time(schedule, now)
     states = {
+        "held": hold,
         "paused": schedule.paused,
         "overdue": is_overdue(schedule, now),
         "running": schedule.active,
@@ -346,5 +403,39 @@ def describe(name: str, schedule: Schedule, now: Now) -> ScheduleView:
         next_time=due if due < math.inf else 0.0,
         since=succeeded_until(schedule, now),
         program_tag=definition.program_tag,
-        runs=tuple(ScheduledRunView(**asdict(run)) for run in schedule.runs),
+        runs=tuple(map(_describe_run, schedule.runs)),
+        held=describe_hold(hold) if hold else "",
+        held_run=_describe_held_run(hold) if hold else None,
+        version=definition.version,
+        previous_version=schedule.previous_version,
+        hold=policy.hold,
+        repeat_failed=policy.repeat_failed,
+        repeat_delay=policy.repeat_delay_s,
+        keep_runs=policy.keep_runs,
+        has_waiting_backfill=schedule.backfill is not None,
+    )
+
+
+def _describe_run(run: Run) -> ScheduledRunView:
+    return ScheduledRunView(
+        name=run.name,
+        cause=run.cause,
+        since=run.since,
+        time=run.time,
+        state=run.state,
+        error=run.error,
+        is_backfill=run.is_backfill,
+        is_accepted=run.is_accepted,
+        version=run.version,
+        duration=run.duration_s,
+    )
+
+
+def _describe_held_run(hold: Hold) -> HoldView:
+    return HoldView(
+        name=hold.run,
+        since=hold.since,
+        time=hold.time,
+        is_backfill=hold.is_backfill,
+        tables=hold.tables,
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from datetime import datetime
 from functools import lru_cache
 from zoneinfo import ZoneInfo
@@ -12,14 +13,17 @@ from cronsim import CronSim, CronSimError
 ALIASES = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
     "@weekly": "0 0 * * 0",
     "@monthly": "0 0 1 * *",
     "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
 }
 FIELDS_WITH_SECONDS = 6
 CACHED_TIMES_MAX = 1024
 MACHINE_ZONES = ("localtime", "posixrules")
 """These names mean different zones on different machines."""
+_RANGE_TO_SUNDAY = re.compile(r"\b(mon|tue|wed|thu|fri|sat|[1-6])-(sun|0)\b", re.IGNORECASE)
 _USAGE = 'Use five fields (minute, hour, day, month, weekday), such as "30 2 * * *"'
 
 
@@ -43,7 +47,7 @@ def next_due(cron: str, timezone: str, after: float) -> float:
         raise ValueError(f"invalid cron expression {cron!r}: it has six fields. {_USAGE}")
     start = datetime.fromtimestamp(math.floor(after), load_zone(timezone))
     try:
-        for due in CronSim(ALIASES.get(cron, cron), start):
+        for due in CronSim(_normalize(cron), start):
             # Within an hour that occurs twice, cronsim also yields the first occurrence.
             if due.timestamp() > after:
                 return due.timestamp()
@@ -51,6 +55,12 @@ def next_due(cron: str, timezone: str, after: float) -> float:
         reason = str(error).lower()
         raise ValueError(f"invalid cron expression {cron!r}: {reason}. {_USAGE}") from None
     raise ValueError(f"the cron expression {cron!r} is never due")
+
+
+def _normalize(cron: str) -> str:
+    """Expand an alias, and write Sunday as 7 where it ends a range, as in `sat-sun`."""
+    others, _, weekdays = ALIASES.get(cron.lower(), cron).rpartition(" ")
+    return others + " " + _RANGE_TO_SUNDAY.sub(r"\1-7", weekdays)
 
 
 def latest_due(cron: str, timezone: str, first: float, now: float) -> float:

@@ -11,7 +11,6 @@ import logging
 import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import partial
 
 from msgspec.structs import replace
 
@@ -22,14 +21,16 @@ from peerdisco.coordination.errors import JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.giving_up import abandoned
-from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import JobRecord, RecordState
 from peerdisco.messages import RunInfo
-from peerdisco.schedules import core
+from peerdisco.schedules import core, requests
 from peerdisco.schedules.clock import read_clocks
-from peerdisco.schedules.core import Now, Schedule
+from peerdisco.schedules.core import Now, Outcome
+from peerdisco.schedules.outcomes import StillWriting, find_outcome
+from peerdisco.schedules.state import Schedule
 from peerdisco.schedules.store import ScheduleStore
 from peerdisco.schedules.watched_tags import WatchedTags
+from peerdisco.spec import run_logs
 from peerdisco.spec.job_names import job_name
 from peerdisco.spec.wire_versions import Feature, supporting_nodes
 from peerdisco.status.schedule_alerts import encode_alerts
@@ -51,6 +52,10 @@ PAUSE_S_MIN = 0.2
 TAGS_PER_ROUND = 10
 """Watched tags take turns, so that their cost does not grow with their number."""
 RUN_POLL_S = 1.0
+RECORD_TRIES_MAX = 10
+"""How often a purge tries to record the outcome of its run before the purge fails."""
+CLEANED_RUNS_MAX = 20
+"""How many old runs of a schedule are purged in one round."""
 FAILURES = (*STORAGE_ERRORS, JobRefused, JobUnreachable, BadMessage, ValueError)
 
 
@@ -88,6 +93,7 @@ class Scheduler:
         self._cleaning: set[str] = set()
         self._last_watcher = ""
         ports.rpc.serve(WAKE, self._on_wake)
+        jobs.before_run_purge = self._record_before_purge
 
     async def now(self) -> Now:
         """Return the cluster's time. Raises StorageError."""
@@ -105,7 +111,7 @@ class Scheduler:
         schedules = await self.store.read()
         names = [name for name, schedule in schedules.items() if schedule.token == token]
         for name in names:
-            await self.store.change(name, lambda old: old and core.revoke(old, token))
+            await self.store.change(name, lambda old: old and requests.revoke(old, token))
         return names
 
     async def run(self) -> None:
@@ -149,7 +155,8 @@ class Scheduler:
         now = await self.now()
         failed = [name for name, entry in schedules.items() if entry.error and not entry.paused]
         overdue = [name for name, entry in schedules.items() if core.is_overdue(entry, now)]
-        self._publish(encode_alerts(failed, overdue))
+        held = [name for name, entry in schedules.items() if entry.hold]
+        self._publish(encode_alerts(failed, overdue, held))
         watchers = self._choose_watchers(schedules)
         wait_s = ROUND_S
         for name, schedule in schedules.items():
@@ -213,7 +220,7 @@ class Scheduler:
         # The node that revoked a token may have failed before it paused the token's schedules.
         for token in await self._tokens.entries() if schedule.token else ():
             if token.revoked and token.id == schedule.token:
-                return core.revoke(schedule, token.id)
+                return requests.revoke(schedule, token.id)
         is_only_tag = core.next_time(replace(schedule, owed=None), now) > now.earliest
         chain = await self._measure_chain(name, schedule.definition.when) if is_only_tag else 0
         schedule = replace(schedule, chain=chain)
@@ -257,7 +264,8 @@ class Scheduler:
         for _ in range(int(ROUND_S / RUN_POLL_S) - 1):
             # The record stays active until the run's own jobs have been stopped too.
             if record is None or record.state is not RecordState.ACTIVE:
-                return await self._end_run(await self._watch_during_run(schedule, now))
+                with suppress(StillWriting):
+                    return await self._end_run(schedule)
             await asyncio.sleep(RUN_POLL_S)
             record = await self._records.read(run.name)
         return await self._watch_during_run(schedule, now)
@@ -272,7 +280,14 @@ class Scheduler:
         data = await self.ports.blobs.read(definition.pack, limit_bytes=jobpack.PACK_BYTES_MAX)
         pack = jobpack.parse(data, python=None)
         timezone = "" if definition.timezone == "UTC" else definition.timezone
-        info = RunInfo(definition.command, run.time, run.since, timezone, name)
+        info = replace(
+            pack.spec.run or RunInfo(""),
+            command=definition.command,
+            time=run.time,
+            since=run.since,
+            timezone=timezone,
+            schedule=name,
+        )
         spec = replace(
             pack.spec, name=run.name, submitted_at=0.0, temporary_tag="", parent_run="", run=info
         )
@@ -290,19 +305,39 @@ class Scheduler:
         return core.note_contents(schedule, contents, authors, now)
 
     async def _end_run(self, schedule: Schedule) -> Schedule:
-        end = partial(core.end_run, schedule)
+        """Return the schedule with the outcome of its active run. Raises StillWriting."""
+        name = schedule.runs[0].name
+        now = await self.now()
+        schedule = await self._watch_during_run(schedule, now)
         try:
-            job = (await self._jobs.archived(schedule.runs[0].name)).status
-        except NoSuchJob:
-            return end(RunState.KILLED, "the run was purged before its outcome was recorded")
-        if job.error == abandoned():
+            run = (await self._jobs.archived(name)).status
+        except NoSuchJob:  # A node of 0.6.0 purges without recording the outcome first.
+            error = "the run was purged before its outcome was recorded"
+            return core.end_run(schedule, Outcome(RunState.KILLED, error), now)
+        if run.error == abandoned():
             return core.withdraw_run(schedule)
-        if job.status is JobPhase.READY:
-            return end(RunState.DONE, "")
-        if job.status is JobPhase.KILLED or job.error is None:
-            return end(RunState.KILLED, "the run was killed")
-        message = job.error.message.split("ProgramFailed: ", 1)[-1]
-        return end(RunState.FAILED, message or "the run failed")
+        outcome, appends = await find_outcome(self.ports, self._jobs, run)
+        if core.must_hold(schedule, outcome):
+            # An undo needs this list, even if the run and its journal are purged before it.
+            markers = [(append.marker,) for append in appends]
+            await self.ports.tags.replace(run_logs.appends_tag(name), markers)
+        return core.end_run(schedule, outcome, now)
+
+    async def _record_before_purge(self, run: str) -> None:
+        """Record the outcome of an ended run, if its schedule has not done so yet."""
+        name = run.partition("@")[0]
+        for _ in range(RECORD_TRIES_MAX):
+            schedule = (await self.store.read()).get(name)
+            if schedule is None or schedule.active is None or schedule.runs[0].name != run:
+                return
+            try:
+                if await self.store.swap(name, schedule, await self._end_run(schedule)):
+                    await self.wake()
+            except StillWriting:
+                await asyncio.sleep(RUN_POLL_S)
+        raise JobUnreachable(
+            f"the schedule {name} has not recorded the outcome of {run} yet. Try again in a moment"
+        )
 
     async def _clean_up(self, name: str, schedule: Schedule) -> None:
         """Delete a schedule's old runs and unused programs.
@@ -311,10 +346,11 @@ class Scheduler:
         """
         in_use = schedule.active.program_tag if schedule.active else ""
         tags = [tag for tag in schedule.old_tags if tag != in_use]
-        runs = schedule.old_runs[: core.RUNS_KEPT]
+        runs = schedule.old_runs[:CLEANED_RUNS_MAX]
         is_finished = schedule.is_removed and not schedule.active and runs == schedule.old_runs
         if is_finished:
-            tags.append(schedule.definition.program_tag)
+            tags += filter(None, (schedule.definition.program_tag, schedule.previous_tag))
+            tags += [run_logs.appends_tag(schedule.hold.run)] if schedule.hold else []
 
         def forget(current: Schedule | None) -> Schedule | None:
             if current is None or (is_finished and current == schedule):

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 
-from peerdisco.schedules.core import Schedule
+from peerdisco.schedules.core import HISTORY_RUNS_MIN
+from peerdisco.schedules.state import Schedule
 from peerdisco_common.codec import decode, encode
 from peerdisco_dht import Registers
 from peerdisco_dht.errors import Limit, Unavailable
@@ -13,6 +14,8 @@ from peerdisco_dht.errors import Limit, Unavailable
 KEY = "schedules"
 SCHEDULES_MAX = 200
 """This many schedules fit into a register, together with their recent runs."""
+KEPT_RUNS_MAX = 4000
+"""The limit on the runs that all schedules keep together, which has the same reason."""
 TRIES_MAX = 32
 
 Change = Callable[[Schedule | None], Schedule | None]
@@ -55,6 +58,8 @@ class ScheduleStore:
                     encoded[name] = encode(new)
                 if len(encoded) > SCHEDULES_MAX:
                     raise Limit(f"a cluster can have at most {SCHEDULES_MAX} schedules")
+                if new is not None and _history_size(new) > _history_size(old):
+                    _check_kept_runs(encoded)
                 if await self._registers.compare_and_set(KEY, version, encode(encoded)):
                     return new
         raise Unavailable("other nodes keep changing the schedules: try again")
@@ -66,3 +71,16 @@ class ScheduleStore:
     async def _read_encoded(self) -> tuple[int, dict[str, bytes]]:
         found = await self._registers.read(KEY)
         return (found.version, decode(found.value, dict[str, bytes])) if found else (0, {})
+
+
+def _history_size(schedule: Schedule | None) -> int:
+    return max(schedule.policy.keep_runs, HISTORY_RUNS_MIN) if schedule else 0
+
+
+def _check_kept_runs(encoded: Mapping[str, bytes]) -> None:
+    total = sum(_history_size(decode(data, Schedule)) for data in encoded.values())
+    if total > KEPT_RUNS_MAX:
+        raise Limit(
+            f"all schedules together can keep at most {KEPT_RUNS_MAX:,} runs, and they would now "
+            f"keep {total:,}. Lower --keep-runs for a schedule"
+        )

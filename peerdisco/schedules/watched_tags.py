@@ -5,7 +5,8 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Sequence
 
-from peerdisco.schedules.core import Authors, Contents
+from peerdisco.schedules.core import Authors
+from peerdisco.schedules.state import Contents
 from peerdisco.schedules.store import SCHEDULES_MAX
 from peerdisco.spec import run_logs
 from peerdisco_common.bounded import BoundedDict

@@ -9,7 +9,7 @@ from __future__ import annotations
 from base64 import b64decode, b64encode
 from collections.abc import Iterable
 
-from peerdisco_common.codec import Message
+from peerdisco_common.codec import Message, decode, encode
 from peerdisco_common.rest.messages import RUN_HEADER as RUN_HEADER
 from peerdisco_common.urls import BLOB, RUN_TAG
 
@@ -21,6 +21,10 @@ EXIT = "run-exit:"
 """Precedes the program's exit status."""
 INTERVAL_USED = "run-interval:true"
 """The program has asked for the interval that it is to process."""
+APPEND = "run-append:"
+"""Precedes an encoded `TableAppend` that the program is about to request."""
+REFUSED = "run-refused:"
+"""Precedes the `operation` of a `TableAppend` that the cluster has refused."""
 CLOSED = "run-closed:true"
 """The run has ended, so no attempt may add an entry."""
 INLINE = "run-data:"
@@ -33,6 +37,33 @@ class OutputChunk(Message, frozen=True, array_like=True):
     data: bytes
 
 
+class TableAppend(Message, frozen=True, array_like=True):
+    """An append that a scheduled run has announced, whether or not the append has taken effect.
+
+    Attributes:
+        table: The URL of a tag or a folder, or the name of a table in a database.
+        job: The job that performs the append, unless the program changes a tag directly.
+        operation: The operation ID of a direct change.
+        is_repeatable: Whether the rows were computed from the table itself, as by an anti join.
+    """
+
+    table: str
+    job: str = ""
+    operation: str = ""
+    is_database: bool = False
+    is_repeatable: bool = False
+
+    @property
+    def marker(self) -> str:
+        """The entry that announces this append in a journal."""
+        return APPEND + b64encode(encode(self)).decode()
+
+
+def find_appends(entries: Iterable[str]) -> list[TableAppend]:
+    """Return the appends that these entries announce. Raises BadMessage and ValueError."""
+    return [decode(b64decode(value), TableAppend) for value in find_markers(entries, APPEND)]
+
+
 def journal_tag(run: str) -> str:
     """Return the name of the tag that holds a run's journal."""
     return f"{RUN_TAG}journal:{run}"
@@ -41,6 +72,11 @@ def journal_tag(run: str) -> str:
 def output_tag(run: str) -> str:
     """Return the name of the tag that holds a run's output."""
     return f"{RUN_TAG}output:{run}"
+
+
+def appends_tag(run: str) -> str:
+    """Return the name of the tag that lists the appends of a run that holds its schedule."""
+    return f"{RUN_TAG}appends:{run}"
 
 
 def find_markers(entries: Iterable[str], prefix: str) -> list[str]:

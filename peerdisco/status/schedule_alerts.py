@@ -1,4 +1,4 @@
-"""Failed and overdue schedules, which the scheduling node announces to all nodes by gossip."""
+"""The schedules that need attention, which the scheduling node announces by gossip."""
 
 from __future__ import annotations
 
@@ -13,16 +13,25 @@ KEY = "schedules"
 
 
 class ScheduleAlerts(Message, frozen=True, array_like=True):
-    """The numbers of failed and overdue schedules, and the first few of their names."""
+    """The numbers of failed, overdue and held schedules, and the first few of their names.
+
+    A schedule that is held after a failed run counts as failed too, but is named only as held.
+    """
 
     failed: int = 0
     overdue: int = 0
     failed_names: str = ""
     overdue_names: str = ""
+    held: int = 0
+    held_names: str = ""
 
     def notices(self) -> list[str]:
         """Return the sentences that `peerdisco status` shows."""
-        kinds = {"Failed": self.failed_names, "Overdue": self.overdue_names}
+        kinds = {
+            "Held": self.held_names,
+            "Failed": self.failed_names,
+            "Overdue": self.overdue_names,
+        }
         return [
             f"{kind} schedules: {names}. See `peerdisco schedule show NAME`."
             for kind, names in kinds.items()
@@ -30,10 +39,17 @@ class ScheduleAlerts(Message, frozen=True, array_like=True):
         ]
 
 
-def encode_alerts(failed: Sequence[str], overdue: Sequence[str]) -> bytes:
+def encode_alerts(failed: Sequence[str], overdue: Sequence[str], held: Sequence[str]) -> bytes:
     """Return the gossip value for these schedules, which is empty if there are none."""
-    alerts = ScheduleAlerts(len(failed), len(overdue), few(failed), few(overdue))
-    return encode(alerts) if failed or overdue else b""
+    alerts = ScheduleAlerts(
+        failed=len(failed),
+        overdue=len(overdue),
+        failed_names=few([name for name in failed if name not in held]),
+        overdue_names=few(overdue),
+        held=len(held),
+        held_names=few(held),
+    )
+    return encode(alerts) if failed or overdue or held else b""
 
 
 def find_alerts(living: Iterable[Member]) -> ScheduleAlerts:

@@ -24,7 +24,7 @@ from peerdisco_common.rest.messages import (
     TagView,
 )
 from peerdisco_common.rest.runs import RunView
-from peerdisco_common.rest.schedules import SchedulePage
+from peerdisco_common.rest.schedules import SchedulePage, ScheduleView
 from peerdisco_common.rest.settings import SettingList
 from peerdisco_common.rest.space import RetentionView, TreeOrder, TreePage
 from peerdisco_common.rest.tasks import JobTimeline, StackList, TaskList
@@ -230,6 +230,9 @@ class Schedules(Protocol):
 
     async def list(self) -> SchedulePage:
         """Return all schedules."""
+
+    async def show(self, name: str) -> ScheduleView:
+        """Return one schedule, including the options of its program."""
 
 
 class Runs(Protocol):

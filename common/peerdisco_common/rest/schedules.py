@@ -9,15 +9,25 @@ from typing import Annotated
 
 import msgspec
 
+from peerdisco_common.plural import plural
+from peerdisco_common.units import span
+
 SCHEDULE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_-]{0,47}")
 SCHEDULE_NAME_RULE = (
     "invalid schedule name: use up to 48 characters from A-Z a-z 0-9 _ -, and do not start with -"
 )
 TIME_MAX = 1e11
+KEEP_RUNS_DEFAULT = 20
+KEEP_RUNS_MAX = 1000
+REPEATS_MAX = 10
+REPEAT_DELAY_S_DEFAULT = 300.0
+REPEAT_DELAY_S_MAX = 86400.0
+
+Time = Annotated[float, msgspec.Meta(ge=0, le=TIME_MAX)]
 
 
 class Cause(enum.StrEnum):
-    """Why a schedule has started a run."""
+    """Why a schedule has started a run. Clients of 0.6.0 could not decode any further value."""
 
     CRON = "cron"
     TAG = "tag"
@@ -34,11 +44,34 @@ class RunState(enum.StrEnum):
     KILLED = "killed"
 
 
-class NewSchedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Decision(enum.StrEnum):
+    """What to do about the failed run that holds a schedule."""
+
+    UNDO = "undo"
+    ACCEPT = "accept"
+    REPEAT = "repeat"
+
+
+class HoldView(msgspec.Struct, frozen=True, kw_only=True):
+    """The failed run that holds a schedule, with the first few tables to which it has appended."""
+
+    name: str
+    since: Time
+    time: Time
+    is_backfill: bool
+    tables: tuple[str, ...]
+
+
+class NewSchedule(
+    msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
+):
     """The body of a request that adds a schedule. See `Schedules.add` for the other fields.
+
+    Defaults are not sent, because nodes of 0.6.0 refuse the fields that they do not know.
 
     Attributes:
         pack: The ID of a blob that contains the job pack of a run.
+        held_run: Set only to restore a schedule that was held when its backup was made.
     """
 
     pack: str
@@ -47,15 +80,42 @@ class NewSchedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     when: str = ""
     paused: bool = False
     replace: bool = False
-    since: Annotated[float, msgspec.Meta(ge=0, le=TIME_MAX)] | None = None
+    since: Time | None = None
+    hold: bool | None = None
+    repeat_failed: Annotated[int, msgspec.Meta(ge=0, le=REPEATS_MAX)] | None = None
+    repeat_delay: Annotated[float, msgspec.Meta(ge=0, le=REPEAT_DELAY_S_MAX)] | None = None
+    keep_runs: Annotated[int, msgspec.Meta(ge=1, le=KEEP_RUNS_MAX)] | None = None
+    held_run: HoldView | None = None
+
+
+class Resolution(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The body of a request that resolves a hold.
+
+    Attributes:
+        run: If given, the request is refused unless this run holds the schedule.
+    """
+
+    decision: Decision
+    run: str = ""
+
+
+class Backfill(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The body of a request for a backfill. See `Schedules.backfill` for the fields."""
+
+    since: Time
+    until: Time
+    confirmed: bool = False
 
 
 class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
     """A run of a schedule, which covers the interval from `since` (0 for no start) to `time`.
 
     Attributes:
-        error: Why the run has failed. Only the newest few runs keep their errors.
+        error: Why the run has failed. Only the newest failed run keeps its error.
         is_backfill: Whether the run covers a past interval without moving the schedule's position.
+        is_accepted: Whether a person has accepted the failed run's interval as done.
+        version: The version of the program, or 0 for a run that 0.6.0 has started.
+        duration: The seconds from the run's submission to its end, or 0 if they are unknown.
     """
 
     name: str
@@ -65,13 +125,25 @@ class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
     state: RunState
     error: str = ""
     is_backfill: bool = False
+    is_accepted: bool = False
+    version: int = 0
+    duration: int = 0
+
+    def describe_state(self) -> str:
+        """Return the run's state, and mention a person's decision to accept a failed run."""
+        return f"{self.state}, accepted" if self.is_accepted else self.state
+
+    def describe_cause(self) -> str:
+        """Return the word that says why the run has started."""
+        return "backfill" if self.is_backfill else self.cause
 
 
 class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
     """A schedule without its code.
 
     Attributes:
-        state: The first that applies of `paused`, `overdue`, `running`, `failed` and `waiting`.
+        state: The first that applies of `held`, `paused`, `overdue`, `running`, `failed` and
+            `waiting`.
         paused: Who or what has paused the schedule. It is empty for an active schedule.
         error: Why the latest finished run has failed. It is empty after a success.
         problem: What currently prevents the schedule from starting a run.
@@ -80,6 +152,12 @@ class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
         program_tag: The internal tag that lists the job pack, followed by its wheels.
         runs: The recent runs, newest first.
         held: Why the schedule waits for a person's decision, or "" if the schedule is not held.
+        held_run: The run that has caused the hold, if any.
+        version: The number of the program, which grows whenever the program is replaced.
+        previous_version: The version to which a rollback returns, or 0 if there is none.
+        hold, repeat_failed, repeat_delay, keep_runs: See `Schedules.add`.
+        has_waiting_backfill: Whether a backfill is requested, but has not started yet.
+        options: The options of the program, for display. A list of schedules omits them.
     """
 
     name: str
@@ -97,12 +175,30 @@ class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
     program_tag: str
     runs: tuple[ScheduledRunView, ...]
     held: str = ""
+    held_run: HoldView | None = None
+    version: int = 1
+    previous_version: int = 0
+    hold: bool = True
+    repeat_failed: int = 0
+    repeat_delay: float = REPEAT_DELAY_S_DEFAULT
+    keep_runs: int = KEEP_RUNS_DEFAULT
+    has_waiting_backfill: bool = False
+    options: dict[str, str] = msgspec.field(default_factory=dict)
 
     def describe_timing(self) -> str:
         """Return a phrase that says when the schedule runs."""
         by_time = self.cron and f"{self.cron} ({self.timezone})"
         by_tag = self.when and f"when {self.when} changes"
         return ", and ".join(filter(None, (by_time, by_tag)))
+
+    def describe_policy(self) -> str:
+        """Return a phrase that says what happens after a run has failed."""
+        after_append = "hold the schedule" if self.hold else "continue (--no-hold)"
+        policy = f"if the run has appended, {after_append}"
+        if not self.repeat_failed:
+            return policy
+        repeats = f"{plural(self.repeat_failed, 'time')}, after {span(self.repeat_delay)}"
+        return f"{policy}; otherwise repeat it up to {repeats}"
 
     def format_time(self, time: float) -> str:
         """Format a time in the schedule's zone, or in UTC if this machine lacks that zone."""

@@ -12,7 +12,12 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound
 from peerdisco.client.schedules import PATH, call_schedule
 from peerdisco.client.warnings import warn
-from peerdisco_common.rest.schedules import NewSchedule, SchedulePage, ScheduleView
+from peerdisco_common.rest.schedules import (
+    KEEP_RUNS_DEFAULT,
+    NewSchedule,
+    SchedulePage,
+    ScheduleView,
+)
 from peerdisco_common.urls import SCHEDULE_TAG, blob_id, blob_url
 
 ATTRIBUTE = "schedule"
@@ -34,6 +39,12 @@ def attach_settings(tag: SavedTag, schedule: ScheduleView) -> SavedTag:
         timezone=schedule.timezone,
         when=schedule.when,
         since=schedule.since,
+        # Defaults are left out, so that a cluster of 0.6.0 can restore its own backup.
+        hold=None if schedule.hold else False,
+        repeat_failed=schedule.repeat_failed or None,
+        repeat_delay=schedule.repeat_delay if schedule.repeat_failed else None,
+        keep_runs=None if schedule.keep_runs == KEEP_RUNS_DEFAULT else schedule.keep_runs,
+        held_run=schedule.held_run,
     )
     return replace(tag, attributes={ATTRIBUTE: msgspec.json.encode(request).decode()})
 

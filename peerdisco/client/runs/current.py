@@ -8,15 +8,19 @@ from __future__ import annotations
 import hashlib
 import os
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import ClassVar, TypeVar
 
 import msgspec
 
 from peerdisco.errors import PeerdiscoError
+from peerdisco.spec import run_logs
 
 T = TypeVar("T")
 
 RUN_VARIABLE = "PEERDISCO_RUN"
+INTERVAL_FILE = ".peerdisco-interval"
+"""A child process cannot write the journal, so it creates this file when it uses the interval."""
 
 Parts = Mapping[str, str]
 """The named parts of a request. A restarted program must make a request with equal parts."""
@@ -113,6 +117,9 @@ class Steps:
 
     def add_marker(self, marker: str) -> None:
         """Durably add one of the markers in `run_logs.py` to the journal, unless it is there."""
+        attempt = current_attempt()
+        if attempt is not None and attempt.schedule and marker == run_logs.INTERVAL_USED:
+            Path(attempt.folder, INTERVAL_FILE).touch()
 
     def note_ended(self, job: str, *, is_visible: bool = True) -> None:
         """Record that a job has ended.

@@ -38,6 +38,7 @@ from msgspec.structs import replace
 from peerdisco import jobpack
 from peerdisco.client.errors import BadJob, NoCluster, NotFound, Refused, Unavailable
 from peerdisco.client.jobs.future import Outages, follow
+from peerdisco.client.runs import appends
 from peerdisco.client.runs.current import Attempt, Parts, Steps, current_attempt
 from peerdisco.client.runs.fenced_log import OUTAGE_S_MAX, FencedLog, Interrupted
 from peerdisco.client.runs.replay import OTHER_THREAD, Replay, Request, Step
@@ -134,6 +135,7 @@ class Journal(Steps):
 
     def send_pack(self, pack: bytes, send: Callable[[], T]) -> T:
         name = _job_name(pack)
+        appends.announce_job(jobpack.parse(pack, python=None).spec)
         step = self._thread.step
         if step is not None:
             self._write(replace(step, pack=pack), run_logs.JOB + name)

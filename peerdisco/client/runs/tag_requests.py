@@ -10,6 +10,7 @@ from urllib.parse import unquote
 
 import msgspec
 
+from peerdisco.client.runs import appends
 from peerdisco.client.runs.current import Attempt, Parts, Steps
 from peerdisco.spec.masking import Mask
 from peerdisco.spec.run_logs import RUN_HEADER
@@ -50,7 +51,10 @@ def send_for_run(
         return {"request": f"{method} {tag}{detail}", **_describe_body(value)}
 
     def change(operation: str) -> T:
-        return send(value, {**fence, OPERATION_HEADER: operation} if operation else fence)
+        headers = {**fence, OPERATION_HEADER: operation} if operation else fence
+        if isinstance(value, Append) and value.urls and operation:
+            return appends.append_to_tag(tag, operation, lambda: send(value, headers))
+        return send(value, headers)
 
     if method == "GET":
         action = f"read the tag {tag}" if tag else "list tags"

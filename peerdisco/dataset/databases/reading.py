@@ -20,6 +20,7 @@ from peerdisco.dataflow.columns.columns import uncopied
 from peerdisco.dataset.databases import dbapi
 from peerdisco.dataset.databases.address import Address, check_address, contains_password
 from peerdisco.dataset.databases.jobs import OPTIONS, run_database_job
+from peerdisco.dataset.databases.lineage import list_read_tables
 from peerdisco.dataset.databases.statement import Parameters, Statement
 from peerdisco.dataset.execution.running import Result
 from peerdisco.dataset.sources import decoding
@@ -66,7 +67,11 @@ def database_source(
     (serialized,) = values_of_job(job, SCHEMA_KEY)
     schema = pa.ipc.read_schema(pa.py_buffer(serialized))
     source = Result(job, job.results()[1], schema).source()
-    return replace(source, read=replace(source.read, decode=partial(decode_tables, schema)))
+    return replace(
+        source,
+        read=replace(source.read, decode=partial(decode_tables, schema)),
+        listings=() if callable(database) else list_read_tables(database, query),
+    )
 
 
 def _check_connection(connection: object) -> Address | Callable[[], Any]:

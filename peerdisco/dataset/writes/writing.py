@@ -20,6 +20,7 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.output import check_target
 from peerdisco.client.resolve import Peer
+from peerdisco.client.runs.current import current_attempt
 from peerdisco.dataflow.columns.folders import noted
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Run, pin_listings
@@ -87,10 +88,21 @@ def _add(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) ->
     if known is not None:
         notices.warn_of_missing_columns(request.target, layout, known)
     change = replace(change, snapshot=build_snapshot(request.target, listings))
+    if request.mode == APPEND and _is_repeatable(rows, run.cluster, request.target):
+        change = replace(change, is_repeatable=True)
     result = commit(run, rows, request, layout, change)
     if known is None:
         notices.warn_of_missing_columns(request.target, layout, result.schema)
     return result.job
+
+
+def _is_repeatable(rows: Node, cluster: Cluster, target: str) -> bool:
+    """Return True if a scheduled run computes an append from the current rows of its target."""
+    attempt = current_attempt()
+    if attempt is None or not attempt.schedule:  # Only a schedule needs the answer.
+        return False
+    _, listings = pin_listings(rows, cluster, target)
+    return any(listing.version is None for listing in listings)
 
 
 def _replace(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) -> Job:

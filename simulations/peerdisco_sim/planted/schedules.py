@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from peerdisco.messages import WIRE
-from peerdisco.schedules import core
+from peerdisco.schedules import core, state
 from peerdisco.schedules.scheduler import Scheduler
 from peerdisco.schedules.watched_tags import WatchedTags
 from peerdisco_common.rest.schedules import RunState
@@ -37,7 +37,7 @@ def missed_times_skipped() -> None:
     """A run covers only its own period, and not the times that were missed before it."""
     original = core.succeeded_until
 
-    def succeeded_until(schedule: core.Schedule, now: core.Now) -> float:
+    def succeeded_until(schedule: state.Schedule, now: core.Now) -> float:
         since = original(schedule, now)
         return now.earliest - 1 if since and now.earliest - since > 5 else since
 
@@ -60,8 +60,8 @@ def successor_runs_again() -> None:
     original = Scheduler._follow_run
 
     async def follow_run(
-        self: Scheduler, name: str, schedule: core.Schedule, now: core.Now
-    ) -> core.Schedule:
+        self: Scheduler, name: str, schedule: state.Schedule, now: core.Now
+    ) -> state.Schedule:
         run, own = schedule.runs[0], vars(self).setdefault("own_runs", [])
         if run.state is RunState.STARTING:
             own.append(run.name)

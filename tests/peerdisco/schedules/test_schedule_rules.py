@@ -6,13 +6,15 @@ from zoneinfo import ZoneInfo
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.schedules import core
-from peerdisco.schedules.core import Authors, Contents, Definition, Now, Schedule
+from peerdisco.schedules import core, requests
+from peerdisco.schedules.core import Authors, Now, Outcome
 from peerdisco.schedules.cron import latest_due, next_due
-from peerdisco.schedules.store import SCHEDULES_MAX
+from peerdisco.schedules.state import Contents, Definition, Interval, Policy, Schedule
+from peerdisco.schedules.store import KEPT_RUNS_MAX, SCHEDULES_MAX
 from peerdisco.status.schedule_alerts import encode_alerts
 from peerdisco_common.codec import encode
-from peerdisco_common.rest.schedules import RunState
+from peerdisco_common.rest.errors import Conflict
+from peerdisco_common.rest.schedules import Decision, RunState
 from peerdisco_dht.registers.plain import VALUE_BYTES_MAX
 from peerdisco_gossip.limits import METADATA_VALUE_BYTES_MAX
 
@@ -21,6 +23,9 @@ pytestmark = pytest.mark.quick
 DAY_S = 86400
 START = 20_000 * DAY_S
 DAILY = Schedule(Definition("pack", "tag", "a.py", "ada", "@daily", "UTC", ""), START)
+APPENDED = Outcome(
+    RunState.FAILED, "oops", has_used_interval=True, has_appended=True, doubled_tables=("tag://t",)
+)
 
 
 def on(day):
@@ -38,7 +43,7 @@ def live(days, schedule=DAILY, failing=()):
             since = (run.since - START) / DAY_S if run.since else None
             intervals.append((since, (run.time - START) / DAY_S))
             state = RunState.FAILED if day in failing else RunState.DONE
-            schedule = core.end_run(schedule, state, "")
+            schedule = core.end_run(schedule, Outcome(state), on(day))
     return schedule, intervals
 
 
@@ -94,7 +99,7 @@ def test_a_schedule_that_was_added_under_a_wrong_clock_still_runs():
 def test_an_interval_includes_failed_runs_even_beyond_the_history():
     schedule, intervals = live(range(1, 32), failing=range(2, 30))
     assert intervals[-3:] == [(1, 29), (1, 30), (30, 31)]
-    assert (len(schedule.runs), len(schedule.old_runs)) == (core.RUNS_KEPT, 31 - core.RUNS_KEPT)
+    assert (len(schedule.runs), len(schedule.old_runs)) == (20, 11)
 
 
 def test_a_withdrawn_run_is_due_again():
@@ -104,20 +109,20 @@ def test_a_withdrawn_run_is_due_again():
 
 def test_a_new_expression_does_not_apply_to_the_past():
     new = Schedule(replace(DAILY.definition, cron="0 6 * * *"), on(1.5).latest)
-    changed = core.redefine(live([1])[0], new, keeps_place=True)
+    changed = requests.redefine(live([1])[0], new, keeps_place=True)
     assert live([1.5, 2.25], changed)[1] == [(1, 2.25)]
 
 
 def test_a_retried_trigger_starts_one_run():
-    schedule, intervals = live([0.5], core.trigger(DAILY, "id", on(0.5)))
+    schedule, intervals = live([0.5], requests.trigger(DAILY, "id", on(0.5)))
     assert intervals == [(None, 0.5)]
-    assert live([0.75, 1], core.trigger(schedule, "id", on(0.75)))[1] == [(0.5, 1)]
+    assert live([0.75, 1], requests.trigger(schedule, "id", on(0.75)))[1] == [(0.5, 1)]
 
 
 def test_a_run_that_hangs_makes_its_schedule_overdue():
     begun = core.begin_run(DAILY, "hangs", on(1), Contents())
     assert [core.describe("a", begun, on(day)).state for day in (2, 2.1)] == ["running", "overdue"]
-    assert not core.is_overdue(core.pause(begun, "by ada"), on(3))
+    assert not core.is_overdue(requests.pause(begun, "by ada"), on(3))
 
 
 def test_more_own_changes_than_the_history_holds_cause_only_a_few_runs():
@@ -132,9 +137,137 @@ def test_more_own_changes_than_the_history_holds_cause_only_a_few_runs():
 
 def test_the_limits_fit_into_a_register_and_into_gossip():
     definition = Definition("p" * 67, "t" * 80, "c" * 200, "o" * 255, "@daily", "UTC", "w" * 200)
-    full = live(range(core.RUNS_KEPT + 2), replace(DAILY, definition=definition))[0]
+    full = live(range(core.HISTORY_RUNS_MIN + 2), replace(DAILY, definition=definition))[0]
     text = "e" * core.ERROR_CHARACTERS_MAX
-    full = replace(full, active=definition, error=text, problem=text)
-    assert SCHEDULES_MAX * len(encode(full)) < VALUE_BYTES_MAX
-    names = ["n" * 48] * SCHEDULES_MAX
-    assert len(encode_alerts(names, names)) <= METADATA_VALUE_BYTES_MAX
+    runs = [replace(run, version=200, duration_s=60_000) for run in full.runs]
+    runs[1] = replace(runs[1], error=text)
+    full = replace(full, runs=tuple(runs), error=text, problem=text, previous_tag="t" * 80)
+    running = replace(full, active=definition)
+    held = core.end_run(running, APPENDED._replace(doubled_tables=("t" * 511,) * 99), on(22))
+    assert SCHEDULES_MAX * max(len(encode(running)), len(encode(held))) < VALUE_BYTES_MAX
+    assert SCHEDULES_MAX * core.HISTORY_RUNS_MIN == KEPT_RUNS_MAX
+    failed, overdue, held = ([letter * 48] * SCHEDULES_MAX for letter in "foh")
+    assert len(encode_alerts(failed, overdue, held)) <= METADATA_VALUE_BYTES_MAX
+
+
+def run_once(schedule, day, outcome):
+    """Start the run that is due on a day, and end it with an outcome."""
+    assert core.next_time(schedule, on(day)) <= on(day).earliest
+    name = f"run{day}-{len(schedule.runs) + len(schedule.old_runs)}"
+    return core.end_run(core.begin_run(schedule, name, on(day), Contents()), outcome, on(day))
+
+
+def last_interval(schedule):
+    run = schedule.runs[0]
+    return (run.since - START) / DAY_S, (run.time - START) / DAY_S
+
+
+@pytest.mark.parametrize(
+    ("outcome", "policy", "is_held"),
+    [
+        (APPENDED, Policy(), True),
+        (APPENDED._replace(state=RunState.KILLED), Policy(), True),
+        (APPENDED._replace(state=RunState.DONE), Policy(), False),
+        (APPENDED._replace(has_used_interval=False), Policy(), False),
+        (APPENDED._replace(doubled_tables=()), Policy(), False),
+        (APPENDED, Policy(hold=False), False),
+    ],
+)
+def test_only_a_failed_run_that_would_double_rows_holds_its_schedule(outcome, policy, is_held):
+    schedule = run_once(replace(DAILY, policy=policy), 1, outcome)
+    assert (live([2], schedule)[1] == []) == is_held
+
+
+@pytest.mark.parametrize(
+    ("decision", "intervals"),
+    [(Decision.ACCEPT, [(2, 3)]), (Decision.REPEAT, [(1, 2), (2, 3)])],
+)
+def test_a_decision_releases_a_hold(decision, intervals):
+    held = run_once(live([1])[0], 2, APPENDED)
+    with pytest.raises(Conflict, match="held"):
+        requests.trigger(held, "id", on(2.5))
+    with pytest.raises(Conflict, match="another run"):
+        requests.resolve(held, decision, "earlier", on(2.5))
+    assert live([2.5, 3], requests.resolve(held, decision, "", on(2.5)))[1] == intervals
+
+
+def test_an_interrupted_undo_cannot_be_accepted():
+    undoing = requests.begin_undo(run_once(DAILY, 1, APPENDED), "")
+    with pytest.raises(Conflict, match="undo has begun"):
+        requests.resolve(undoing, Decision.ACCEPT, "", on(1))
+
+
+def test_a_failed_run_is_repeated_a_few_times_after_a_delay():
+    policy = Policy(repeat_failed=2, repeat_delay_s=DAY_S / 8)
+    schedule, intervals = live([1, 2, 2.1], replace(DAILY, policy=policy), failing=[2])
+    assert intervals == [(None, 1), (1, 2)]
+    days = [2.125, 2.25, 2.5, 3, 3.125]
+    assert live(days, schedule, failing=days)[1] == [(1, 2), (1, 2), (1, 3), (1, 3)]
+
+
+@pytest.mark.parametrize(
+    "outcome", [Outcome(RunState.FAILED, has_appended=True), Outcome(RunState.KILLED)]
+)
+def test_a_run_that_has_appended_or_was_killed_is_not_repeated(outcome):
+    schedule = run_once(replace(DAILY, policy=Policy(repeat_failed=3)), 1, outcome)
+    assert core.next_time(schedule, on(1)) == on(2).earliest
+
+
+def test_no_number_of_backfills_moves_the_position():
+    schedule = live([1, 2])[0]
+    past = Interval(on(-9).earliest, on(-8).earliest)
+    for _ in range(2 * core.HISTORY_RUNS_MIN):
+        schedule = requests.backfill(schedule, past, on(2.5), is_confirmed=False)
+        schedule = run_once(schedule, 2.5, Outcome(RunState.DONE))
+        assert last_interval(schedule) == (-9, -8)
+    assert len(schedule.runs) == core.HISTORY_RUNS_MIN
+    assert len(set(schedule.old_runs)) == len(schedule.old_runs) == core.HISTORY_RUNS_MIN + 2
+    withdrawn = core.withdraw_run(core.begin_run(schedule, "never", on(3), Contents()))
+    assert live([3], withdrawn)[1] == [(2, 3)]
+
+
+def test_backfills_and_regular_runs_take_turns():
+    schedule, kinds = DAILY, []
+    for day in (1, 2, 3, 4):
+        if schedule.backfill is None:
+            schedule = requests.backfill(schedule, Interval(1, 2), on(day), is_confirmed=True)
+        schedule = run_once(schedule, day, Outcome(RunState.DONE))
+        kinds.append(schedule.runs[0].is_backfill)
+    assert kinds == [True, False, True, False]
+
+
+def test_a_backfill_needs_confirmation_if_runs_append_or_are_from_an_earlier_release():
+    appending = run_once(DAILY, 1, APPENDED._replace(state=RunState.DONE))
+    quiet_night = run_once(appending, 2, Outcome(RunState.DONE))
+    upgraded = replace(appending, runs=(replace(appending.runs[0], version=0, appends=None),))
+    for schedule in (appending, quiet_night, upgraded):
+        with pytest.raises(Conflict, match="--yes"):
+            requests.backfill(schedule, Interval(1, 2), on(2), is_confirmed=False)
+    new = Schedule(replace(DAILY.definition, pack="rewritten"), on(2).earliest)
+    rewritten = requests.redefine(quiet_night, new, keeps_place=True)
+    assert core.may_append(rewritten)
+    assert not core.may_append(run_once(rewritten, 3, Outcome(RunState.DONE)))
+
+
+def test_a_retried_replacement_keeps_the_previous_program():
+    schedule = DAILY
+    for tag in ("second", "retry"):
+        new = Schedule(replace(DAILY.definition, pack="new", program_tag=tag), START)
+        schedule = requests.redefine(schedule, new, keeps_place=True)
+    assert (schedule.definition.version, schedule.previous_tag) == (2, "tag")
+    assert schedule.old_tags == ("second",)
+
+
+@pytest.mark.parametrize(
+    ("cron", "same"),
+    [
+        ("@midnight", "0 0 * * *"),
+        ("@ANNUALLY", "0 0 1 1 *"),
+        ("0 6 * * sat-sun", "0 6 * * 0,6"),
+        ("0 6 * * MON,Fri-Sun", "0 6 * * 0,1,5,6"),
+        ("0 6 * * sun-mon", "0 6 * * 0,1"),
+    ],
+)
+def test_other_spellings_of_cron(cron, same):
+    for day in range(8):
+        assert next_due(cron, "UTC", on(day).earliest) == next_due(same, "UTC", on(day).earliest)

@@ -1,41 +1,16 @@
 """Schedules run real programs on two nodes."""
 
 import threading
-import urllib.request
 from datetime import UTC, datetime
 
 import pytest
 
 import peerdisco
 from peerdisco.client.errors import BadInput, BadJob, NotFound, PeerdiscoError, Refused
-from peerdisco.schedules import core, scheduler
+from peerdisco.schedules import core
 from peerdisco_common.urls import SCHEDULE_TAG, blob_id
 from tests.peerdisco.end_to_end.conftest import wait_until
-
-RARELY = "0 0 29 2 *"
-ROUND_S = 0.2
-
-
-@pytest.fixture
-def cluster(nodes, monkeypatch):
-    monkeypatch.setattr(scheduler, "ROUND_S", ROUND_S)
-    monkeypatch.setattr(scheduler, "RUN_POLL_S", 0.05)
-    monkeypatch.setattr(scheduler, "PAUSE_S_MIN", 0.02)
-    cluster = peerdisco.connect(nodes[0].address)
-    yield cluster
-    for schedule in cluster.schedules.list():
-        cluster.schedules.remove(schedule.name)
-    wait_until(lambda: not any(peerdisco.DDFS(cluster).list(SCHEDULE_TAG)), "the cleanup")
-
-
-@pytest.fixture
-def add(cluster, tmp_path):
-    def add(source="", *arguments, by=cluster, **options):
-        program = tmp_path / "program.py"
-        program.write_text(f"import os, sys, time, peerdisco\n{source}")
-        return by.schedules.add("load", program, arguments, **{"cron": RARELY, **options})
-
-    return add
+from tests.peerdisco.schedules.conftest import RARELY, ROUND_S, fetch
 
 
 def expect_runs(cluster, count):
@@ -47,12 +22,6 @@ def expect_runs(cluster, count):
     wait_until(lambda: states().count("done") >= count, f"{count} runs")
     threading.Event().wait(3 * ROUND_S)
     assert states() == ["done"] * count
-
-
-def fetch(node, path):
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(f"http://{node.address}{path}") as response:
-        return response.read().decode()
 
 
 @pytest.mark.quick
@@ -81,11 +50,9 @@ def test_mistakes_are_refused_when_a_schedule_is_added(cluster, add):
 
 
 @pytest.mark.quick
-def test_a_failure_is_reported_and_the_repaired_program_covers_its_interval(
-    cluster, add, nodes, monkeypatch
-):
-    monkeypatch.setattr(core, "RUNS_KEPT", 1)
-    add("sys.exit('<b>oops')", timezone="Asia/Tokyo", since=datetime(2020, 1, 1, tzinfo=UTC))
+def test_a_failure_is_reported_and_the_repaired_program_covers_its_interval(cluster, add, nodes):
+    since = datetime(2020, 1, 1, tzinfo=UTC)
+    add("sys.exit('<b>oops')", timezone="Asia/Tokyo", since=since, keep_runs=1)
     with pytest.raises(PeerdiscoError, match="oops"):
         cluster.schedules.trigger("load", wait=True)
     wait_until(lambda: "Failed schedules: load" in str(cluster.status().facts.notices), "a notice")
@@ -124,7 +91,8 @@ def test_a_blocked_run_starts_with_the_replaced_program(cluster, add):
     cluster.schedules.trigger("load")
     wait_until(lambda: cluster.status().facts.overdue_schedules, "the alert")
     assert "no secret named KEY" in cluster.schedules.show("load").problem
-    add(replace=True)
+    with pytest.warns(UserWarning, match="--secrets KEY"):
+        add(replace=True)
     expect_runs(cluster, 1)
 
 

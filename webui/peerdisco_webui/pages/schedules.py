@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from peerdisco_common.rest.errors import NotFound
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.pages.frame import Frame, Page
 from peerdisco_webui.ports import Views
 
 RUNS_IN_LIST = 3
+NEEDS_ATTENTION = ("held", "failed", "overdue")
 
 
 class SchedulePages:
@@ -28,12 +28,10 @@ class SchedulePages:
     async def schedules(self, _request: web.Request) -> Page:
         """Show all schedules, beginning with those that need attention."""
         page = await self._views.schedules.list()
-        ordered = sorted(page.schedules, key=lambda view: view.state not in ("failed", "overdue"))
+        ordered = sorted(page.schedules, key=lambda view: view.state not in NEEDS_ATTENTION)
         return Page("schedules.html", schedules=ordered, runs_max=RUNS_IN_LIST).still(when=True)
 
     async def schedule(self, request: web.Request) -> Page:
         """Show one schedule with all of its recent runs."""
-        for view in (await self._views.schedules.list()).schedules:
-            if view.name == request.match_info["name"]:
-                return Page("schedules.html", schedules=[view], runs_max=len(view.runs))
-        raise NotFound("the cluster has no schedule with this name")
+        view = await self._views.schedules.show(request.match_info["name"])
+        return Page("schedules.html", schedules=[view], runs_max=len(view.runs))

@@ -1,0 +1,54 @@
+"""Announces the appends of a scheduled run in its journal, before they can take effect.
+
+If the run fails, its schedule reads these markers to decide whether the next run would double rows.
+Next: `peerdisco/schedules/outcomes.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
+
+from peerdisco.client.errors import Refused
+from peerdisco.client.runs.current import INTERVAL_FILE, Steps, current_attempt
+from peerdisco.messages import JobSpec
+from peerdisco.spec import run_logs
+from peerdisco.spec.run_logs import TableAppend
+from peerdisco.spec.table_changes import APPEND
+from peerdisco.spec.written_output import shown
+from peerdisco_common.urls import tag_url
+
+T = TypeVar("T")
+
+
+def announce_job(spec: JobSpec) -> None:
+    """Announce the append of a job that is about to be submitted, if the job appends."""
+    change = spec.output_change
+    # The jobs that only prepare the rows of a write have its mode, but no target.
+    if change is None or change.mode != APPEND or not (spec.output or change.database_table):
+        return
+    append = TableAppend(
+        table=change.database_table or shown(spec.output),
+        job=spec.name,
+        is_database=bool(change.database_table),
+        is_repeatable=change.is_repeatable,
+    )
+    _announce(append)
+
+
+def append_to_tag(tag: str, operation: str, send: Callable[[], T]) -> T:
+    """Announce that the program itself appends entries to a tag, and then call `send`."""
+    _announce(TableAppend(tag_url(tag), operation=operation))
+    try:
+        return send()
+    except Refused:
+        Steps.current.add_marker(run_logs.REFUSED + operation)
+        raise
+
+
+def _announce(append: TableAppend) -> None:
+    attempt = current_attempt()
+    if attempt is not None and Path(attempt.folder, INTERVAL_FILE).exists():
+        Steps.current.add_marker(run_logs.INTERVAL_USED)
+    Steps.current.add_marker(append.marker)

@@ -1,0 +1,49 @@
+"""Recognizes a write whose rows were computed from the database table that it changes.
+
+A schedule repeats such an append without asking, so a doubtful case must count as unrelated. A
+table therefore counts as read only if a statement names it plainly after FROM or JOIN.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+
+from peerdisco.dataset.databases.address import Address
+from peerdisco.dataset.databases.target import Target
+from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.sources.listing import Listing
+
+_STRING_OR_COMMENT = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.DOTALL)
+_NAME = r'(?:"[^"]+"|\w+)'
+_TABLE = re.compile(
+    rf"(?<!distinct )\b(?:from|join) ({_NAME}(?:\.{_NAME})?)(?![\w.]| ?\()", re.IGNORECASE
+)
+_COMMON_TABLE = re.compile(
+    rf"({_NAME})(?: ?\([^()]*\))? as (?:not )?(?:materialized ?)?\(", re.IGNORECASE
+)
+
+
+def list_read_tables(address: Address, statement: str) -> list[Listing]:
+    """Return a listing without files for each table that a statement plainly reads."""
+    text = " ".join(_STRING_OR_COMMENT.sub(" ", statement).split())
+    common_tables = set(map(_split_name, _COMMON_TABLE.findall(text)))
+    paths = set(map(_split_name, _TABLE.findall(text))) - common_tables
+    return [Listing(_identify(address, path), frozenset()) for path in sorted(paths)]
+
+
+def reads_table(rows: Node, target: Target) -> bool:
+    """Return True if a query's rows were computed from a `read_sql` of the target table."""
+    table = _identify(target.address, target.path)
+    sources = (node.source for node in walk(rows) if node.source)
+    return any(listing.table == table for source in sources for listing in source.listings)
+
+
+def _split_name(name: str) -> tuple[str, ...]:
+    """Split a qualified name into its parts. As in PostgreSQL, only quotes preserve capitals."""
+    parts = re.findall(_NAME, name)
+    return tuple(part[1:-1] if part.startswith('"') else part.lower() for part in parts)
+
+
+def _identify(address: Address, path: tuple[str, ...]) -> str:
+    return "database:" + hashlib.sha256(ascii((address, path)).encode()).hexdigest()

@@ -1,0 +1,165 @@
+"""The stored state of a schedule. Pure.
+
+All schedules share one register, so every field counts against that register's size. Fields are
+only ever appended, and their defaults describe a schedule that 0.6.0 has stored.
+"""
+
+from __future__ import annotations
+
+from peerdisco_common.codec import Message
+from peerdisco_common.rest.schedules import (
+    KEEP_RUNS_DEFAULT,
+    REPEAT_DELAY_S_DEFAULT,
+    Cause,
+    RunState,
+)
+
+
+class Definition(Message, frozen=True, array_like=True):
+    """What a schedule runs, and when.
+
+    Attributes:
+        pack: The blob ID of the job pack.
+        program_tag: The tag that protects the pack and its wheels from garbage collection.
+        when: The name of the watched tag, if any.
+        version: The number of the program, which grows whenever the program is replaced.
+    """
+
+    pack: str
+    program_tag: str
+    command: str
+    owner: str
+    cron: str
+    timezone: str
+    when: str
+    version: int = 1
+
+
+class Policy(Message, frozen=True, array_like=True):
+    """How a schedule treats its finished runs. See `Schedules.add` for the fields."""
+
+    hold: bool = True
+    repeat_failed: int = 0
+    repeat_delay_s: float = REPEAT_DELAY_S_DEFAULT
+    keep_runs: int = KEEP_RUNS_DEFAULT
+
+
+class Contents(Message, frozen=True, array_like=True):
+    """The version number and content hash of a tag that a schedule watches.
+
+    The default values represent a tag that does not exist.
+    """
+
+    version: int = 0
+    digest: bytes = b""
+
+
+class Run(Message, frozen=True, array_like=True):
+    """One run in a schedule's history. See `ScheduledRunView` for the other fields.
+
+    Attributes:
+        appends: Whether repeating the run's appends would double rows, or None if that is unknown.
+        is_purged: Whether the run's job is deleted, or is listed in `Schedule.old_runs`.
+    """
+
+    name: str
+    cause: Cause
+    since: float
+    time: float
+    state: RunState = RunState.STARTING
+    error: str = ""
+    is_backfill: bool = False
+    is_accepted: bool = False
+    version: int = 0
+    duration_s: int = 0
+    appends: bool | None = None
+    is_purged: bool = False
+
+
+class Interval(Message, frozen=True, array_like=True):
+    """The period that a backfill covers."""
+
+    since: float
+    time: float
+
+
+class Hold(Message, frozen=True, array_like=True):
+    """A failed run that has appended rows, so that repeating its interval would double them.
+
+    Attributes:
+        run: The name of the run, or "" if the schedule was restored from a backup.
+        tables: The first few tables to which the run has appended.
+        other_tables: The number of further tables.
+        began_at: When the run was submitted.
+        is_undoing: Whether an undo has begun, so that some of the run's rows may be gone.
+    """
+
+    run: str
+    since: float
+    time: float
+    is_backfill: bool
+    tables: tuple[str, ...]
+    other_tables: int = 0
+    began_at: float = 0.0
+    is_undoing: bool = False
+
+
+class Schedule(Message, frozen=True, array_like=True):
+    """The whole state of a schedule. See also `ScheduleView`.
+
+    Attributes:
+        starts_at: Only later due times count.
+        first_since: The start of the first run's interval.
+        token: The ID of the access token that has added the schedule, if any.
+        runs: The recent runs, newest first.
+        active: The definition that the newest run uses, until that run ends.
+        is_cancelled: Whether the active run is to be withdrawn unless its job already exists.
+        seen: The contents of the watched tag that need no further run.
+        owed: The cause of a run that is needed whatever the time is.
+        owed_at: When the owed run, the triggered run or the backfill became due.
+        trigger_id: The ID of the latest trigger request, by which its retries are recognized.
+        uncertain_runs: See `UNCERTAIN_RUNS_MAX`.
+        old_runs, old_tags: The jobs and the internal tags that remain to be deleted.
+        is_removed: Whether the schedule only waits for its last run and its cleanup.
+        chain: How many scheduled runs have triggered each other in a row to cause the newest run.
+        hold: Set while the schedule waits for a person's decision.
+        repeat_at: When the latest failed interval is to be repeated, or 0.
+        repeats: How often the latest interval has been repeated.
+        backfill: The backfill that waits for its start, if any.
+        previous_tag, previous_version: The program to which a rollback returns, if any.
+        request_id: Like `trigger_id`, for backfills, rollbacks and decisions about a hold.
+    """
+
+    definition: Definition
+    starts_at: float
+    first_since: float = 0.0
+    token: str = ""
+    paused: str = ""
+    runs: tuple[Run, ...] = ()
+    active: Definition | None = None
+    is_cancelled: bool = False
+    seen: Contents = Contents()
+    owed: Cause | None = None
+    owed_at: float = 0.0
+    is_triggered: bool = False
+    trigger_id: str = ""
+    uncertain_runs: int = 0
+    error: str = ""
+    problem: str = ""
+    old_runs: tuple[str, ...] = ()
+    old_tags: tuple[str, ...] = ()
+    is_removed: bool = False
+    chain: int = 0
+    policy: Policy = Policy()
+    hold: Hold | None = None
+    repeat_at: float = 0.0
+    repeats: int = 0
+    backfill: Interval | None = None
+    previous_tag: str = ""
+    previous_version: int = 0
+    request_id: str = ""
+
+    @property
+    def regular_runs(self) -> list[Run]:
+        """The recent runs that determine the schedule's position, which backfills never do."""
+        return [run for run in self.runs if not run.is_backfill]
