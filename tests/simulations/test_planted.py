@@ -39,6 +39,8 @@ ASKED_FOR = (
     "missed-times-skipped",
     "change-during-run-lost",
     "successor-runs-again",
+    "purge-forgets-append",
+    "undo-keeps-rows",
     "two-promised-early",
     "moments-given-twice",
     "spent-calls-forgotten",

@@ -43,7 +43,7 @@ def test_schedules_survive_clock_jumps_a_partition_and_a_power_cut():
         Fault(9.0, "clock_jump", "n1", {"by_s": -2e6}),
         Fault(11.0, "power_cut", "all", {"back_s": 1.0}),
     )
-    work = (WorkloadSpec("schedules", {"period_s": 2}),)
+    work = (WorkloadSpec("schedules", {"period_s": 2}), WorkloadSpec("holds"))
     plain = schedule("mapreduce", 1, 3)
     outcome = execute(replace(plain, workloads=work, faults=faults, duration_s=16.0))
     assert () == outcome.failures

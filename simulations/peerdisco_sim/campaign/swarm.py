@@ -84,6 +84,7 @@ SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
     *("appends", "limited", "tombstones", "versions", "schedules"),
     *ITEM_JOBS,
+    "holds",
 )
 """Workloads that are never drawn, and only replace others."""
 EPHEMERAL_SHARE = 0.15
@@ -334,7 +335,7 @@ def _draw_special_work(schedule: Schedule, workloads: Mapping[str, object]) -> S
 
 
 def with_schedules(schedule: Schedule) -> Schedule:
-    """Replace the work by `schedules`, and add clock jumps, partitions and power cuts.
+    """Replace the work by `schedules` and `holds`, and add clock jumps, partitions and power cuts.
 
     Only one clock jumps far back, because runs may repeat if most clocks do that.
     """
@@ -352,7 +353,8 @@ def with_schedules(schedule: Schedule) -> Schedule:
 
     schedule = _with_first(schedule, ("schedules",))
     kept = tuple(drawn for drawn in schedule.faults[::2] if drawn.kind != "clock_jump")
-    schedule = replace(schedule, workloads=schedule.workloads[:1], faults=kept)
+    workloads = (*schedule.workloads[:1], WorkloadSpec("holds"))
+    schedule = replace(schedule, workloads=workloads, faults=kept)
     return _with_recurring(schedule, "scheduler hits", SCHEDULER_HIT_EVERY_S, fault)
 
 

@@ -1,4 +1,4 @@
-"""Planted bugs that lose or double the runs of schedules."""
+"""Planted bugs that lose or double the runs of schedules, or the rows that those runs append."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Any
 from peerdisco.messages import WIRE
 from peerdisco.schedules import core, state
 from peerdisco.schedules.scheduler import Scheduler
+from peerdisco.schedules.undo import Undo
 from peerdisco.schedules.watched_tags import WatchedTags
 from peerdisco_common.rest.schedules import RunState
 from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put
@@ -15,10 +16,10 @@ from peerdisco_sim.run.schedule import Fault, Schedule
 DURATION_S = 12.0
 
 
-def _calm(seed: int, *faults: Fault) -> Schedule:
+def _calm(seed: int, *faults: Fault, kind: str = "schedules") -> Schedule:
     return focused(
         seed,
-        work={"schedules": {"period_s": 1}},
+        work={kind: {"period_s": 1}},
         kinds=NO_FAULTS,
         faults=faults,
         knobs={"coordination.wire": WIRE},
@@ -30,6 +31,10 @@ def _calm(seed: int, *faults: Fault) -> Schedule:
 
 def _with_power_cut(seed: int) -> Schedule:
     return _calm(seed, Fault(4.0, "power_cut", "all", {"back_s": 2.0}))
+
+
+def _holds_with_partition(seed: int) -> Schedule:
+    return _calm(seed, Fault(4.0, "partition", "coordinator", {"for_s": 3.0}), kind="holds")
 
 
 @bug("C1", schedule=_with_power_cut)
@@ -70,3 +75,25 @@ def successor_runs_again() -> None:
         return await original(self, name, schedule, now)
 
     put(Scheduler, "_follow_run", follow_run)
+
+
+@bug("C4", schedule=_holds_with_partition)
+def purge_forgets_append() -> None:
+    """A purge deletes a run's journal before the schedule has recorded the run's appends."""
+
+    async def record_before_purge(*_: Any) -> None:
+        pass
+
+    put(Scheduler, "_record_before_purge", record_before_purge)
+
+
+@bug("C6", schedule=_holds_with_partition)
+def undo_keeps_rows() -> None:
+    """An undo releases the hold, but looks for the run's changes under the schedule's name."""
+    original = Undo._list_tags
+
+    async def list_tags(self: Undo) -> dict[str, set[str]]:
+        tags = await original(self)
+        return {tag: {run.partition("@")[0] for run in runs} for tag, runs in tags.items()}
+
+    put(Undo, "_list_tags", list_tags)

@@ -11,6 +11,7 @@ scatter      pipelines whose tasks write something else in each attempt
 written      such pipelines, whose tasks write a tag; some are killed
 appends      two writers that append to one partitioned tag, and replace partitions
 schedules    runs that are started by the clock, and by the changes of a tag
+holds        scheduled runs that fail after an append, and the decisions about them
 total_order  sorts by sampled ranges
 reuse        pipelines that are cached or resumed, while their inputs and their code change
 dirty        jobs with counters and bad records, also cached and resumed
@@ -43,6 +44,7 @@ from peerdisco_sim.workloads.blobs import BlobsWork
 from peerdisco_sim.workloads.churn import ChurnWork, UpgradeWork
 from peerdisco_sim.workloads.crowd import CrowdWork
 from peerdisco_sim.workloads.dirty import DirtyWork
+from peerdisco_sim.workloads.holds import HoldsWork
 from peerdisco_sim.workloads.intruder import IntruderWork
 from peerdisco_sim.workloads.items import ExecutorWork, MapWork
 from peerdisco_sim.workloads.libraries import LibrariesWork
@@ -78,6 +80,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "written": WrittenWork,
     "appends": AppendsWork,
     "schedules": SchedulesWork,
+    "holds": HoldsWork,
     "resources": ResourcesWork,
     "reuse": ReuseWork,
     "dirty": DirtyWork,

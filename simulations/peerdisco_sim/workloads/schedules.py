@@ -10,7 +10,7 @@ C3  a run is accepted only after all earlier runs of its schedule have ended
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from peerdisco.coordination.replica import JobReplica
@@ -22,6 +22,7 @@ from peerdisco.node import Node
 from peerdisco_common.rest.messages import Append
 from peerdisco_common.rest.schedules import NewSchedule
 from peerdisco_sim.checkers import taps
+from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.workloads.programs import count_words
@@ -50,18 +51,17 @@ class SchedulesWork(Work):
         self._changes = 0
 
     async def work(self) -> None:
-        self.arena.observe(self._observe)
-        for name in self.arena.up:
-            if (node := self.arena.node(name)) is not None:
-                self._observe(name, node)
+        observe_runs(self.arena, self._note)
         try:
             await self._use_schedules(self.client())
         except ClientError as error:
             self.timed_out("using the schedules", error)
 
     async def _use_schedules(self, client: Client) -> None:
-        await self._add(client, BY_CLOCK, cron=f"*/{self.number('period_s')} * * * * *")
-        await self._add(client, BY_TAG, when=TAG)
+        await add_schedule(
+            client, BY_CLOCK, count_words, cron=f"*/{self.number('period_s')} * * * * *"
+        )
+        await add_schedule(client, BY_TAG, count_words, when=TAG)
         draws = self.draws()
         while not self.stopping:
             await self._change_tag(client)
@@ -72,32 +72,17 @@ class SchedulesWork(Work):
         for machine in machines:
             machine.wall_skew_s = skew_s
         await self._expect_run(BY_CLOCK, self.now)
-        await _call(client, "POST", f"schedules/{BY_CLOCK}/pause")
+        await call_api(client, "POST", f"schedules/{BY_CLOCK}/pause")
         for _ in range(2):  # The second change arrives during the run of the first change.
             began = self.now
             await self._change_tag(client)
             await self._expect_run(BY_TAG, began)
-        await _call(client, "POST", f"schedules/{BY_TAG}/pause")
-
-    async def _add(self, client: Client, name: str, cron: str = "", when: str = "") -> None:
-        stages = (StageSpec("map", Grouping.SPLIT),)
-        inputs = (("raw://word",),)
-        spec = JobSpec(name, "simulation", stages, inputs, 1, PYTHON, wire=WIRE, run=RunInfo("sim"))
-        pack = build(spec, {"map": count_words})
-        while True:
-            blob = await _call(client, "POST", "blobs", body=pack)
-            request = NewSchedule(pack=str(blob["id"]), cron=cron, when=when)
-            try:
-                await _call(client, "PUT", f"schedules/{name}", request)
-            except Refused:  # The upload may have expired, or its nodes may be unreachable.
-                await asyncio.sleep(1.0)
-            else:
-                return
+        await call_api(client, "POST", f"schedules/{BY_TAG}/pause")
 
     async def _change_tag(self, client: Client) -> None:
         self._changes += 1
         change = Append(urls=((f"raw://{self._changes}",),), unique=True)
-        await _call(client, "POST", f"tags/{TAG}", change)
+        await call_api(client, "POST", f"tags/{TAG}", change)
 
     async def _expect_run(self, schedule: str, after: float) -> None:
         deadline = self.now + RECOVERY_TIMEOUT_S
@@ -107,18 +92,13 @@ class SchedulesWork(Work):
                 return
             await asyncio.sleep(POLL_S)
 
-    def _observe(self, _name: str, node: Node) -> None:
-        def admitted(_group: str, _recovered: object, machine: object) -> None:
-            if isinstance(machine, JobReplica):
-                taps.after(machine, "apply", lambda *_: self._note(machine.state))
-
-        taps.before(node.groups, "_admit", admitted)
-
     def _note(self, state: JobState) -> None:
         if state.spec is None or state.spec.run is None:
             return
         name, info = state.spec.name, state.spec.run
-        runs = self._runs[info.schedule]
+        runs = self._runs.get(info.schedule)
+        if runs is None:  # The schedule belongs to another workload.
+            return
         if name not in runs:
             self._judge(name, info, list(runs.values()))
             runs[name] = _Run(info, self.now)
@@ -139,9 +119,45 @@ class SchedulesWork(Work):
             self.wrong("C2 doubled run", f"{name} repeats the time {info.time}")
 
 
-async def _call(
+def observe_runs(arena: Arena, note: Callable[[JobState], None]) -> None:
+    """Call `note` whenever any node has applied an entry of a job's Raft log."""
+
+    def admitted(_group: str, _recovered: object, machine: object) -> None:
+        if isinstance(machine, JobReplica):
+            taps.after(machine, "apply", lambda *_: note(machine.state))
+
+    def observe(_name: str, node: Node) -> None:
+        taps.before(node.groups, "_admit", admitted)
+
+    arena.observe(observe)
+    for name in arena.up:
+        if (node := arena.node(name)) is not None:
+            observe(name, node)
+
+
+async def add_schedule(
+    client: Client, name: str, function: Callable[..., object], cron: str = "", when: str = ""
+) -> None:
+    """Add a schedule whose runs call a map function once. Raises ClientError."""
+    stages = (StageSpec("map", Grouping.SPLIT),)
+    inputs = (("raw://word",),)
+    spec = JobSpec(name, "simulation", stages, inputs, 1, PYTHON, wire=WIRE, run=RunInfo("sim"))
+    pack = build(spec, {"map": function})
+    while True:
+        blob = await call_api(client, "POST", "blobs", body=pack)
+        request = NewSchedule(pack=str(blob["id"]), cron=cron, when=when)
+        try:
+            await call_api(client, "PUT", f"schedules/{name}", request)
+        except Refused:  # The upload may have expired, or its nodes may be unreachable.
+            await asyncio.sleep(1.0)
+        else:
+            return
+
+
+async def call_api(
     client: Client, method: str, path: str, value: object = None, body: bytes = b""
 ) -> dict[str, object]:
+    """Send a repeatable request until a node responds. Raises ClientError."""
     return await client.call(
         method,
         f"{API}/{path}",
