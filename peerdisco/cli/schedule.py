@@ -285,7 +285,8 @@ def _describe_choices(view: ScheduleView) -> list[str]:
     command = f"  peerdisco schedule resolve {view.name}"
     return [
         "",
-        f"The schedule is held, because {view.held}. Choose one:",
+        f"The schedule is held, because {view.held}.",
+        "Loading the same interval again would double those rows. Choose one:",
         f"{command} --undo      # Remove the run's rows, and load the interval again.",
         f"{command} --accept    # Keep the rows, and count the interval as done.",
         f"{command} --repeat    # Keep the rows, and load the interval again anyway.",

@@ -365,15 +365,15 @@ def may_append(schedule: Schedule) -> bool:
 
 def describe_hold(hold: Hold) -> str:
     """Return a clause that says why a schedule is held."""
-    tables = ", ".join(hold.tables) + (
-        f" and {hold.other_tables} more" if hold.other_tables else ""
-    )
+    tables = ", ".join(hold.tables) or "its tables"
+    if hold.other_tables:
+        tables += f" and {hold.other_tables} more"
     kind = "backfill" if hold.is_backfill else "run"
-    run = f"the {kind} {hold.run}" if hold.run else f"a {kind} before the backup"
-    return (
-        f"{run} did not succeed, but may have appended to {tables}, so repeating its interval "
-        "could double rows"
-    )
+    if not hold.run:
+        return (
+            f"the restored backup may contain rows that an unfinished {kind} appended to {tables}"
+        )
+    return f"the {kind} {hold.run} did not succeed, but may have appended to {tables}"
 
 
 def describe(name: str, schedule: Schedule, now: Now) -> ScheduleView:
@@ -412,7 +412,7 @@ def describe(name: str, schedule: Schedule, now: Now) -> ScheduleView:
         repeat_failed=policy.repeat_failed,
         repeat_delay=policy.repeat_delay_s,
         keep_runs=policy.keep_runs,
-        has_waiting_backfill=schedule.backfill is not None,
+        may_append=may_append(schedule),
     )
 
 

@@ -156,7 +156,7 @@ class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
         version: The number of the program, which grows whenever the program is replaced.
         previous_version: The version to which a rollback returns, or 0 if there is none.
         hold, repeat_failed, repeat_delay, keep_runs: See `Schedules.add`.
-        has_waiting_backfill: Whether a backfill is requested, but has not started yet.
+        may_append: Whether the recent runs have appended to a table, or that is unknown.
         options: The options of the program, for display. A list of schedules omits them.
     """
 
@@ -182,7 +182,7 @@ class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
     repeat_failed: int = 0
     repeat_delay: float = REPEAT_DELAY_S_DEFAULT
     keep_runs: int = KEEP_RUNS_DEFAULT
-    has_waiting_backfill: bool = False
+    may_append: bool = False
     options: dict[str, str] = msgspec.field(default_factory=dict)
 
     def describe_timing(self) -> str:

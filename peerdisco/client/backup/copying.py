@@ -19,7 +19,7 @@ from peerdisco.client.backup.folders import BackupTarget
 from peerdisco.client.backup.history import BackupHistory, contents, dwarfs
 from peerdisco.client.backup.manifests import Backup, ManifestWriter, SavedTag
 from peerdisco.client.backup.reports import Tally
-from peerdisco.client.backup.schedules import attach_settings, list_by_tag
+from peerdisco.client.backup.schedules import attach_settings, hold_if_run_overlaps, list_by_tag
 from peerdisco.client.backup.selection import TagSelection, inner_tags, is_asked_for, token_of
 from peerdisco.client.ddfs import DDFS
 from peerdisco.client.errors import (
@@ -111,10 +111,16 @@ class Copier:
 
     def _saved(self, names: list[str], pool: Pool) -> Iterator[SavedTag]:
         """Save and yield the named tags, and the tags that they refer to."""
+        programs = [name for name in names if name.startswith(SCHEDULE_TAG)]
+        # The positions are read before the data, so that a restore never skips an interval.
+        before = list_by_tag(self.files.cluster) if programs else {}
+        yield from self._save_tags([name for name in names if name not in programs], pool)
+        if programs:
+            self._schedules = hold_if_run_overlaps(before, list_by_tag(self.files.cluster))
+            yield from self._save_tags(programs, pool)
+
+    def _save_tags(self, names: list[str], pool: Pool) -> Iterator[SavedTag]:
         seen = set(names)
-        if any(name.startswith(SCHEDULE_TAG) for name in names):
-            # Read before the data, so that a restored schedule never skips an interval.
-            self._schedules = list_by_tag(self.files.cluster)
         while names:
             self.tally.report.tags_total += len(names)
             inner = []

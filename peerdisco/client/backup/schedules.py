@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 
 import msgspec
@@ -14,7 +15,9 @@ from peerdisco.client.schedules import PATH, call_schedule
 from peerdisco.client.warnings import warn
 from peerdisco_common.rest.schedules import (
     KEEP_RUNS_DEFAULT,
+    HoldView,
     NewSchedule,
+    RunState,
     SchedulePage,
     ScheduleView,
 )
@@ -29,6 +32,29 @@ def list_by_tag(cluster: Cluster) -> dict[str, ScheduleView]:
         page = cluster.session.call("GET", PATH, SchedulePage)
         return {schedule.program_tag: schedule for schedule in page.schedules}
     return {}
+
+
+def hold_if_run_overlaps(
+    before: Mapping[str, ScheduleView], after: Mapping[str, ScheduleView]
+) -> dict[str, ScheduleView]:
+    """Return the schedules from before a backup, and hold those that may have appended during it.
+
+    The saved tags may then contain rows that are newer than the saved position.
+    """
+    current = {schedule.name: schedule for schedule in after.values()}
+    saved = dict(before)
+    for tag, old in before.items():
+        new = current.get(old.name, old)
+        newest = next((run for run in new.runs if not run.is_backfill), None)
+        if newest is None or not (old.hold and new.may_append):
+            continue
+        was_idle = newest in old.runs and newest.state not in (RunState.STARTING, RunState.RUNNING)
+        if not was_idle:
+            held_run = HoldView(
+                name=newest.name, since=old.since, time=newest.time, is_backfill=False, tables=()
+            )
+            saved[tag] = replace(old, held_run=held_run)
+    return saved
 
 
 def attach_settings(tag: SavedTag, schedule: ScheduleView) -> SavedTag:

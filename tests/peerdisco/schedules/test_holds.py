@@ -186,6 +186,20 @@ def test_a_backup_restores_the_hold(cluster, add, mail, tmp_path):
     assert cluster.schedules.resolve("load", "accept").since == held.runs[0].time
 
 
+def test_a_backup_during_an_appending_run_restores_a_hold(cluster, add, mail, tmp_path):
+    add(f"{RAW}while not os.path.exists(sys.argv[1]): time.sleep(0.02)", mail)
+    cluster.schedules.trigger("load")
+    wait_until(lambda: peerdisco.DDFS(cluster).exists("log"), "the append")
+    backups = peerdisco.Backups(tmp_path / "backups")
+    backups.create(peer=cluster)
+    mail.touch()
+    wait_for_success(cluster)
+    cluster.schedules.remove("load")
+    with pytest.warns(UserWarning, match="paused"):
+        backups.restore(peer=cluster)
+    assert "restored backup may contain rows" in cluster.schedules.show("load").held
+
+
 @pytest.mark.parametrize(("source", "state"), [(RAW, "waiting"), (RAW + "sys.exit(1)", "held")])
 def test_a_purge_records_the_outcome_first(cluster, add, monkeypatch, source, state):
     follow = scheduler.Scheduler._follow_run

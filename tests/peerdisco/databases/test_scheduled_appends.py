@@ -1,0 +1,68 @@
+"""A failed run holds its schedule only if its append to PostgreSQL could be doubled."""
+
+import pytest
+
+import peerdisco
+from peerdisco.client.errors import PeerdiscoError, Refused
+from peerdisco.dataset.databases.lineage import list_read_tables
+
+PROGRAM = """
+import sys, peerdisco
+SHOP = peerdisco.secret("SHOP")
+peerdisco.run_interval()
+rows = peerdisco.from_items([{"id": int(sys.argv[2])}], tasks=1)
+if sys.argv[1] == "anti":
+    rows = rows.join(peerdisco.read_sql("select id from orders", SHOP), "id", how="anti")
+rows.write_sql("orders", SHOP, mode="append")
+sys.exit("the mail server is down")
+"""
+
+
+@pytest.mark.slow
+def test_only_a_plain_append_that_was_committed_holds(nodes, database, tmp_path):
+    cluster = peerdisco.connect(nodes[0].address)
+    cluster.secrets.set("SHOP", database.url)
+    database.run("create table orders (id bigint check (id > 0))")
+    (program := tmp_path / "load.py").write_text(PROGRAM)
+
+    def fail(*arguments):
+        cluster.schedules.add("load", program, arguments, cron="0 0 29 2 *", replace=True)
+        with pytest.raises(PeerdiscoError, match="did not succeed"):
+            cluster.schedules.trigger("load", wait=True)
+        return cluster.schedules.show("load")
+
+    try:
+        refused = fail("plain", "-1")
+        assert (refused.state, "check constraint" in refused.error) == ("failed", True)
+        assert fail("anti", "1").state == "failed"
+        assert fail("plain", "2").held_run.tables == ("orders",)
+        with pytest.raises(Refused, match=r"orders is in a database.*Nothing was changed"):
+            cluster.schedules.resolve("load", "undo")
+        assert database.run("select id from orders order by id") == [(1,), (2,)]
+    finally:
+        cluster.schedules.remove("load")
+        cluster.secrets.remove("SHOP")
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("statement", "reads_orders"),
+    [
+        ("select id from orders", True),
+        ('SELECT * FROM new n LEFT JOIN\n  "orders" o USING (id)', True),
+        ("select * from new where id not in (select id from ORDERS)", True),
+        ("select * from staging.orders", False),
+        ("select * from orders_new", False),
+        ("select * from orders.items", False),
+        ('select * from "Orders"', False),
+        ("select * from orders(5)", False),
+        ("select orders from daily -- from orders", False),
+        ("select 'copied from orders' from new", False),
+        ("select * from daily where total is distinct from orders", False),
+        ("with orders as (select * from new) select * from orders", False),
+    ],
+)
+def test_a_table_counts_as_read_only_if_a_statement_plainly_names_it(statement, reads_orders):
+    (orders,) = list_read_tables("shop", "select * from orders")
+    assert (orders in list_read_tables("shop", statement)) == reads_orders
+    assert orders not in list_read_tables("warehouse", statement)
