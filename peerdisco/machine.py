@@ -29,6 +29,7 @@ from peerdisco_common.addresses import Address
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
+    from yarl import URL
 
 T = TypeVar("T")
 C = TypeVar("C", bound="DataclassInstance")
@@ -663,6 +664,7 @@ class Machine:
         start_exporter: Starts the processes that make previews and downloads.
         deployer: None unless the operator has given the node a key.
         pack_installer: Yields this build as one file that installs itself. Raises OSError.
+        proxy_for: Returns the proxy for the webhook's URL, if any. Raises OSError.
         while_slow: Repeats a step of joining while a seed is slow; see `joining/slow_seeds.py`.
     """
 
@@ -686,6 +688,7 @@ class Machine:
     program_environment: Callable[[], Mapping[str, str]] | None = None
     meter: Meter = field(default_factory=NoMeter)
     memory_levels: Callable[[], Sequence[MemoryLevel]] = tuple
+    proxy_for: Callable[[URL], URL | None] = lambda _: None
     while_slow: Callable[
         [Sequence[Address], Callable[[int], Awaitable[object]]], Awaitable[object]
     ] = lambda _, attempt: attempt(1)

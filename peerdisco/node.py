@@ -20,6 +20,7 @@ from peerdisco.access.token_list import TokenList
 from peerdisco.api import Api
 from peerdisco.api.client_ports import client_ports
 from peerdisco.api.cluster.settings import SettingsApi
+from peerdisco.api.masking import masked
 from peerdisco.config import DiscoClients, NodeConfig, UdpLibrary
 from peerdisco.coordination import Coordination, CoordinationConfig, Policy, Ports
 from peerdisco.coordination.catalog.job_records import is_over, owner_of
@@ -40,12 +41,16 @@ from peerdisco.joining.joining import GRANT_LIFE_S, join_routes, with_addresses
 from peerdisco.joining.layout_group import LayoutGroup
 from peerdisco.joining.reachability import Reachability
 from peerdisco.machine import C, Machine, MetadataStore, with_overrides
+from peerdisco.notifications.core import NotificationsConfig
+from peerdisco.notifications.notifier import Notifier
+from peerdisco.notifications.sender import Sender
+from peerdisco.notifications.store import NotificationStore
 from peerdisco.peers import Peers
 from peerdisco.reuse.entries import EntryTags
 from peerdisco.reuse.sweeper import ReuseConfig, Sweeper
 from peerdisco.schedules.scheduler import Scheduler
 from peerdisco.spec.moves import MoversConfig
-from peerdisco.status import schedule_alerts
+from peerdisco.status import schedule_alerts, webhook_alerts
 from peerdisco.status.exempt_tags import announce_exempt_tags
 from peerdisco.status.facts import (
     BUILD_KEY,
@@ -218,6 +223,7 @@ class Node:
         self.coordination = Coordination(ports, coordination)
         self.retention = self._make_retention(ports)
         self.scheduler = self._make_scheduler(ports)
+        self.notifier = self._make_notifier()
         rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
         alive, damaged = self.membership.alive, partial(is_damaged, log)
         self._raft = Inspector(self.groups, self.peers, alive, damaged, rebuilders)
@@ -386,6 +392,20 @@ class Node:
             partial(self.membership.set_metadata, schedule_alerts.KEY),
         )
 
+    def _make_notifier(self) -> Notifier:
+        config = self._with_overrides("notifications", NotificationsConfig())
+        store = NotificationStore(self.storage.registers)
+        return Notifier(
+            store,
+            Sender(self._machine, store, self._secrets, self.identity.secret.cluster_id, config),
+            self.scheduler,
+            lambda: self.storage.layout,
+            lambda: self.api.cluster.health(),
+            masked,
+            partial(self.membership.set_metadata, webhook_alerts.KEY),
+            config,
+        )
+
     def _coordination_ports(self) -> Ports:
         return Ports(
             me=self.identity.node_id,
@@ -454,6 +474,7 @@ class Node:
             access=self.access,
             secrets=self._secrets,
             scheduler=self.scheduler,
+            notifier=self.notifier,
         )
 
     async def run(self, on_ready: Callable[[Node], None]) -> None:
@@ -535,6 +556,7 @@ class Node:
                 self._make_sweeper().run(),
                 self.retention.run(),
                 self.scheduler.run(),
+                self.notifier.run(),
                 self.storage.forgetter.run(self.layout_group.change, self.layout_group.can_forget),
             )
         ]

@@ -68,6 +68,8 @@ PURE = (
     "peerdisco/spec/merges.py",
     "peerdisco/spec/moves.py",
     "peerdisco/spec/wire_versions.py",
+    "peerdisco/notifications/outbox.py",
+    "peerdisco/notifications/wording.py",
     "peerdisco/reuse/names.py",
     "peerdisco/reuse/rows.py",
     "common/peerdisco_common/backoff.py",

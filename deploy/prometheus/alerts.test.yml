@@ -190,6 +190,29 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="PeerdiscoScheduleOverdue"}', value: 1}]
 
+  - name: a held schedule, whose message does not reach the webhook
+    interval: 1m
+    input_series:
+      - series: 'peerdisco_schedules_held{job="peerdisco", instance="a"}'
+        values: 1x20
+      - series: 'peerdisco_schedule_problem{job="peerdisco", instance="a", schedule="load", state="held"}'
+        values: 1x20
+      - series: 'peerdisco_notifications_undelivered{job="peerdisco", instance="a"}'
+        values: 1x20
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: PeerdiscoScheduleHeld
+        exp_alerts:
+          - exp_labels: {job: peerdisco, schedule: load, severity: warning}
+            exp_annotations:
+              summary: "A schedule of peerdisco is held: run `peerdisco schedule resolve load`."
+    promql_expr_test:
+      - eval_time: 20m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="PeerdiscoScheduleHeld"}', value: 1}
+          - {labels: '{alertname="PeerdiscoNotificationsUndelivered"}', value: 1}
+
   - name: a zone that is cut off
     interval: 1m
     input_series:

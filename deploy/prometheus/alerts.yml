@@ -82,18 +82,38 @@ groups:
         annotations:
           summary: "Most jobs of {{ $labels.job }} fail: run `peerdisco job list`."
 
+      # During an outage, the nodes know the number of these schedules, but not their names.
       - alert: PeerdiscoScheduleFailed
-        expr: max by (job) (peerdisco_schedules_failed) > 0
+        expr: >-
+          max by (job, schedule) (peerdisco_schedule_problem{state="failed"})
+          or on (job) max by (job) (peerdisco_schedules_failed) > 0
         labels: {severity: warning}
         annotations:
-          summary: "A scheduled run of {{ $labels.job }} has failed: run `peerdisco schedule list`."
+          summary: "A schedule of {{ $labels.job }} has failed: run `peerdisco schedule show {{ or $labels.schedule \"NAME\" }}`."
+
+      - alert: PeerdiscoScheduleHeld
+        expr: >-
+          max by (job, schedule) (peerdisco_schedule_problem{state="held"})
+          or on (job) max by (job) (peerdisco_schedules_held) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A schedule of {{ $labels.job }} is held: run `peerdisco schedule resolve {{ or $labels.schedule \"NAME\" }}`."
 
       - alert: PeerdiscoScheduleOverdue
-        expr: max by (job) (peerdisco_schedules_overdue) > 0
+        expr: >-
+          max by (job, schedule) (peerdisco_schedule_problem{state="overdue"})
+          or on (job) max by (job) (peerdisco_schedules_overdue) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A schedule of {{ $labels.job }} cannot start its run: run `peerdisco schedule list`."
+          summary: "A schedule of {{ $labels.job }} cannot start its run: run `peerdisco schedule show {{ or $labels.schedule \"NAME\" }}`."
+
+      - alert: PeerdiscoNotificationsUndelivered
+        expr: max by (job) (peerdisco_notifications_undelivered) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} cannot notify its webhook: run `peerdisco webhook show`."
 
       # One lost node causes an election for each of its jobs, but only once.
       - alert: PeerdiscoLeadersUnstable

@@ -24,6 +24,7 @@ from peerdisco.api.cluster.schedules import SchedulesApi
 from peerdisco.api.cluster.secrets import SecretsApi
 from peerdisco.api.cluster.settings import SettingsApi
 from peerdisco.api.cluster.tokens import Issuer, TokensApi
+from peerdisco.api.cluster.webhook import WebhookApi
 from peerdisco.api.disco.blobs import DiscoBlobs
 from peerdisco.api.disco.jobs import DiscoJobs
 from peerdisco.api.disco.nodes import DiscoNodes
@@ -54,6 +55,7 @@ from peerdisco.execution.config import ExportConfig
 from peerdisco.joining.identity import Identity
 from peerdisco.joining.layout_group import LayoutGroup
 from peerdisco.machine import Machine, with_overrides
+from peerdisco.notifications.notifier import Notifier
 from peerdisco.peers import Peers
 from peerdisco.reuse.entries import EntryTags
 from peerdisco.schedules.scheduler import Scheduler
@@ -114,6 +116,7 @@ class Api:
         access: ClientAccess,
         secrets: SecretStore,
         scheduler: Scheduler,
+        notifier: Notifier,
     ) -> None:
         self._routes: list[Route] = []
         add, jobs, outputs = self._add, coordination.jobs, coordination.outputs
@@ -133,14 +136,14 @@ class Api:
         )
 
         self.cluster = add(cluster)
-        self.metrics = add(MetricsApi(cluster, usage))
+        self.metrics = add(MetricsApi(cluster, usage, lambda: self.schedules.list()))
         self.settings = add(settings)
         self.nodes = add(NodesApi(cluster, pauses, slots))
         self.activity = add(ActivityApi(cluster, self.nodes, lookout, feed))
         on_revoked = scheduler.pause_for_token
         self.tokens = add(TokensApi(machine, access, invitations, membership.members, on_revoked))
         self.schedules = add(SchedulesApi(scheduler, access, machine.entropy))
-        add(SecretsApi(secrets))
+        self._add_secrets(secrets, notifier, machine, config.name)
         self.deployments = add(DeploymentsApi(machine, config, access, invitations))
         add(InstallerApi(machine, config, identity, access, invitations, self.tokens))
         self._add_data(machine, storage, peers)
@@ -163,6 +166,12 @@ class Api:
     def _add(self, subject: S) -> S:
         self._routes += subject.routes()
         return subject
+
+    def _add_secrets(
+        self, secrets: SecretStore, notifier: Notifier, machine: Machine, node: str
+    ) -> None:
+        self._add(SecretsApi(secrets))
+        self._add(WebhookApi(notifier, secrets, machine.entropy, node))
 
     def _add_data(self, machine: Machine, storage: Storage, peers: Peers) -> None:
         self.blobs: BlobsApi = self._add(BlobsApi(storage, peers.movers))

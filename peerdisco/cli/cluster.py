@@ -16,12 +16,18 @@ if TYPE_CHECKING:
 
     from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
-    from peerdisco_common.rest.messages import MemberView
+    from peerdisco_common.rest.messages import ClusterView, MemberView
 
 
 @click.command()
+@click.option(
+    "--check",
+    is_flag=True,
+    help="Exit with status 1 if a node is dead, data is unavailable, a schedule is failed, held or "
+    "overdue, or a notification was not delivered.",
+)
 @client_command
-def status(cluster: Cluster, output: Printer) -> None:
+def status(check: bool, cluster: Cluster, output: Printer) -> None:
     """Show the cluster's health and which failures it can survive."""
     view = cluster.status()
     verdict = view.verdict
@@ -31,6 +37,15 @@ def status(cluster: Cluster, output: Printer) -> None:
         lines.append(f"That node is not ready: {view.facts.reason}")
     lines += view.facts.notices
     output.value(view, "\n".join(lines))
+    if check and _needs_attention(view):
+        raise SystemExit(1)
+
+
+def _needs_attention(view: ClusterView) -> bool:
+    facts = view.facts
+    is_broken = view.verdict.level == "danger" or view.dead or facts.lost_blobs or not facts.ready
+    schedules = facts.failed_schedules + facts.held_schedules + facts.overdue_schedules
+    return bool(is_broken or schedules or facts.undelivered_notifications)
 
 
 @click.command()

@@ -33,7 +33,7 @@ def set_secret(name: str, cluster: Cluster, output: Printer) -> None:
 
     One trailing newline is removed. Anyone who may run a job can read a secret.
     """
-    cluster.secrets.set(name, _read_value())
+    cluster.secrets.set(name, read_secret_value("Value"))
     output.value({"name": name}, f"Stored the secret {name}.")
 
 
@@ -63,9 +63,10 @@ def remove_secret(name: str, cluster: Cluster, output: Printer) -> None:
     output.value({"name": name}, f"Removed the secret {name}.")
 
 
-def _read_value() -> str:
+def read_secret_value(prompt: str) -> str:
+    """Read a value from standard input, without showing it on a terminal."""
     if sys.stdin.isatty():
-        return str(click.prompt("Value", hide_input=True, err=True))
+        return str(click.prompt(prompt, hide_input=True, err=True))
     data = sys.stdin.buffer.read(4 * SECRET_BYTES_MAX)  # enough for the node to see an excess
     is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:

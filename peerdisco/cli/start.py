@@ -36,6 +36,10 @@ COMMANDS = {
         "peerdisco.cli.schedule:schedule",
         "Run programs at fixed times, or when a tag changes.",
     ),
+    "webhook": (
+        "peerdisco.cli.webhook:webhook",
+        "Report failed schedules and lost nodes to a URL.",
+    ),
     "secret": ("peerdisco.cli.secret:secret", "Store API keys and passwords for jobs."),
     "token": ("peerdisco.cli.token:token", "Give machines and programs access, and revoke it."),
     "certificate": (

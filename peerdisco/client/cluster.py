@@ -26,6 +26,7 @@ from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.remote_file import RemoteFile, open_kept
 from peerdisco.client.transport.session import RESPONSE_TIMEOUT_S, Session
+from peerdisco.client.webhook import Webhook
 from peerdisco.messages import Block
 from peerdisco.worker.process.waits import WAITS
 from peerdisco_common.rest.bad_records import BadRecordList
@@ -173,6 +174,11 @@ class Cluster:
     def secrets(self) -> Secrets:
         """An object that sets, lists and removes the secrets that jobs request with `secrets=`."""
         return Secrets(self.session)
+
+    @property
+    def webhook(self) -> Webhook:
+        """An object that sets and tests the URL to which the cluster sends its notifications."""
+        return Webhook(self.session)
 
     @property
     def schedules(self) -> Schedules:

@@ -20,6 +20,7 @@ from peerdisco.errors import ConfigurationError
 from peerdisco.execution import ExecutionConfig
 from peerdisco.execution.config import EnvironmentsConfig, ExportConfig
 from peerdisco.machine import Setting, SettingLookup, with_overrides
+from peerdisco.notifications.core import NotificationsConfig
 from peerdisco.reuse.sweeper import ReuseConfig
 from peerdisco.spec.moves import MoversConfig
 from peerdisco_common.units import SIZE_UNITS, parse_size
@@ -47,6 +48,7 @@ COMPONENTS: Mapping[str, DataclassInstance] = {
     "exports": ExportConfig(),
     "reuse": ReuseConfig(),
     "retention": RetentionConfig(),
+    "notifications": NotificationsConfig(),
 }
 _ATTRIBUTE = re.compile(r"^ {4}(\w+): (.*(?:\n {8}.*)*)", re.MULTILINE)
 

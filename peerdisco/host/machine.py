@@ -39,6 +39,7 @@ from peerdisco.security.private_dirs import MODE, make_private
 from peerdisco.security.socket_owner import SocketOwners
 from peerdisco.spec.disk_space import reserve_of
 from peerdisco.worker.foreign.user import WorkerUser
+from peerdisco_common.proxies import proxy_for
 
 TURNED_OFF = "environments are turned off for this node; start it without --no-environments"
 
@@ -84,6 +85,7 @@ def host_machine(
             installer=own_installer(),
             meter=HostMeter(mover_pids),
             memory_levels=memory_levels,
+            proxy_for=proxy_for,
             while_slow=while_slow,
             start_exporter=start_exporter,
             pack_installer=pack_installer,

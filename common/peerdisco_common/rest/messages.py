@@ -186,6 +186,8 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         lost_zones: The zones in which all storage nodes are down, with the names of those nodes.
         wire: The highest wire version that all living nodes support; 0 before release 0.6.0.
         max_failed_inputs: The responding node's default for the job option of that name.
+        held_schedules: The number of schedules that wait for a person's decision.
+        undelivered_notifications: How many messages for the webhook have failed or were given up.
     """
 
     cluster: str
@@ -218,6 +220,8 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     lost_zones: dict[str, tuple[str, ...]] = {}
     wire: int = 0
     max_failed_inputs: float = 0.0
+    held_schedules: int = 0
+    undelivered_notifications: int = 0
 
 
 class Level(enum.StrEnum):

@@ -17,6 +17,7 @@ from peerdisco.joining.clocks import differing
 from peerdisco.joining.identity import Identity
 from peerdisco.joining.layout_group import LIVING
 from peerdisco.messages import GPU
+from peerdisco.notifications.core import Health
 from peerdisco.security.certificates import authority_certificate
 from peerdisco.status.exempt_tags import DOUBLE, LOST, SINGLE, exempt_tags
 from peerdisco.status.facts import (
@@ -46,6 +47,7 @@ from peerdisco.status.safety import (
     zone_facts,
 )
 from peerdisco.status.schedule_alerts import find_alerts
+from peerdisco.status.webhook_alerts import find_undelivered
 from peerdisco_common.addresses import format_address, is_loopback
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.display import few
@@ -62,7 +64,7 @@ from peerdisco_gossip import Member, MemberChanged
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
-from peerdisco_webui.verdict import summarize
+from peerdisco_webui.verdict import NODES_FOR_SAFETY, judge, summarize
 
 STATES_MAX = 10_000
 DRAIN = {False: "draining", True: "drained"}
@@ -171,7 +173,7 @@ class ClusterApi:
         waiting = joining(layout, permanent)
         quiet_s = self._now() - self._moved_at
         workers = facts_of_workers(living)
-        schedules = find_alerts(permanent)
+        schedules, undelivered = find_alerts(permanent), find_undelivered(permanent)
         stuck, lacks = unavailable_groups(layout, living), lacking(layout, permanent, quiet_s)
         has_just_returned = self._now() - self._returned_at < REUNION_S
         if stuck and has_just_returned and are_all_living(layout, self._members()):
@@ -216,13 +218,23 @@ class ClusterApi:
                 *drained(layout, permanent),
                 *hoarding(permanent),
                 *schedules.notices(),
+                *undelivered.notices(),
             ),
             failed_schedules=schedules.failed,
             overdue_schedules=schedules.overdue,
+            held_schedules=schedules.held,
+            undelivered_notifications=undelivered.failing + undelivered.dropped,
             joining=waiting,
             joining_s=math.ceil(max(1.0, self._join_after_s - quiet_s)) if waiting else 0,
             build=self._build,
         )
+
+    def health(self) -> Health:
+        """Return the cluster's fault tolerance as this node knows it, for the notifications."""
+        members = self.members()
+        verdict = judge(self.status(), members)
+        has_enough_nodes = sum(member.storage for member in members) >= NODES_FOR_SAFETY
+        return Health(verdict.can_lose > 0, has_enough_nodes, verdict.headline)
 
     def _common_wire(self) -> int:
         awaited = (member for member in self._members() if member.state in LIVING)

@@ -1,13 +1,16 @@
 """REST for monitoring: `/metrics` for Prometheus, and the verdict as a status code.
 
-Both use only what this node knows already, so they work during an outage and send no message. Each
-label except `zone` has a fixed set of values. `docs/reference/metrics.md` lists the metrics.
+Both use what this node knows already, so they work during an outage. Only the names of schedules
+are fetched, and only while some need attention. Each label except `zone` and `schedule` has a fixed
+set of values. `docs/reference/metrics.md` lists the metrics.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -15,7 +18,9 @@ from aiohttp import hdrs, web
 
 from peerdisco.api.cluster.cluster import ClusterApi
 from peerdisco.status.usage import Usage, UsageReader
+from peerdisco_common.rest.errors import ApiError
 from peerdisco_common.rest.messages import ClusterFacts, Level, MemberState, MemberView
+from peerdisco_common.rest.schedules import SchedulePage, ScheduleView
 from peerdisco_dht.capacity.space import SpaceState
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -26,6 +31,7 @@ if TYPE_CHECKING:
     from prometheus_client.core import Metric
 
 TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
+SCHEDULES_TIMEOUT_S = 2.0
 
 
 class MetricsApi:
@@ -35,7 +41,13 @@ class MetricsApi:
         usage: Takes a snapshot of this node.
     """
 
-    def __init__(self, cluster: ClusterApi, usage: UsageReader) -> None:
+    def __init__(
+        self,
+        cluster: ClusterApi,
+        usage: UsageReader,
+        list_schedules: Callable[[], Awaitable[SchedulePage]],
+    ) -> None:
+        self._list_schedules = list_schedules
         self._cluster = cluster
         self.usage = usage.snapshot
 
@@ -50,10 +62,19 @@ class MetricsApi:
         # Imported late, since a node that nobody scrapes never needs it.
         from prometheus_client import CollectorRegistry, generate_latest
 
-        usage = await self.usage()
+        usage, facts = await self.usage(), self._cluster.status()
+        schedules = await self._find_schedules(facts)
         registry = CollectorRegistry()  # not the global one: a process may have several nodes
-        registry.register(_Collector(usage, self._cluster.status(), self._cluster.members()))
+        registry.register(_Collector(usage, facts, self._cluster.members(), schedules))
         return generate_latest(registry)
+
+    async def _find_schedules(self, facts: ClusterFacts) -> Sequence[ScheduleView]:
+        """Return the schedules if some need attention. Gossip has room for only a few names."""
+        if facts.failed_schedules or facts.overdue_schedules or facts.held_schedules:
+            with suppress(ApiError, OSError):
+                async with asyncio.timeout(SCHEDULES_TIMEOUT_S):
+                    return (await self._list_schedules()).schedules
+        return ()
 
     async def _metrics(self, request: web.Request) -> web.Response:
         del request
@@ -74,9 +95,11 @@ class _Collector:
     usage: Usage
     facts: ClusterFacts
     members: Sequence[MemberView]
+    schedules: Sequence[ScheduleView]
 
     def collect(self) -> Iterator[Metric]:
         yield from _cluster(self.facts, self.members)
+        yield from _schedules(self.facts, self.schedules)
         yield from _work(self.usage)
         yield from _storage(self.usage)
         yield from _machine(self.usage)
@@ -112,8 +135,27 @@ def _cluster(facts: ClusterFacts, members: Sequence[MemberView]) -> Iterator[Met
         "1 if all storage nodes of the zone are down, else 0.",
         {zone: zone in facts.lost_zones for zone in zones},
     )
+    yield _one(
+        "notifications_undelivered",
+        "Messages for the webhook that have failed or were given up.",
+        facts.undelivered_notifications,
+    )
+
+
+def _schedules(facts: ClusterFacts, schedules: Sequence[ScheduleView]) -> Iterator[Metric]:
     yield _one("schedules_failed", "Schedules whose latest run failed.", facts.failed_schedules)
     yield _one("schedules_overdue", "Schedules that are late or blocked.", facts.overdue_schedules)
+    yield _one("schedules_held", "Schedules that wait for a decision.", facts.held_schedules)
+    problems = _family("schedule_problem", "1 for each schedule that is failed, overdue or held.")
+    for view in schedules:
+        states = {
+            "failed": view.error and not view.paused,
+            "overdue": view.state == "overdue",
+            "held": view.held,
+        }
+        for state in filter(states.get, states):
+            problems.add_sample(problems.name, {"schedule": view.name, "state": state}, 1)
+    yield problems
 
 
 def _work(usage: Usage) -> Iterator[Metric]:

@@ -34,7 +34,8 @@ async def test_a_scrape_shows_what_was_stored(web):
 
 async def test_the_manual_lists_exactly_the_metrics_that_exist(web):
     listed = re.findall(r"`(peerdisco_\w+)", MANUAL.read_text())
-    assert {name for name, *_ in await scrape(web)} == set(listed)
+    only_after_failures = {"peerdisco_schedule_problem"}
+    assert {name for name, *_ in await scrape(web)} | only_after_failures == set(listed)
 
 
 @pytest.mark.quick

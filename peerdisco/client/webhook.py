@@ -1,0 +1,66 @@
+"""The webhook of a cluster, as `Cluster.webhook`: set, show, test and remove it."""
+
+from __future__ import annotations
+
+from urllib.parse import quote
+
+from peerdisco.client.earlier_nodes import newer_route
+from peerdisco.client.errors import PeerdiscoError
+from peerdisco.client.names import owner
+from peerdisco.client.transport.session import Session
+from peerdisco_common.rest.messages import USER_HEADER
+from peerdisco_common.rest.webhook import NewWebhook, WebhookTest, WebhookView
+
+PATH = "/api/v1/webhook"
+TEST_TIMEOUT_S = 60.0
+
+
+class Webhook:
+    """Manages the URL that receives a cluster's notifications. Available as `Cluster.webhook`.
+
+    The cluster reports failed, held, overdue and recovered schedules, and the loss of its fault
+    tolerance. This API never returns the URL.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def set(
+        self, url: str | None = None, *, secret: str | None = None, successes: bool = False
+    ) -> WebhookView:
+        """Set the webhook, replacing any earlier one. Waiting messages go to the new URL.
+
+        Args:
+            url: An HTTP or HTTPS URL, which is stored as the secret `peerdisco.webhook`.
+            secret: Instead of `url`, the name of an existing secret that contains the URL.
+            successes: Whether to report every successful run too.
+        """
+        wanted = NewWebhook(url=url or "", secret=secret or "", successes=successes)
+        with newer_route("webhook"):
+            return self._session.call("PUT", PATH, WebhookView, value=wanted, headers=_author())
+
+    def show(self) -> WebhookView:
+        """Return the webhook's settings, and the messages that have not been delivered.
+
+        The attribute `secret` is empty if the cluster has no webhook. `waiting` lists the messages
+        that are being retried, `error` says why, and `dropped` counts those that were given up.
+        """
+        with newer_route("webhook"):
+            return self._session.call("GET", PATH, WebhookView)
+
+    def test(self) -> WebhookTest:
+        """Send a test message. Raises PeerdiscoError if the webhook does not accept it."""
+        with newer_route("webhook"):
+            test = self._session.call("POST", f"{PATH}/test", WebhookTest, timeout_s=TEST_TIMEOUT_S)
+        if test.error:
+            raise PeerdiscoError(f"node {test.node} could not send the test message: {test.error}")
+        return test
+
+    def remove(self) -> None:
+        """Remove the webhook, if there is one, and discard its waiting messages."""
+        with newer_route("webhook"):
+            self._session.command("DELETE", PATH, headers=_author())
+
+
+def _author() -> dict[str, str]:
+    return {USER_HEADER: quote(owner())}

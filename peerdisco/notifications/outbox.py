@@ -1,0 +1,85 @@
+"""The messages that wait for the webhook, and the rules that limit them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from msgspec.structs import replace
+
+from peerdisco_common.codec import Message
+from peerdisco_common.rest.webhook import Event
+
+WAITING_MAX = 400
+"""This many messages fit into a register, together with the cursors of all schedules."""
+DROPPED_KEPT = 10
+
+
+class Report(Message, frozen=True, array_like=True):
+    """One message before it is formatted. The outbox assigns its `id` and its `time`.
+
+    Attributes:
+        event: A value of `Event`, stored as a string so that later releases can add values.
+        detail: An error or a reason, which may contain any text of a user.
+    """
+
+    event: str
+    schedule: str = ""
+    run: str = ""
+    detail: str = ""
+    is_backfill: bool = False
+    id: str = ""
+    time: float = 0.0
+
+
+class Outbox(Message, frozen=True, array_like=True):
+    """The undelivered messages, oldest first. See `WebhookView` for the other fields.
+
+    Attributes:
+        prefix: A random start for the IDs, so that they differ from those of an earlier webhook.
+        count: How many messages were ever added.
+    """
+
+    prefix: str = ""
+    count: int = 0
+    waiting: tuple[Report, ...] = ()
+    error: str = ""
+    delivered_at: float = 0.0
+    dropped: int = 0
+    last_dropped: tuple[Report, ...] = ()
+
+
+def add(outbox: Outbox, reports: Iterable[Report], now: float) -> Outbox:
+    """Append messages. A full outbox drops successes first, and then its oldest messages."""
+    numbered = enumerate(reports, outbox.count + 1)
+    new = [replace(report, id=f"{outbox.prefix}-{number}", time=now) for number, report in numbered]
+    waiting = (*outbox.waiting, *new)
+    by_importance = sorted(waiting, key=lambda report: report.event != Event.SUCCEEDED)
+    excess = by_importance[: max(0, len(waiting) - WAITING_MAX)]
+    return _drop(replace(outbox, count=outbox.count + len(new), waiting=waiting), excess)
+
+
+def note_delivery(outbox: Outbox, report_id: str, now: float) -> Outbox:
+    """Remove a message that the webhook has accepted."""
+    waiting = tuple(report for report in outbox.waiting if report.id != report_id)
+    return replace(outbox, waiting=waiting, error=outbox.error if waiting else "", delivered_at=now)
+
+
+def note_failure(outbox: Outbox, error: str, oldest_time: float) -> Outbox:
+    """Record a failed delivery, and give up the messages from before `oldest_time`.
+
+    Messages expire only here, so a long outage of the cluster does not discard them untried.
+    """
+    expired = [report for report in outbox.waiting if report.time < oldest_time]
+    return _drop(replace(outbox, error=error), expired) if outbox.waiting else outbox
+
+
+def _drop(outbox: Outbox, reports: Sequence[Report]) -> Outbox:
+    ids = {report.id for report in reports}
+    waiting = tuple(report for report in outbox.waiting if report.id not in ids)
+    return replace(
+        outbox,
+        waiting=waiting,
+        error=outbox.error if waiting else "",
+        dropped=outbox.dropped + len(reports),
+        last_dropped=(*outbox.last_dropped, *reports)[-DROPPED_KEPT:],
+    )

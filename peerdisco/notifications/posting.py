@@ -1,0 +1,92 @@
+"""Sends one message to the webhook, and describes failures without any part of its URL.
+
+The messages of aiohttp and OpenSSL quote URLs and hosts, and a response may echo the path. A
+failure is therefore described only by fixed words and by numbers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import socket
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+from http import HTTPStatus
+
+import aiohttp
+import msgspec
+from yarl import URL
+
+from peerdisco_common.proxies import SCHEMES, parsed
+from peerdisco_common.rest.webhook import Notification
+
+INVALID_URL = "the webhook's URL is invalid: it must look like https://host/path, without spaces"
+_TRANSIENT = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
+
+
+class NotDelivered(Exception):
+    """The webhook has not accepted a message.
+
+    Attributes:
+        is_rejected: Whether the webhook has refused this message, but might accept others.
+    """
+
+    def __init__(self, reason: str, *, is_rejected: bool = False) -> None:
+        super().__init__(reason)
+        self.is_rejected = is_rejected
+
+
+def parse_url(text: str) -> URL:
+    """Parse the URL of a webhook. Raises NotDelivered if it is invalid."""
+    text = text.strip()
+    with suppress(ValueError):
+        url = parsed(text)
+        is_one_word = text.isprintable() and " " not in text
+        if is_one_word and url.scheme in SCHEMES and url.host and url.port:
+            return url
+    raise NotDelivered(INVALID_URL)
+
+
+async def post(
+    url: URL, message: Notification, proxy_for: Callable[[URL], URL | None], timeout_s: float
+) -> None:
+    """Send a message as JSON, without following redirects. Raises NotDelivered."""
+    body, headers = msgspec.json.encode(message), {"Content-Type": "application/json"}
+    try:
+        async with (
+            asyncio.timeout(timeout_s),
+            aiohttp.ClientSession(cookie_jar=aiohttp.DummyCookieJar()) as session,
+            session.post(
+                url, data=body, headers=headers, proxy=proxy_for(url), allow_redirects=False
+            ) as response,
+        ):
+            status = response.status
+    except TimeoutError:
+        raise NotDelivered(f"the webhook did not respond within {timeout_s:g} seconds") from None
+    except (aiohttp.ClientError, OSError, ValueError) as error:
+        raise NotDelivered(f"cannot reach the webhook: {_describe(error)}") from None
+    if status >= HTTPStatus.BAD_REQUEST:
+        is_rejected = status < HTTPStatus.INTERNAL_SERVER_ERROR and status not in _TRANSIENT
+        raise NotDelivered(f"the webhook responded with HTTP {status}", is_rejected=is_rejected)
+    if status >= HTTPStatus.MULTIPLE_CHOICES:
+        raise NotDelivered(
+            f"the webhook responded with a redirect (HTTP {status}), which is never followed: "
+            "set the final URL"
+        )
+
+
+def _describe(error: Exception) -> str:
+    if isinstance(error, aiohttp.ClientProxyConnectionError | aiohttp.ClientHttpProxyError):
+        return "the node's proxy is unreachable, or has refused the request"
+    if isinstance(error, aiohttp.ClientConnectorCertificateError):
+        return "its TLS certificate is expired, untrusted or for another host"
+    cause = getattr(error, "os_error", error)
+    if isinstance(cause, ssl.SSLError):
+        return "the TLS handshake failed"
+    if isinstance(cause, socket.gaierror) or isinstance(error, aiohttp.ClientConnectorDNSError):
+        return "its host name cannot be resolved"
+    if isinstance(cause, OSError) and cause.errno in errno.errorcode:
+        return os.strerror(cause.errno or 0)
+    return f"the request failed with {type(error).__name__}"

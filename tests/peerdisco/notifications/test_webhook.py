@@ -1,0 +1,141 @@
+"""Two real nodes post to a web server on this machine."""
+
+import json
+import logging
+import threading
+import urllib.request
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+from click.testing import CliRunner
+
+import peerdisco
+from peerdisco.cli.start import peerdisco as command_line
+from peerdisco.client.errors import NotFound, PeerdiscoError, Refused
+from peerdisco_common.urls import SCHEDULE_TAG
+from tests.peerdisco.end_to_end.conftest import wait_until
+
+KEY = "s3cr3t"
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self):
+        message = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        status = self.server.respond(message)
+        self.server.requests.append((status, self.path, message))
+        self.send_response(status, self.path)
+        self.send_header("Location", "/elsewhere")
+        self.end_headers()
+        self.wfile.write(self.path.encode())
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture
+def receiver():
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.requests, server.respond = [], lambda _: 200
+        server.url = f"http://127.0.0.1:{server.server_port}/{KEY}?a=%2F"
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        yield server
+        server.shutdown()
+        thread.join()
+
+
+@pytest.fixture
+def cluster(nodes, monkeypatch, caplog):
+    monkeypatch.setenv("no_proxy", "*")
+    caplog.set_level(logging.DEBUG)
+    cluster = peerdisco.connect(nodes[0].address)
+    yield cluster
+    cluster.webhook.remove()
+    for schedule in cluster.schedules.list():
+        cluster.schedules.remove(schedule.name)
+    wait_until(lambda: not any(peerdisco.DDFS(cluster).list(SCHEDULE_TAG)), "the cleanup")
+    assert not any(KEY in record.getMessage() for record in caplog.get_records("call"))
+
+
+@pytest.fixture
+def run(nodes):
+    def run(*words, stdin=None):
+        result = CliRunner().invoke(command_line, [*words, "--peer", nodes[1].address], input=stdin)
+        assert KEY not in result.output
+        return result
+
+    return run
+
+
+@pytest.mark.quick
+def test_the_commands_set_test_and_remove_the_webhook(cluster, receiver, run):
+    assert run("webhook", "set", stdin=receiver.url + "\n").exit_code == 0
+    test_id = json.loads(run("webhook", "test", "--json").output)["id"]
+    ((_, path, message),) = receiver.requests
+    assert (path, message["id"], message["event"]) == (f"/{KEY}?a=%2F", test_id, "test")
+    assert "no successful runs" in run("webhook", "show").output
+    cluster.secrets.set("HOOK", receiver.url)
+    assert cluster.webhook.set(secret="HOOK", successes=True) == cluster.webhook.show()
+    cluster.secrets.remove("HOOK")
+    assert "peerdisco.webhook" not in [secret.name for secret in cluster.secrets.list()]
+    with pytest.raises(PeerdiscoError, match="no secret named HOOK"):
+        cluster.webhook.test()
+    assert run("webhook", "rm").exit_code == 0
+    with pytest.raises(NotFound, match="no webhook"):
+        cluster.webhook.test()
+
+
+def test_mistakes_are_explained_without_the_url(cluster, receiver):
+    def check(reason, action, *arguments, **options):
+        with pytest.raises(PeerdiscoError, match=reason) as error:
+            action(*arguments, **options)
+        assert KEY not in str(error.value)
+        assert str(receiver.server_port) not in str(error.value)
+
+    for url in (KEY, f"ftp://127.0.0.1/{KEY}", f"http://127.0.0.1:{KEY}/", f"{receiver.url} x"):
+        check("URL is invalid", cluster.webhook.set, url)
+    check("name of a secret", cluster.webhook.set, secret=receiver.url)
+    check("either a URL or", cluster.webhook.set)
+    cluster.webhook.set(receiver.url)
+    for status, reason in ((307, "never followed"), (404, "HTTP 404")):
+        receiver.respond = lambda _, status=status: status
+        check(reason, cluster.webhook.test)
+    assert len(receiver.requests) == 2
+    cluster.webhook.set(receiver.url.replace("http", "https"))
+    check("TLS handshake", cluster.webhook.test)
+    viewer = peerdisco.connect(cluster.tokens.create(read_only=True).client).webhook
+    for action in (viewer.show, viewer.test, viewer.remove, lambda: viewer.set(receiver.url)):
+        with pytest.raises(Refused, match="read-only"):
+            action()
+
+
+def test_a_failure_is_retried_and_shown_until_it_is_delivered(
+    cluster, receiver, run, nodes, tmp_path
+):
+    program, fixed = tmp_path / "program.py", tmp_path / "fixed"
+    check = f"assert os.path.exists({str(fixed)!r}), 'postgres://ana:{KEY}@db/shop'"
+    program.write_text(f"import os\n{check}")
+    receiver.respond = lambda message: 403 if "postgres" in message["text"] else 200
+    cluster.webhook.set(receiver.url)
+    cluster.schedules.add("load", program, cron="0 0 29 2 *")
+    with pytest.raises(PeerdiscoError):
+        cluster.schedules.trigger("load", wait=True)
+    wait_until(lambda: "1 notification not delivered yet" in run("status").output, "the notice")
+    assert [run("status").exit_code, run("status", "--check").exit_code] == [0, 1]
+    assert "HTTP 403" in run("webhook", "show").output
+    with urllib.request.urlopen(f"http://{nodes[1].address}/metrics") as response:
+        assert b'peerdisco_schedule_problem{schedule="load",state="failed"} 1' in response.read()
+
+    def accepted():
+        return [message for status, _, message in receiver.requests if status == 200]
+
+    fixed.touch()
+    cluster.schedules.trigger("load", wait=True)
+    wait_until(accepted, "the message after the rejected one")
+    receiver.respond = lambda _: 200
+    cluster.webhook.set(receiver.url)
+    wait_until(lambda: len(accepted()) == 2 and not run("status", "--check").exit_code, "the retry")
+    recovered, failed = accepted()
+    assert (recovered["event"], failed["event"]) == ("schedule_recovered", "schedule_failed")
+    assert failed == receiver.requests[0][2]
+    assert "postgres://***@db/shop" in failed["text"]
