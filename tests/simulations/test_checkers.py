@@ -105,7 +105,7 @@ def damage(patch, owner, method, wrong):
 
 KEPT = {work.kind for run in corpus_runs() for work in run.schedule.workloads}
 """The workloads that `simulate corpus` runs, with faults."""
-ELSEWHERE = {"appends", "holds", "schedules", "upgrade"}
+ELSEWHERE = {"appends", "holds", "notifications", "schedules", "upgrade"}
 """Those that `test_scenarios` and `test_churn` run under all checkers."""
 QUICK = {"limited", "reuse", "scans"}
 

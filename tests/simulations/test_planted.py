@@ -41,6 +41,8 @@ ASKED_FOR = (
     "successor-runs-again",
     "purge-forgets-append",
     "undo-keeps-rows",
+    "removed-before-delivery",
+    "cursors-kept-in-memory",
     "two-promised-early",
     "moments-given-twice",
     "spent-calls-forgotten",

@@ -36,6 +36,19 @@ def test_two_writers_append_once_although_coordinators_die_amid_their_commits():
     assert outcome.operations
 
 
+def test_notifications_survive_a_partition_and_a_power_cut():
+    faults = (
+        Fault(6.0, "partition", "n1", {"for_s": 14.0, "clients": True}),
+        Fault(22.0, "power_cut", "all", {"back_s": 1.0}),
+    )
+    work = (WorkloadSpec("notifications", {"outages": 1}),)
+    knobs = {"notifications.tolerance_after_s": 3.0, "notifications.check_interval_s": 1.0}
+    plain = replace(schedule("mapreduce", 1, 3), knobs=knobs, heal=False)
+    outcome = execute(replace(plain, workloads=work, faults=faults, duration_s=25.0))
+    assert () == outcome.failures
+    assert outcome.operations > 4
+
+
 def test_schedules_survive_clock_jumps_a_partition_and_a_power_cut():
     faults = (
         Fault(1.0, "clock_jump", "n1", {"by_s": 1e6}),

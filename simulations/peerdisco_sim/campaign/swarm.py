@@ -84,7 +84,7 @@ SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
     *("appends", "limited", "tombstones", "versions", "schedules"),
     *ITEM_JOBS,
-    "holds",
+    *("holds", "notifications"),
 )
 """Workloads that are never drawn, and only replace others."""
 EPHEMERAL_SHARE = 0.15
@@ -335,7 +335,7 @@ def _draw_special_work(schedule: Schedule, workloads: Mapping[str, object]) -> S
 
 
 def with_schedules(schedule: Schedule) -> Schedule:
-    """Replace the work by `schedules` and `holds`, and add clock jumps, partitions and power cuts.
+    """Replace the work by all that use schedules, and add clock jumps, partitions and power cuts.
 
     Only one clock jumps far back, because runs may repeat if most clocks do that.
     """
@@ -353,8 +353,9 @@ def with_schedules(schedule: Schedule) -> Schedule:
 
     schedule = _with_first(schedule, ("schedules",))
     kept = tuple(drawn for drawn in schedule.faults[::2] if drawn.kind != "clock_jump")
-    workloads = (*schedule.workloads[:1], WorkloadSpec("holds"))
-    schedule = replace(schedule, workloads=workloads, faults=kept)
+    workloads = (*schedule.workloads[:1], WorkloadSpec("holds"), WorkloadSpec("notifications"))
+    knobs = {**schedule.knobs, "notifications.tolerance_after_s": 5.0}
+    schedule = replace(schedule, workloads=workloads, faults=kept, knobs=knobs)
     return _with_recurring(schedule, "scheduler hits", SCHEDULER_HIT_EVERY_S, fault)
 
 

@@ -14,6 +14,7 @@ from peerdisco_sim.planted import (
     calls,
     items,
     jobs,
+    notifications,
     raft,
     registers,
     reuse,
@@ -23,9 +24,14 @@ from peerdisco_sim.planted import (
 )
 from peerdisco_sim.planted.bug import Bug
 
+_MODULES = (
+    *(blobs, registers, raft, jobs, items, calls, reuse, writes, versions),
+    *(schedules, notifications),
+)
+
 BUGS: Mapping[str, Bug] = {
     bug.name: bug
-    for module in (blobs, registers, raft, jobs, items, calls, reuse, writes, versions, schedules)
+    for module in _MODULES
     for bug in vars(module).values()
     if isinstance(bug, Bug) and bug is not registers.canary
 }

@@ -105,7 +105,12 @@ RANGES: Mapping[str, Range] = {
 }
 """The range of each varied setting. A test verifies that nodes really look up each name."""
 
-GUARANTEES = ("storage.lease_s", "storage.tombstone_s")
+GUARANTEES = (
+    "storage.lease_s",
+    "storage.tombstone_s",
+    "notifications.tolerance_after_s",
+    "notifications.check_interval_s",
+)
 """Settings that change the guarantees; a schedule may set them with workloads that expect it."""
 
 EXPLICIT_ONLY = ("coordination.job.retries",)

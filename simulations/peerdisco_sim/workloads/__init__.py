@@ -12,6 +12,7 @@ written      such pipelines, whose tasks write a tag; some are killed
 appends      two writers that append to one partitioned tag, and replace partitions
 schedules    runs that are started by the clock, and by the changes of a tag
 holds        scheduled runs that fail after an append, and the decisions about them
+notifications  the messages of a webhook about runs that succeed or are killed
 total_order  sorts by sampled ranges
 reuse        pipelines that are cached or resumed, while their inputs and their code change
 dirty        jobs with counters and bad records, also cached and resumed
@@ -49,6 +50,7 @@ from peerdisco_sim.workloads.intruder import IntruderWork
 from peerdisco_sim.workloads.items import ExecutorWork, MapWork
 from peerdisco_sim.workloads.libraries import LibrariesWork
 from peerdisco_sim.workloads.limited import LimitedWork
+from peerdisco_sim.workloads.notifications import NotificationsWork
 from peerdisco_sim.workloads.operator import OperatorWork
 from peerdisco_sim.workloads.pauses import PausedWork
 from peerdisco_sim.workloads.programs import PROGRAMS, pipeline
@@ -81,6 +83,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "appends": AppendsWork,
     "schedules": SchedulesWork,
     "holds": HoldsWork,
+    "notifications": NotificationsWork,
     "resources": ResourcesWork,
     "reuse": ReuseWork,
     "dirty": DirtyWork,

@@ -1,0 +1,59 @@
+"""Planted bugs that lose or double the messages for the webhook."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from peerdisco.messages import WIRE
+from peerdisco.notifications.core import State
+from peerdisco.notifications.notifier import Notifier
+from peerdisco.notifications.posting import NotDelivered
+from peerdisco.notifications.sender import Sender
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put
+from peerdisco_sim.run.schedule import Fault, Schedule
+
+
+def _with_partition(seed: int) -> Schedule:
+    """Cut off the node that sends the messages, for long enough that another one takes over."""
+    return focused(
+        seed,
+        work={"notifications": {"period_s": 2}},
+        kinds=NO_FAULTS,
+        faults=(Fault(8.0, "partition", "n1", {"for_s": 12.0, "clients": True}),),
+        knobs={"coordination.wire": WIRE, "notifications.check_interval_s": 1.0},
+        network={},
+        nodes=3,
+        duration_s=22.0,
+    )
+
+
+@bug("H1", schedule=_with_partition)
+def removed_before_delivery() -> None:
+    """A message leaves the outbox when its delivery begins, so a failure loses it."""
+    original = Sender.send_waiting
+
+    async def send_waiting(self: Sender, now: float) -> bool:
+        for report in (state := await self._store.read()).outbox.waiting[:1]:
+            await self._note_delivery(report, now)
+            with suppress(NotDelivered):
+                await self.send(state.webhook.secret if state.webhook else "", report)
+        return await original(self, now)
+
+    put(Sender, "send_waiting", send_waiting)
+
+
+@bug("H2", schedule=_with_partition)
+def cursors_kept_in_memory() -> None:
+    """Each node trusts its own memory of the cursors, so a successor reports old runs again."""
+    original = Notifier._observe
+
+    async def observe(self: Notifier, state: State) -> State:
+        if state.webhook is None:
+            return state
+        new = await original(self, replace(state, cursors=vars(self).get("cursors", {})))
+        vars(self)["cursors"] = new.cursors
+        return new
+
+    put(Notifier, "_observe", observe)
