@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from peerdisco.schedules.cron import latest_due, next_due
 from peerdisco.schedules.state import Contents, Hold, Interval, Run, Schedule
 from peerdisco.spec import run_logs
+from peerdisco_common.display import few
 from peerdisco_common.rest.schedules import (
     Cause,
     HoldView,
@@ -249,7 +250,7 @@ def set_run_state(schedule: Schedule, state: RunState) -> Schedule:
 
 def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
     """Record the outcome of the active run. After a failure, hold the schedule or plan a repeat."""
-    error = outcome.error[:ERROR_CHARACTERS_MAX]
+    error = _describe_failure(schedule, outcome)
     run = replace(
         schedule.runs[0],
         state=outcome.state,
@@ -269,6 +270,15 @@ def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
     if may_repeat and schedule.repeats < schedule.policy.repeat_failed:
         return replace(ended, repeat_at=now.earliest + schedule.policy.repeat_delay_s)
     return ended
+
+
+def _describe_failure(schedule: Schedule, outcome: Outcome) -> str:
+    """Return a run's error, and warn of any appends that the schedule does not guard by a hold."""
+    warning = ""
+    if outcome.error and outcome.doubled_tables and not must_hold(schedule, outcome):
+        tables = few(outcome.doubled_tables)[:TABLE_CHARACTERS_MAX]
+        warning = f" (it had appended to {tables}, so the next run may add the same rows again)"
+    return outcome.error[: ERROR_CHARACTERS_MAX - len(warning)] + warning
 
 
 def withdraw_run(schedule: Schedule) -> Schedule:

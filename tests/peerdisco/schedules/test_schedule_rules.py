@@ -176,6 +176,8 @@ def last_interval(schedule):
 def test_only_a_failed_run_that_would_double_rows_holds_its_schedule(outcome, policy, is_held):
     schedule = run_once(replace(DAILY, policy=policy), 1, outcome)
     assert (live([2], schedule)[1] == []) == is_held
+    is_unguarded = outcome.doubled_tables and not is_held
+    assert ("may add the same rows again" in schedule.error) == bool(outcome.error and is_unguarded)
 
 
 @pytest.mark.parametrize(
