@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from peerdisco.client.remembered import Remembered as Remembered
     from peerdisco.client.runs.interval import run_interval as run_interval
     from peerdisco.client.runs.interval import run_time as run_time
+    from peerdisco.client.runs.once import once as once
     from peerdisco.client.runs.run import Run as Run
     from peerdisco.client.runs.run import run_program as run_program
     from peerdisco.dataflow.columns.columns import Columns
@@ -121,6 +122,7 @@ _NOT_STARRED = [
     "Run",
     "run_time",
     "run_interval",
+    "once",
 ]
 """Public too, but `import *` must not hide a builtin, or a name that programs have used."""
 
@@ -128,6 +130,7 @@ _HOMES = {
     **dict.fromkeys(("read", "read_sql", "from_items", "Dataset"), "peerdisco.dataset.dataset"),
     **dict.fromkeys(("run_program", "Run"), "peerdisco.client.runs.run"),
     **dict.fromkeys(("run_time", "run_interval"), "peerdisco.client.runs.interval"),
+    "once": "peerdisco.client.runs.once",
     "secret": "peerdisco.dataset.databases.address",
     "query": "peerdisco.dataset.query.api",
     "sql": "peerdisco.dataset.sql.expressions",

@@ -172,6 +172,9 @@ class Process(Protocol):
     def kill(self) -> None:
         """End the process and all that it started, at once. Idempotent."""
 
+    def terminate(self) -> None:
+        """Send SIGTERM to the process alone, unless it has ended."""
+
     async def wait(self) -> int:
         """The exit status; negative signal number when a signal ended it."""
 

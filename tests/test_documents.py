@@ -23,6 +23,7 @@ pytestmark = pytest.mark.quick
 
 COMPUTED = {
     "peerdisco.cli.run": [],
+    "peerdisco.client.runs.advice": [],
     "peerdisco.client.runs.main": [],
     "peerdisco.client.runs.launcher": [],
     "peerdisco.client.storage.relay": ["no_proxy"],

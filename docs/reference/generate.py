@@ -139,7 +139,7 @@ def python() -> Blocks:
     names.insert(names.index("Map"), "map")
     names.insert(names.index("per_process"), "shared")
     names.insert(names.index("Executor"), "Remembered")
-    names += ["run_program", "Run", "run_time", "run_interval"]
+    names += ["run_program", "Run", "run_time", "run_interval", "once"]
     public = {name: getattr(peerdisco, name) for name in names} | {"Schedules": Schedules}
     errors = {
         name: value

@@ -36,6 +36,8 @@ class RunOrSubmit(click.Command):
         if values is None or "--help" in args:
             return False
         program = values.get("program")
+        if isinstance(name := values.get("job_map"), str) and self._names_module(name, args):
+            return False
         if not isinstance(program, str):
             return not sys.stdin.isatty()  # Standard input may contain a job pack.
         if not program.endswith(".py") or _parse(self, args) is None:
@@ -57,6 +59,17 @@ class RunOrSubmit(click.Command):
             err=True,
         )
         return True
+
+    def _names_module(self, name: str, args: list[str]) -> bool:
+        """Return True if `-m NAME` is meant as in Python. In Disco's form, it names a function."""
+        values = _parse(self, args)
+        if values is None or values.get("program") != name or ":" in name:
+            return False
+        project = values.get("project")
+        path = Path(project if isinstance(project, str) else "", *name.split("."))
+        arguments = values.get("arguments")
+        has_job = isinstance(arguments, tuple) and bool(arguments) and "--" not in args
+        return "." not in name or not has_job or path.is_dir() or Path(f"{path}.py").is_file()
 
 
 class _Source:

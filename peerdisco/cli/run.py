@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -38,7 +39,20 @@ def program_flags(command: Callable[..., None]) -> Callable[..., None]:
         help="An environment variable for the program. The default is its value in this shell. "
         "Can be repeated.",
     )
-    return files(variables(job_flags(RUN_OPTIONS)(command)))
+    module = click.option(
+        "-m",
+        "--module",
+        is_flag=True,
+        help="PROGRAM is the name of a module or a package, as for `python -m`.",
+    )
+    project = click.option(
+        "--project",
+        type=click.Path(exists=True, file_okay=False),
+        metavar="FOLDER",
+        help="Send this folder as the program's working directory, without .git, .env and what "
+        ".gitignore names.",
+    )
+    return module(project(files(variables(job_flags(RUN_OPTIONS)(command)))))
 
 
 def program_options(flags: Mapping[str, Any]) -> dict[str, Any]:
@@ -49,7 +63,8 @@ def program_options(flags: Mapping[str, Any]) -> dict[str, Any]:
         if not has_value and name not in os.environ:
             raise click.UsageError(f"{name} is not set in this shell. Use --env {name}=VALUE")
         variables[name] = value if has_value else os.environ[name]
-    return {**given_options(flags), "files": flags["files"], "env": variables or None}
+    sources = {name: flags[name] for name in ("files", "module", "project")}
+    return {**given_options(flags), **sources, "env": variables or None}
 
 
 @click.command("run", cls=RunOrSubmit)
@@ -58,6 +73,26 @@ def program_options(flags: Mapping[str, Any]) -> dict[str, Any]:
 @click.option("-n", "--name", help="Prefix of the run's name.  [default: the program's name]")
 @click.option("--detach", is_flag=True, help="Print the run's name instead of waiting for it.")
 @click.option("--attach", metavar="RUN", help="Print the output of an existing run from its start.")
+@click.option("--timestamps", is_flag=True, help="Begin each line of output with its time in UTC.")
+@click.option(
+    "--since",
+    type=datetime.fromisoformat,
+    metavar="TIME",
+    help="The start of the run's interval, such as 2026-01-31T00:00Z.  [default: none]",
+)
+@click.option(
+    "--until",
+    type=datetime.fromisoformat,
+    metavar="TIME",
+    help="The end of the run's interval, which is also its run_time().  [default: now]",
+)
+@click.option("--timezone", metavar="ZONE", help="The interval's IANA time zone.  [default: UTC]")
+@click.option(
+    "--check-restart",
+    is_flag=True,
+    help="Really run the program, then replay it as after a node failure, and report the first "
+    "difference. Side effects outside the cluster happen twice.",
+)
 @program_flags
 @client_command
 def run_command(
@@ -66,6 +101,7 @@ def run_command(
     name: str | None,
     detach: bool,
     attach: str | None,
+    timestamps: bool,
     cluster: Cluster,
     output: Printer,
     **flags: Any,
@@ -73,7 +109,7 @@ def run_command(
     """Run a Python program on the cluster, print its output, and exit with its status.
 
     If the program's node fails, the program starts again on another node. Its jobs and its changes
-    to tags are not repeated, but all of its other side effects are.
+    to tags are not repeated, but its other side effects are, unless it uses `peerdisco.once`.
 
     The run continues if you press Ctrl-C. Stop it with `peerdisco job kill`.
 
@@ -82,12 +118,17 @@ def run_command(
     """
     from peerdisco.client.runs.run import Run, run_program
 
+    own = {key: flags.pop(key) for key in ("since", "until", "timezone", "check_restart")}
+    if attach is not None and any(own.values()):
+        raise click.UsageError(
+            "an interval and --check-restart apply to a new run, not to --attach"
+        )
     if attach is not None and program is None and not detach:
         run = Run(resolve_job(cluster, attach), cluster)
     elif attach is None and program is not None:
         with warnings_printed():
             options = program_options(flags)
-            run = run_program(program, arguments, name=name, peer=cluster, **options)
+            run = run_program(program, arguments, name=name, peer=cluster, **own, **options)
     else:
         raise click.UsageError("specify either a PROGRAM to start, or --attach RUN")
     if detach:
@@ -96,7 +137,7 @@ def run_command(
     if sys.stderr.isatty():
         click.echo(f"peerdisco: following the run {run.name}", err=True)
     try:
-        sys.exit(_follow(run, output))
+        sys.exit(_follow(run, output, timestamps=timestamps))
     except KeyboardInterrupt:
         click.echo(
             f"\nThe run continues. To follow it again: peerdisco run --attach {run.name}\n"
@@ -106,23 +147,36 @@ def run_command(
         sys.exit(128 + signal.SIGINT)
 
 
-def _follow(run: Run, output: Printer) -> int:
+def _follow(run: Run, output: Printer, *, timestamps: bool) -> int:
     """Print a run's output, and return its exit status. Raises JobError if it was killed."""
     from peerdisco.client.jobs.future import Outages
 
     _wait_for_start(run)
     new_decoder = codecs.getincrementaldecoder("utf-8")
     decoders = {"stdout": new_decoder("replace"), "stderr": new_decoder("replace")}
-    for stream, data in run.printed():
+    is_at_line_start = {"stdout": True, "stderr": True}
+    for chunk in run.output():
+        stream, data = chunk.stream, chunk.data
         if output.json:
-            output.value({"stream": stream, "text": decoders[stream].decode(data)})
-        else:
-            click.echo(data, nl=False, err=stream == "stderr")
+            time = {"time": chunk.time or None} if timestamps else {}
+            output.value({"stream": stream, "text": decoders[stream].decode(data), **time})
+            continue
+        if timestamps:
+            data = _add_times(data, chunk.time, is_at_line_start=is_at_line_start[stream])
+            is_at_line_start[stream] = data.endswith((b"\n", b"\r"))
+        click.echo(data, nl=False, err=stream == "stderr")
     status = Outages(run.name, is_known=True).retry(run.details).exit_status
     output.value({"name": run.name, "exit_status": status})
     if not status:
         run.wait(show=False)
     return status or 0
+
+
+def _add_times(data: bytes, time: int, *, is_at_line_start: bool) -> bytes:
+    """Put a time before each line that begins in `data`. Nodes of 0.6.0 have stored no times."""
+    shown = f"{datetime.fromtimestamp(time, UTC):%Y-%m-%dT%H:%M:%SZ}" if time else "-"
+    prefix = f"{shown} ".encode()
+    return (prefix if is_at_line_start else b"") + prefix.join(data.splitlines(keepends=True))
 
 
 def _wait_for_start(run: Run) -> None:

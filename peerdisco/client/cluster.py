@@ -16,7 +16,7 @@ from urllib.parse import quote
 from peerdisco.client.earlier_nodes import filtered, newer_release, newer_route
 from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.names import owner, unique_job_name
-from peerdisco.client.runs.current import Steps
+from peerdisco.client.runs.current import Steps, current_attempt
 from peerdisco.client.schedules import Schedules
 from peerdisco.client.secrets import Secrets
 from peerdisco.client.storage.chunks import size_for
@@ -224,7 +224,13 @@ class Cluster:
         Raises:
             BadJob: No node has the resources that the job requests.
         """
+        if attempt := current_attempt():
+            # Only runs load this module, which is built on this class.
+            submit_in_run = import_module("peerdisco.client.runs.packs").submit_in_run
+            return str(submit_in_run(attempt, self, pack, self._send_pack))
+        return self._send_pack(pack)
 
+    def _send_pack(self, pack: bytes) -> str:
         def send() -> Submitted:
             return self.session.call(
                 "POST", "/api/v1/jobs", Submitted, body=pack, timeout_s=SUBMIT_TIMEOUT_S
@@ -324,6 +330,7 @@ class Cluster:
             )
         if job.state.is_final:
             Steps.current.note_ended(name, is_visible=not job.items)
+            Steps.current.work.note_status(job)
         return job
 
     def events(self, name: str, *, after: int = 0, limit: int = 1000) -> tuple[EventView, ...]:
@@ -467,16 +474,20 @@ class Cluster:
         # A restarted run receives the same name, so it does not create a second copy.
         query = {"name": Steps.current.read(f"rerun {name}", dict, lambda: unique_job_name(prefix))}
         path = f"{_job_path(name)}/rerun"
-        return self.session.call(
+        copy = self.session.call(
             "POST", path, Submitted, query=query, headers=headers, timeout_s=SUBMIT_TIMEOUT_S
         ).name
+        Steps.current.work.add_job(copy, self)
+        return copy
 
     def kill(self, name: str) -> None:
         """Stop a job."""
+        Steps.current.work.excuse_job(name)
         self.session.command("POST", f"{_job_path(name)}/kill", headers=_user_header())
 
     def purge(self, name: str) -> None:
         """Stop a job, and delete it and its results."""
+        Steps.current.work.excuse_job(name)
         self.session.command("DELETE", _job_path(name), headers=_user_header())
 
     def purge_all(self, names: Sequence[str]) -> None:
@@ -486,6 +497,8 @@ class Cluster:
         """
         if isinstance(names, str):
             raise TypeError("purge_all takes a list of names; for one job, call purge")
+        for name in names:
+            Steps.current.work.excuse_job(name)
         for start in range(0, len(names), PURGES_MAX):
             some = JobNames(jobs=tuple(names[start : start + PURGES_MAX]))
             try:

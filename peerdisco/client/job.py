@@ -249,7 +249,7 @@ class Job(Future):
             name,
             describe,
             lambda: _upload_and_submit(self.cluster, name, plan),
-            self.cluster.submit,
+            self.cluster,
         )
         self._run_arguments = arguments
         self._has_shown_messages, self._shown_forecasts = False, ()
@@ -516,6 +516,7 @@ class Job(Future):
                         f"its results lack item {batch.first}: {batch.error.message}. Read the "
                         f'others with peerdisco.Map("{self.name}", return_exceptions=True)'
                     )
+                    Steps.current.work.excuse_job(self.name)
                     raise JobError(self.name, message, batch.error)
             page = self.cluster.done_batches(self.name, after=page.next)
 

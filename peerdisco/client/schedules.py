@@ -73,6 +73,8 @@ class Schedules:
         repeat_delay: float | None = None,
         keep_runs: int | None = None,
         files: Iterable[str | Path] = (),
+        module: bool = False,
+        project: str | Path | None = None,
         **options: Any,
     ) -> ScheduleView:
         """Store a copy of a program in the cluster, and run it on a schedule.
@@ -99,6 +101,8 @@ class Schedules:
             repeat_delay: The seconds to wait before each repetition. The default is 300.
             keep_runs: How many runs to keep, with their output. The default is 20.
             files: Files and folders to copy into the program's working directory.
+            module: Whether `program` is the name of a module or a package, as for `python -m`.
+            project: A folder that contains the program and is stored with it, as for `run_program`.
             options: The job options that `run_program` accepts.
 
         Raises:
@@ -132,6 +136,7 @@ class Schedules:
             complete = msgspec.structs.replace(request, pack=pack)
             stored.append(call_schedule(self._session, "PUT", name, value=complete))
 
+        options |= {"module": module, "project": project}
         self._upload_program(name, Path(program), arguments, files, options, store)
         if when:
             self._warn_if_missing(tag_name(when))

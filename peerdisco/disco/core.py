@@ -12,6 +12,7 @@ import msgspec
 from peerdisco import __version__, client
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.resolve import connect
+from peerdisco.client.runs.current import Parts, Steps, current_run
 from peerdisco.disco import util
 from peerdisco.disco.comm import get_control, post_control
 from peerdisco.disco.compat import str_to_bytes
@@ -32,6 +33,8 @@ Jobs = Job | str | Iterable[Any]
 
 PAUSE_MS = 100.0
 """Polling interval when waiting for several jobs."""
+
+NEW_JOB = "/disco/job/new"
 
 
 class Disco:
@@ -85,11 +88,20 @@ class Disco:
                     "submitted as it is; use Job.run for other inputs or settings"
                 )
             return self.cluster.rerun(name)
-        session = self.cluster.session
-        status, text = session.call("POST", "/disco/job/new", tuple[str, str], body=jobpack)
-        if status != "ok":
-            raise DiscoError(f"Failed to submit jobpack: {text}")
-        return text
+
+        def describe() -> Parts:
+            from peerdisco.client.runs.job_requests import describe_disco_pack  # only runs load it
+
+            return describe_disco_pack(jobpack)
+
+        def send() -> str:
+            session = self.cluster.session
+            status, text = session.call("POST", NEW_JOB, tuple[str, str], body=jobpack)
+            if status != "ok":
+                raise DiscoError(f"Failed to submit jobpack: {text}")
+            return text
+
+        return Steps.current.submit_unnamed_job(describe, send, self.cluster)
 
     def request(
         self, url: str, data: str | bytes | None = None, offset: int = 0, as_bytes: bool = False
@@ -103,7 +115,9 @@ class Disco:
             as_bytes: Return bytes even if the response is valid UTF-8.
         """
         session = self.cluster.session
-        if data is not None:
+        if data is not None and url == NEW_JOB and current_run():  # A run must record the job.
+            body = msgspec.json.encode(["ok", self.submit(str_to_bytes(data))])
+        elif data is not None:
             body = bytes(session.call("POST", url, msgspec.Raw, body=str_to_bytes(data)))
         else:
             headers = {"Range": f"bytes={offset}-"} if offset else {}

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from peerdisco.messages import JobSpec
 from peerdisco.spec.masking import Mask
 from peerdisco.spec.resources import Variables
-from peerdisco.spec.variables import secrets_from
+from peerdisco.spec.variables import MASK_ONLY, MissingSecret, secrets_from
 from peerdisco_common.bounded import BoundedDict
 
 PROGRAM_ENVIRONMENTS_MAX = 100_000
@@ -22,11 +23,13 @@ class ProcessVariables:
     Attributes:
         own: The job's `env`, and the values of its secrets.
         inherited: On an embedded node, the environment that replaces the node's own.
+        masked: The values that `mask` hides.
     """
 
     own: Variables = ()
     inherited: Variables = ()
     mask: Mask = field(default_factory=Mask)
+    masked: tuple[str, ...] = ()
 
 
 NO_VARIABLES = ProcessVariables()
@@ -72,6 +75,17 @@ class JobVariables:
         self._of_jobs.pop(job, None)
 
     async def find(self, job: str, env: Variables, secrets: Variables) -> ProcessVariables:
+        given = tuple(secret for secret in secrets if not secret[0].startswith(MASK_ONLY))
+        inherited, values = await self._find_values(job, given)
+        masked = [value for _, value in values]
+        for secret in secrets:
+            if secret not in given:
+                with suppress(MissingSecret):  # A secret may be removed while its run is active.
+                    masked += dict((await self._find_values(job, (secret,)))[1]).values()
+        return ProcessVariables((*env, *values), inherited, Mask(masked), tuple(masked))
+
+    async def _find_values(self, job: str, secrets: Variables) -> tuple[Variables, Variables]:
+        """Return the environment that a job inherits, and the values of its secrets."""
         inherited: Variables = ()
         values: Variables = ()
         if self._program_environment is not None:
@@ -82,4 +96,4 @@ class JobVariables:
             values = secrets_from(dict(inherited), secrets)
         elif secrets:
             values = await self._look_up(secrets)
-        return ProcessVariables((*env, *values), inherited, Mask(value for _, value in values))
+        return inherited, values

@@ -23,6 +23,7 @@ from peerdisco.execution.persistent import Hold, in_the_way
 from peerdisco.machine import PrintSink, Process, Processes
 from peerdisco.spec.call_limits import CallRequest
 from peerdisco.spec.resources import Variables
+from peerdisco.spec.run_logs import STOP_GRACE_S
 from peerdisco.worker.messages import (
     Completed,
     ExtentWanted,
@@ -46,6 +47,8 @@ CLOSE_S = 3.0
 """How long a process has to close its objects."""
 BLOCKED_S = 3.0
 """A map's calls with limits keep their own timeouts. A blocked loop is ended this much later."""
+RUN_STOP_S = STOP_GRACE_S + 2.0
+"""How long the task of a run has to stop its program and to store the last output."""
 
 
 Respond = Callable[[InterimResponse], Awaitable[bytes | None]]
@@ -85,6 +88,8 @@ class PooledWorker:
     spans_stages: bool = False
     closer: PrintSink | None = None
     """Where it prints while it closes its objects, if it has any and is idle."""
+    kill_at: float | None = None
+    """When it is killed, if it has received SIGTERM so that its run's program can clean up."""
 
     def serves(self, hold: Hold) -> bool:
         """Whether it is persistent, and can take a task with this hold."""
@@ -145,6 +150,9 @@ class WorkerPool:
         finally:
             for worker in [*self._idle, *self._busy]:
                 self._discard(worker)
+            for worker in self._ended:  # a node that shuts down cannot store a program's output
+                if worker.kill_at is not None:
+                    worker.process.kill()
             await self._reap()
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._config.end_timeout_s):
@@ -254,6 +262,14 @@ class WorkerPool:
             if worker.hold.job == job and worker.hold.stage in stages and not worker.spans_stages:
                 self._discard(worker)
 
+    async def wait_for_run(self, job: str) -> None:
+        """If an ended job is a run, wait until its program has cleaned up or has been killed."""
+        for worker in [*self._busy, *self._ended]:
+            if worker.hold.job == job and worker.hold.resources.is_run:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(RUN_STOP_S):
+                        await worker.process.wait()
+
     def forget(self, pack: str) -> None:
         """End an ended job's idle processes, and the process that they were forked from."""
         processes = self._starters.pop(pack, self._processes)
@@ -291,9 +307,11 @@ class WorkerPool:
                 worker.has_own_memory = request.assignment.has_own_memory
                 self._note_task(worker)
                 completed = await self._exchange_frames(worker, request, output, respond)
-            except BaseException:
+            except BaseException as error:
                 if worker is not None:
-                    self._discard(worker)
+                    self._discard(worker, has_grace=hold.resources.is_run)
+                    if isinstance(error, WorkerLost):  # the next attempt must not overlap this one
+                        await self._wait_out_grace(worker)
                 raise
             finally:
                 self._holds.remove(hold)
@@ -458,11 +476,14 @@ class WorkerPool:
             if now - worker.idle_since >= idle_s:
                 self._discard(worker)
 
-    def _discard(self, worker: PooledWorker) -> None:
+    def _discard(self, worker: PooledWorker, *, has_grace: bool = False) -> None:
         for workers in (self._idle, self._busy):
             if worker in workers:
                 workers.remove(worker)
-        if worker.closer is None:
+        if has_grace:
+            worker.kill_at = asyncio.get_running_loop().time() + RUN_STOP_S
+            worker.process.terminate()
+        elif worker.closer is None:
             worker.process.kill()
         self._ended.append(worker)
         self._changed.set()
@@ -488,7 +509,16 @@ class WorkerPool:
         worker.closer = None
         worker.process.kill()
 
+    async def _wait_out_grace(self, worker: PooledWorker) -> None:
+        """Give a process that has received SIGTERM time to exit, and then kill it."""
+        if worker.kill_at is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(worker.kill_at):
+                    await worker.process.wait()
+            worker.process.kill()
+
     async def _wait_for_end(self, worker: PooledWorker) -> None:
+        await self._wait_out_grace(worker)
         await self._close(worker)
         with suppress(TimeoutError):
             async with asyncio.timeout(self._config.end_timeout_s):

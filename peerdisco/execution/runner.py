@@ -305,6 +305,10 @@ class Runner:
             if warnings and isinstance(outcome, Finished):
                 return msgspec.structs.replace(outcome, warnings=outcome.warnings + warnings)
             return outcome
+        except asyncio.CancelledError:
+            if assignment.resources.is_run:  # its program is cleaning up; `forget` removes these
+                garbage = [target]
+            raise
         finally:
             self._busy_s += self._slot_seconds(self._running.pop(number))
             self._discard([*garbage, spool.directory] if spool.is_used else garbage)
@@ -404,6 +408,7 @@ class Runner:
 
         Raises OSError of the disk, and can then be repeated.
         """
+        await self._pool.wait_for_run(job)
         for running in self._running.values():
             running.forgotten = running.forgotten or running.assignment.job == job
         self._kept.pop(job, None)
@@ -533,6 +538,7 @@ class Runner:
             began_at=self._machine.wall_time(),
             installer=self.installer,
             inline_bytes_max=LOGGED_BYTES_MAX if assignment.final else 0,
+            masked=running.variables.masked,
             variables=running.variables.own
             + task_variables(assignment.resources, [self._gpus[n] for n in running.devices]),
         )

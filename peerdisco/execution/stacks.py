@@ -28,6 +28,8 @@ _CALLS = re.compile(r"^Calls (\d+):$", re.MULTILINE)
 _TASK_FILE = "worker/process/task.py"
 _LOOP_FILE = "worker/process/event_loop.py"
 _CALL_FILE = "worker/calls/call.py"
+_RUN_FILE = "client/runs/main.py"
+_PROGRAM_END = "End of the program's stacks\n"
 
 _Frames = tuple[tuple[str, str, str], ...]
 
@@ -38,7 +40,7 @@ def shown_stacks(dump: bytes) -> str:
     Calls with limits follow, those that are at the same place together.
     """
     text = _ESCAPE.sub(lambda one: chr(int(one[1] or one[2], 16)), dump.decode(errors="replace"))
-    parts = _THREAD.split(text)
+    parts = _THREAD.split(text.partition(_PROGRAM_END)[0])  # a run shows only its program
     by_id = dict(zip(parts[1::2], parts[2::2], strict=True))  # both signals may have had an effect
     awaiting, calls = _CALLS.split(parts[0]), Counter[_Frames]()
     for count, part in zip(awaiting[1::2], awaiting[2::2], strict=True):
@@ -70,6 +72,8 @@ def _of_the_call(frames: list[tuple[str, str, str]]) -> _Frames:
 def _of_the_job(frames: list[tuple[str, str, str]]) -> list[tuple[str, str, str]]:
     """Leave out how peerdisco has come to call the job's function, and Python's import system."""
     frames = [one for one in frames if not one[0].startswith("<frozen importlib")]
+    if starts := [place for place, (file, _, _) in enumerate(frames) if file.endswith(_RUN_FILE)]:
+        return frames[starts[-1] + 1 :] or frames
     for place, (file, _, _) in enumerate(frames):
         if file.endswith(_TASK_FILE):
             # The functions of a dataset are called through DuckDB.

@@ -17,6 +17,10 @@ ATTEMPT = "run-attempt:"
 """Precedes the number of the attempt that writes all following entries."""
 JOB = "run-job:"
 """Precedes the name of a job that the program is about to submit."""
+EXCUSED = "run-excused:"
+"""Precedes the name of a job that the program has cancelled, or whose error it has received."""
+PURGED = "run-purged:"
+"""Precedes an encoded summary of a job that is purged at the end of the run."""
 EXIT = "run-exit:"
 """Precedes the program's exit status."""
 INTERVAL_USED = "run-interval:true"
@@ -29,12 +33,20 @@ CLOSED = "run-closed:true"
 """The run has ended, so no attempt may add an entry."""
 INLINE = "run-data:"
 
+STOP_GRACE_S = 10.0
+"""How long a program may clean up after SIGTERM before it is killed."""
+
 
 class OutputChunk(Message, frozen=True, array_like=True):
-    """Bytes that a program has printed. A record of the output log is a list of chunks."""
+    """Bytes that a program has printed. A record of the output log is a list of chunks.
+
+    Attributes:
+        time: The second in which the bytes were printed, or 0 if a node of 0.6.0 stored them.
+    """
 
     is_stderr: bool
     data: bytes
+    time: int = 0
 
 
 class TableAppend(Message, frozen=True, array_like=True):

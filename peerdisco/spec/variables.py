@@ -20,6 +20,12 @@ SECRET_BYTES_MAX = 16 << 10
 JOB_SECRETS_MAX = 16
 SECRET_NAME = re.compile(r"\w[\w.-]{0,127}", re.ASCII)
 SECRET_NAME_RULE = "the name of a secret has up to 128 letters, digits and _ . -"  # noqa: S105
+MASK_ONLY = "PEERDISCO_MASK_"
+"""Begins the variable of a secret that is masked in a job's output, but that tasks do not receive.
+
+The jobs of a run name the run's secrets in this way. Nodes of 0.6.0 mask them too, but also set
+these variables.
+"""
 
 _VARIABLE = re.compile(r"[A-Za-z_]\w{0,127}", re.ASCII)
 _RESERVED = re.compile(r"PEERDISCO(_\w*)?|PYTHON(HASHSEED|PATH|HOME)")

@@ -145,6 +145,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
         began_at: The wall-clock time before any input was opened.
         installer: The command that adds libraries to the node, for messages.
         inline_bytes_max: How many bytes of its outputs `Completed` may carry in place of files.
+        masked: The values of secrets, which must not appear in its errors.
     """
 
     assignment: Assignment
@@ -163,6 +164,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
     began_at: float = 0.0
     installer: str = ""
     inline_bytes_max: int = 0
+    masked: tuple[str, ...] = ()
 
 
 class Progress(Message, frozen=True, array_like=True, tag="progress"):

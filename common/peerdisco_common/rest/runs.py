@@ -5,6 +5,19 @@ from __future__ import annotations
 from peerdisco_common.rest.messages import View
 
 
+class PurgedJob(View, frozen=True, kw_only=True):
+    """What remains of a job that was purged while its run was active.
+
+    Attributes:
+        outcome: `done` or `failed`; empty if the job was stopped before it could end.
+    """
+
+    name: str
+    outcome: str = ""
+    submitted_at: float = 0.0
+    finished_at: float = 0.0
+
+
 class RunView(View, frozen=True, kw_only=True):
     """The details that a run has in addition to its status as a job.
 
@@ -12,18 +25,25 @@ class RunView(View, frozen=True, kw_only=True):
         attempts: How many times the program has been started.
         exit_status: The program's exit status. It is null if the program is running or was killed.
         jobs: The names of the jobs that the program has submitted, oldest first.
+        purged_jobs: Those of the jobs that were deleted at the end of the run.
     """
 
     attempts: int = 0
     exit_status: int | None = None
     jobs: tuple[str, ...] = ()
+    purged_jobs: tuple[PurgedJob, ...] = ()
 
 
 class OutputChunkView(View, frozen=True, kw_only=True):
-    """Bytes that a program has printed to `stream`, which is `stdout` or `stderr`."""
+    """Bytes that a program has printed to `stream`, which is `stdout` or `stderr`.
+
+    Attributes:
+        time: When the bytes were printed, in whole seconds since the epoch; 0 if that is unknown.
+    """
 
     stream: str
     data: bytes
+    time: int = 0
 
 
 class OutputPage(View, frozen=True, kw_only=True):

@@ -13,6 +13,7 @@ from peerdisco.coordination.details.reader import DetailReader
 from peerdisco.messages import GPU, JobSpec, RunOptions, StageSpec
 from peerdisco.spec.counters import JOIN_METHODS, ROWS, summed
 from peerdisco.spec.error_groups import OTHERS, ErrorGroup
+from peerdisco.spec.variables import MASK_ONLY
 from peerdisco_common.rest.job_details import (
     ErrorExample,
     ErrorGroups,
@@ -170,7 +171,10 @@ def list_options(spec: JobSpec) -> Iterator[tuple[str, str]]:
     yield "cache", span(reuse.cache_s) if reuse and reuse.recipes else ""
     yield "resume", reuse.resumes if reuse else ""
     yield "env", ", ".join(name for name, _ in options.env)
-    yield "secrets", ", ".join(name for _, name in options.secrets)
+    yield (
+        "secrets",
+        ", ".join(name for variable, name in options.secrets if not variable.startswith(MASK_ONLY)),
+    )
     yield "worker", spec.worker
     yield "python", "" if spec.worker else spec.python
     packages = environment.lock.splitlines() if environment else ()

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Iterable
+from base64 import b64decode
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
+import msgspec
 from aiohttp import web
 
 from peerdisco.api.failures import translated
@@ -16,7 +18,7 @@ from peerdisco.spec.run_logs import RUN_HEADER, OutputChunk
 from peerdisco_common.codec import BadMessage, decode
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import JobView
-from peerdisco_common.rest.runs import OutputChunkView, OutputPage, RunView
+from peerdisco_common.rest.runs import OutputChunkView, OutputPage, PurgedJob, RunView
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht import Storage
 from peerdisco_webui.http.routes import Route
@@ -62,7 +64,9 @@ class RunsApi:
             await asyncio.sleep(POLL_S)
         records = await self._read_records(entries, PAGE_BYTES)
         chunks = tuple(
-            OutputChunkView(stream="stderr" if chunk.is_stderr else "stdout", data=chunk.data)
+            OutputChunkView(
+                stream="stderr" if chunk.is_stderr else "stdout", data=chunk.data, time=chunk.time
+            )
             for record in records
             for chunk in record
         )
@@ -78,6 +82,7 @@ class RunsApi:
             attempts=len(run_logs.find_markers(output, run_logs.ATTEMPT)),
             exit_status=next(map(int, statuses), None),
             jobs=tuple(run_logs.find_markers(journal, run_logs.JOB)),
+            purged_jobs=tuple(_find_purged_jobs(journal)),
         )
 
     async def output_tail(self, name: str, size: int) -> str:
@@ -148,3 +153,9 @@ class RunsApi:
             return decode(data, list[OutputChunk])
         except (BadMessage, ValueError) as error:
             raise errors.Conflict(f"the tag with the run's output was modified: {error}") from None
+
+
+def _find_purged_jobs(journal: list[str]) -> Iterator[PurgedJob]:
+    for summary in run_logs.find_markers(journal, run_logs.PURGED):
+        with suppress(ValueError, msgspec.MsgspecError):  # Somebody has modified the tag.
+            yield msgspec.json.decode(b64decode(summary), type=PurgedJob)

@@ -46,6 +46,7 @@ SLOTS_AGE_MAX_S = 5.0
 CLEAN_UP_TIMEOUT_S = 5.0
 """How long a shutdown waits for jobs to be purged, which an outage may hold up."""
 EXITING = "cannot schedule new futures after interpreter shutdown"
+INTERRUPTED = "the executor was interrupted, and has stopped its calls"
 
 
 class Promise(Protocol):
@@ -174,7 +175,7 @@ class Dispatcher:
     def interrupt(self) -> None:
         """Cancel the calls that wait, and stop those that were sent."""
         self.close(cancel=True)
-        self._break("the executor was interrupted, and has stopped its calls", None)
+        self._break(INTERRUPTED, None)
         self._join_threads()
 
     def _join_threads(self) -> None:
@@ -460,7 +461,7 @@ class _Running:
             # Register again once an embedded node has started: the last exit hook runs first.
             if ends_with_us not in self._hooks:
                 try:
-                    at_exit(self._finish)
+                    at_exit(self.finish)
                 except RuntimeError:
                     raise RuntimeError(EXITING) from None
                 self._hooks.add(ends_with_us)
@@ -469,7 +470,7 @@ class _Running:
     def discard(self, dispatcher: Dispatcher) -> None:
         self._dispatchers.pop(dispatcher, None)
 
-    def _finish(self) -> None:
+    def finish(self) -> None:
         self.is_exiting = True
         last = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
         is_interrupted = isinstance(last, KeyboardInterrupt)
@@ -482,3 +483,8 @@ class _Running:
 
 
 _running = _Running()
+
+
+def finish_all_calls() -> None:
+    """Shut down all executors and wait for their calls, as the exit of the program does."""
+    _running.finish()

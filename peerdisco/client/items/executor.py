@@ -18,9 +18,12 @@ from typing import Any, Literal, ParamSpec, TypeVar
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.items.dispatcher import Dispatcher
+from peerdisco.client.items.function_names import function_name
 from peerdisco.client.items.item_job import ItemJob
 from peerdisco.client.items.snapshots import NamedFunction, Snapshots
+from peerdisco.client.items.watched_calls import WatchedCalls, WatchedFuture
 from peerdisco.client.resolve import Peer, connect
+from peerdisco.client.runs.current import Steps
 from peerdisco.client.submitting.stages import RESOURCES, checked_resources
 from peerdisco.messages import Capacity, Resources
 from peerdisco.spec.resources import tasks_at_once
@@ -110,7 +113,11 @@ class Executor(futures.Executor):
             RuntimeError: The executor has been shut down.
             BrokenExecutor: The initializer has failed.
         """
-        future: futures.Future[T] = futures.Future()
+        Steps.current.refuse_in_once("use an Executor")
+        is_watched = Steps.current.work.is_watched
+        future: futures.Future[T] = (
+            WatchedFuture(function_name(fn)) if is_watched else futures.Future()
+        )
         self._snapshots.submit(future, fn, args, kwargs)
         return future
 
@@ -141,6 +148,7 @@ class Executor(futures.Executor):
             raise TypeError("buffersize must be an integer or None")
         if buffersize is not None and buffersize < 1:
             raise ValueError("buffersize must be None or > 0")
+        Steps.current.refuse_in_once("use an Executor")
         self._dispatcher.check()
         results = _Results(self._snapshots.pinned(fn), zip(*iterables, strict=False), timeout)
         results.submit(self, buffersize)
@@ -205,6 +213,7 @@ class _Results:
         self, function: NamedFunction, items: Iterator[tuple[Any, ...]], timeout: float | None
     ) -> None:
         self.is_cancelled = False
+        self.calls = WatchedCalls(function.name)
         self.ended: SimpleQueue[tuple[int, Any, BaseException | None]] = SimpleQueue()
         self._function, self._items, self._count = function, items, 0
         self._deadline = None if timeout is None else time.monotonic() + timeout
@@ -215,6 +224,7 @@ class _Results:
             snapshots.submit_all(self._function, islice(self._items, limit), self._new_item)
         except BaseException:
             self.is_cancelled = True
+            self.calls.excuse()
             raise
 
     def _new_item(self) -> _Item:
@@ -235,9 +245,12 @@ class _Results:
                 while index not in early:
                     self._receive(early)
                 if (error := early[index][1]) is not None:
-                    raise error
+                    raise error  # noqa: TRY301 - the handler only takes note
                 yield early.pop(index)[0]
                 index += 1
+        except Exception:
+            self.calls.excuse()
+            raise
         finally:
             self.is_cancelled = True
 
@@ -269,4 +282,5 @@ class _Item:
         self._results.ended.put((self._index, result, None))
 
     def set_exception(self, exception: BaseException, /) -> None:
+        self._results.calls.note_failure(exception)
         self._results.ended.put((self._index, None, exception))

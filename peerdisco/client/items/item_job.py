@@ -148,10 +148,12 @@ class ItemJob:
         peer: Peer,
         options: Mapping[str, Any],
         resume: str | None = None,
+        iterables: Sequence[object] = (),
     ) -> ItemJob:
         """Submit a job that calls a function with each tuple of arguments.
 
-        It takes over the values of the map whose full name is `resume`.
+        It takes over the values of the map whose full name is `resume`. A run looks into the
+        `iterables` from which the items come, to name an item in a message.
         Raises TypeError, BadJob, the errors of `Job.run`, and what `items` raises.
         """
         if isasyncgenfunction(defined(function)):
@@ -176,12 +178,10 @@ class ItemJob:
                 from peerdisco.client.runs.job_requests import describe_map  # only runs load it
 
                 values = {**maker.values, "function": function, "limits": limits, "resume": resume}
-                return describe_map(self.job.cluster, values, maker, blocks)
+                return describe_map(self.job.cluster, values, maker, blocks, iterables)
 
             submit = partial(self._submit, maker, pieces)
-            name = Steps.current.submit_job(
-                self.job.name, describe, submit, self.job.cluster.submit
-            )
+            name = Steps.current.submit_job(self.job.name, describe, submit, self.job.cluster)
         if name != self.job.name:
             self._reattach(name, maker.count)
         return self
@@ -401,6 +401,7 @@ class ItemJob:
         name = self.job.name
         self._show_warnings()
         self._list_blobs()
+        self._check_secrets(block.data for block in blocks)
         try:
             self.outages.retry(lambda: self.job.cluster.add_items(name, self.count, blocks))
         except Refused as error:
@@ -409,6 +410,9 @@ class ItemJob:
             self._may_exist = not isinstance(error, NotFound)
             raise Closed(f"job {name} takes no more calls: {error}") from None
         self.count = maker.count
+
+    def _check_secrets(self, pieces: Iterable[Part]) -> None:
+        Steps.current.check_secrets(f"the job {self.job.name.partition('@')[0]}", pieces)
 
     def _show_warnings(self) -> None:
         for message in list(self._warnings):  # another thread may add some
@@ -421,6 +425,7 @@ class ItemJob:
             self._check_libraries(self._maker)
         if self._packages.are_asked_for and not self.bytes_sent and not self._exists:
             self._packages.prepare(self._libraries())  # it may refuse the job
+        self._check_secrets(parts)
         name, first = self.job.name, parts[0]
         body: Any = first if len(parts) == 1 else partial(_PartsFile, parts)
         blob = self.outages.retry(

@@ -37,7 +37,7 @@ from peerdisco.client.jobs.links import linked
 from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.jobs.progress import Show, is_interactive, new_display
 from peerdisco.client.resolve import Peer, connect
-from peerdisco.client.runs.current import Steps
+from peerdisco.client.runs.current import Steps, peeking
 from peerdisco.items.blocks import ITEMS_MAX
 from peerdisco.spec.asynchrony import is_async
 from peerdisco_common.plural import plural
@@ -139,7 +139,10 @@ def map(  # noqa: A001 - it stands for the builtin
         "accept_remembered": accept_remembered,
         "wait_for_remembered": wait_for_remembered,
     }
-    items = ItemJob.of_items(function, zip(*iterables, strict=False), name, peer, options, old)
+    arguments = zip(*iterables, strict=False)
+    items = ItemJob.of_items(function, arguments, name, peer, options, old, iterables)
+    if old is not None:
+        Steps.current.work.excuse_job(old)
     if items.resumed is not None:
         sys.stderr.write(f"peerdisco: resuming {old}: {items.resumed}\n")
     results: Map[T] = Map.__new__(Map)
@@ -227,6 +230,8 @@ class Map(Generic[T]):
     ) -> None:
         self.job, self.name = items.job, items.job.name
         self.return_exceptions = return_exceptions
+        if return_exceptions:
+            Steps.current.work.excuse_items(self.name)
         self.resumed: Resumed | None = items.resumed
         self._items, self._count, self._is_trusted = items, count, trusted
         self._progress = _Progress(items.job, show)
@@ -255,7 +260,7 @@ class Map(Generic[T]):
 
     def __reversed__(self) -> Iterator[T]:
         # Python's default would take an item's IndexError for the end of the sequence.
-        return (self[index] for index in reversed(range(self._count)))
+        return (self._get(index, is_alone=False) for index in reversed(range(self._count)))
 
     @overload
     def __getitem__(self, index: SupportsIndex) -> T: ...
@@ -265,7 +270,10 @@ class Map(Generic[T]):
 
     def __getitem__(self, index: SupportsIndex | slice) -> T | list[T]:
         if isinstance(index, slice):
-            return [self[one] for one in range(self._count)[index]]
+            return [self._get(one, is_alone=False) for one in range(self._count)[index]]
+        return self._get(index, is_alone=True)
+
+    def _get(self, index: SupportsIndex, *, is_alone: bool) -> T:
         if not -self._count <= (number := operator.index(index)) < self._count:
             raise IndexError(f"map {self.name} has no item {number}: it has {self._count}")
         number %= self._count
@@ -274,7 +282,7 @@ class Map(Generic[T]):
             with closing(self._read(self._in_order(number, number + 1))) as batches:
                 first, results = self._latest = next(batches)
         result = results[number - first]
-        value: T = self._failed(number, result) if type(result) is Failure else result
+        value: T = self._failed(number, result, is_alone) if type(result) is Failure else result
         return value
 
     def as_completed(self) -> Iterator[tuple[int, T]]:
@@ -453,11 +461,20 @@ class Map(Generic[T]):
         finally:
             self._progress.hide()
 
-    def _failed(self, index: int, failure: Failure) -> Any:
-        """Raise a failed item's exception, or return it if `return_exceptions` is set."""
+    def _failed(self, index: int, failure: Failure, is_alone: bool = False) -> Any:
+        """Raise a failed item's exception, or return it if `return_exceptions` is set.
+
+        Unless the item is read alone, its exception also ends the reading of the other items, and
+        so tells a scheduled program that the map as a whole has failed.
+        """
         error = failure.exception
         if self.return_exceptions:
+            Steps.current.work.excuse_items(self.name)
             return error
+        if is_alone:
+            Steps.current.work.excuse_items(self.name, index)
+        else:
+            Steps.current.work.excuse_job(self.name)
         heading = f"Map {self.name} has failed for item "
         notes = [*vars(error).get("__notes__", ())]
         # The same exception may have been raised before: drop the note that it got then.
@@ -549,9 +566,10 @@ class _Progress:
         The request waits up to `wait_s` seconds for the job to end.
         """
         try:
-            self._status = self._job.cluster.job(
-                self._job.name, since=VERSION_NEVER, wait_s=wait_s, patience_s=STATUS_TIMEOUT_S
-            )
+            with peeking():
+                self._status = self._job.cluster.job(
+                    self._job.name, since=VERSION_NEVER, wait_s=wait_s, patience_s=STATUS_TIMEOUT_S
+                )
         except (NoCluster, Unavailable):
             return None
         return self._status

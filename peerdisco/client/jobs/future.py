@@ -28,7 +28,7 @@ from peerdisco.client.jobs.progress import Show
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.opening import Reader
 from peerdisco.client.results import ResultUrls, result_iterator
-from peerdisco.client.runs.current import read_recorded
+from peerdisco.client.runs.current import peeking, read_recorded
 from peerdisco.client.transport.forking import at_exit, renew_in_children
 from peerdisco_common.rest.bad_records import BadRecordList
 from peerdisco_common.rest.jobs import EventView, JobState, JobView
@@ -223,7 +223,8 @@ class Future:
 
     def done(self) -> bool:
         """Return True if the job has ended, whether or not it succeeded."""
-        return self._job_host.job(self.name).state.is_final
+        with peeking():
+            return self._job_host.job(self.name).state.is_final
 
     def running(self) -> bool:
         """Return True if the job has not ended yet."""
@@ -451,7 +452,8 @@ class _Completion:
         """Whether the job has ended or is gone; None if no node responds."""
         try:
             host = self._future._job_host  # noqa: SLF001 - this is a part of the future
-            view = host.job(self.name, since=VERSION_NEVER, wait_s=wait_s, patience_s=timeout_s)
+            with peeking():
+                view = host.job(self.name, since=VERSION_NEVER, wait_s=wait_s, patience_s=timeout_s)
         except (NoCluster, Unavailable):
             return None
         except PeerdiscoError:
@@ -464,7 +466,8 @@ class _Completion:
         if not (was_running and self.waiters):
             return
         try:
-            outcome = "add_result" if self._future.exception() is None else "add_exception"
+            with peeking():
+                outcome = "add_result" if self._future.exception() is None else "add_exception"
         except JobCancelled:
             outcome = "add_cancelled"
         except PeerdiscoError:

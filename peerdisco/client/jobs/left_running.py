@@ -8,6 +8,7 @@ from collections import deque
 from contextlib import suppress
 
 from peerdisco.client.cluster import Cluster
+from peerdisco.client.runs.current import peeking
 from peerdisco.errors import PeerdiscoError
 
 WATCHED_MAX = 16
@@ -28,7 +29,7 @@ def report_if_running(cluster: Cluster, job: str) -> None:
     """Print how to stop a paid job, unless it has ended."""
     with suppress(ValueError):
         _watched.remove((cluster, job))
-    with suppress(PeerdiscoError):
+    with suppress(PeerdiscoError), peeking():
         if not cluster.job(job, patience_s=STATUS_TIMEOUT_S).state.is_final:
             advice = how_to_stop(job, is_embedded=cluster.ends_with_us)
             sys.stderr.write(f"peerdisco: job {job} is still making calls. {advice}.\n")

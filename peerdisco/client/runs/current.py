@@ -7,14 +7,17 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from pathlib import Path
-from typing import ClassVar, TypeVar
+from typing import Any, ClassVar, Protocol, TypeVar
 
 import msgspec
 
 from peerdisco.errors import PeerdiscoError
 from peerdisco.spec import run_logs
+from peerdisco_common.rest.jobs import JobView
 
 T = TypeVar("T")
 
@@ -37,6 +40,9 @@ class Attempt(msgspec.Struct, frozen=True):
         folder: The temporary directory that contains the program.
         secrets: The names of the environment variables that contain secrets.
         time, since, timezone, schedule: See `RunInfo`.
+        secret_names: The names under which the cluster stores the `secrets`.
+        stop_file: The file that exists once the program has been asked to stop.
+        is_check: Whether the program is being replayed for `--check-restart`.
     """
 
     run: str
@@ -50,6 +56,9 @@ class Attempt(msgspec.Struct, frozen=True):
     since: float
     timezone: str
     schedule: str = ""
+    secret_names: tuple[str, ...] = ()
+    stop_file: str = ""
+    is_check: bool = False
 
 
 def current_attempt() -> Attempt | None:
@@ -64,6 +73,60 @@ def current_run() -> str:
     return attempt.run if attempt else ""
 
 
+_is_peeking = ContextVar("is_peeking", default=False)
+
+
+@contextmanager
+def peeking() -> Iterator[None]:
+    """Mark the status requests within the block as ones whose outcome the program does not see."""
+    token = _is_peeking.set(True)
+    try:
+        yield
+    finally:
+        _is_peeking.reset(token)
+
+
+def is_peeking() -> bool:
+    """Return True within a `peeking` block."""
+    return _is_peeking.get()
+
+
+class JobCluster(Protocol):
+    """The methods of `Cluster` with which a run submits and follows a job."""
+
+    def submit(self, pack: bytes) -> str: ...
+
+    def job(self, name: str, *, since: int = 0, wait_s: float = 0.0) -> JobView: ...
+
+
+class Work:
+    """Ignores what becomes of a program's jobs and calls. A scheduled run has `UnawaitedWork`."""
+
+    is_watched = False
+
+    def add_job(self, job: str, cluster: JobCluster) -> None:
+        """Note that the program has submitted a job."""
+
+    def note_status(self, job: JobView) -> None:
+        """Note that the status of an ended job has been read."""
+
+    def excuse_job(self, job: str) -> None:
+        """Note that the program has cancelled a job, or has received its error."""
+
+    def excuse_items(self, job: str, index: int | None = None) -> None:
+        """Note that the program accepts the failure of one item of a map, or of any item."""
+
+    def add_failed_call(self, key: object, function: str, error: BaseException) -> None:
+        """Note that a call of an Executor has failed."""
+
+    def excuse_call(self, key: object) -> None:
+        """Note that the program has received the error of a call."""
+
+    def find_failure(self) -> str:
+        """Wait for the remaining jobs, and describe a failure that was not excused, if any."""
+        return ""
+
+
 class Steps:
     """Executes a program's cluster operations (steps) without recording them for replay.
 
@@ -74,6 +137,12 @@ class Steps:
     """
 
     current: ClassVar[Steps]
+    work = Work()
+
+    @property
+    def is_in_step(self) -> bool:
+        """Whether this thread is performing a step, whose own requests are not recorded."""
+        return False
 
     def read(self, action: str, describe: Callable[[], Parts], perform: Callable[[], T]) -> T:
         """Execute a read-only operation by calling `perform`, and return the result.
@@ -99,16 +168,37 @@ class Steps:
         name: str,
         describe: Callable[[], Parts],
         perform: Callable[[], object],
-        resubmit: Callable[[bytes], object],
+        cluster: JobCluster,
     ) -> str:
         """Submit a job by calling `perform`, and return the job's name.
 
         The program must use the returned name, which may differ from `name` in a restarted run.
         """
-        del describe, resubmit
+        del describe, cluster
         _refuse_in_child_process("submit a job")
         perform()
         return name
+
+    def submit_unnamed_job(
+        self, describe: Callable[[], Parts], perform: Callable[[], str], cluster: JobCluster
+    ) -> str:
+        """Submit a job whose name the cluster chooses by calling `perform`, and return the name."""
+        del describe, cluster
+        _refuse_in_child_process("submit a job")
+        return perform()
+
+    def call_once(
+        self, function: Callable[..., T], arguments: Sequence[Any], keywords: Mapping[str, Any]
+    ) -> T:
+        """Call a function for `peerdisco.once`."""
+        _refuse_in_child_process("use peerdisco.once")
+        return function(*arguments, **keywords)
+
+    def refuse_in_once(self, action: str) -> None:
+        """Raise PeerdiscoError if the caller runs in a function that was passed to `once`."""
+
+    def check_secrets(self, what: str, pieces: Iterable[bytes | memoryview]) -> None:
+        """Warn if data that is about to be stored contains one of the run's secrets."""
 
     def send_pack(self, pack: bytes, send: Callable[[], T]) -> T:
         """Send a job pack to the cluster."""

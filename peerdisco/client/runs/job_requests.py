@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import Path, PurePath
 from typing import Any
+from zipfile import BadZipFile, ZipFile
 
 from msgspec.structs import replace
 
@@ -25,6 +26,7 @@ from peerdisco.client.jobs.output import is_external
 from peerdisco.client.jobs.packing import PICKLING
 from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.client.jobs.recipes import find_spare_attributes
+from peerdisco.client.runs.constants import PartsWithConstants
 from peerdisco.client.runs.current import Parts, current_attempt
 from peerdisco.client.runs.tag_requests import identify_entry, summarize
 from peerdisco.items.blocks import BlockMaker
@@ -67,15 +69,20 @@ def describe_job(cluster: Cluster, plan: JobPlan) -> Parts:
             given = input_plan.values["input"] = list(given)
         found = find_inputs(cluster, given, input_plan.values.get("schemes", ()))
         parts[f"input {name}".strip()] = summarize(", ".join(map(_identify_input, found)))
-    return parts
+    return PartsWithConstants(parts, _without_env(values))
 
 
 def describe_map(
-    cluster: Cluster, values: Mapping[str, Any], maker: BlockMaker, blocks: Sequence[Block]
+    cluster: Cluster,
+    values: Mapping[str, Any],
+    maker: BlockMaker,
+    blocks: Sequence[Block],
+    sequences: Sequence[object],
 ) -> Parts:
     """Summarize a map's function, options and items, to recognize the map after a restart.
 
-    `values` contains the function and the options. Raises BadJob.
+    `values` contains the function and the options, and `sequences` the map's iterables, which are
+    not iterated again unless they are lists or tuples. Raises BadJob.
     """
 
     def read(url: str) -> bytes:
@@ -90,7 +97,24 @@ def describe_map(
         # If an item has no key, only identical pickles prove that it is unchanged.
         digest.update(data if None in keys else b"".join(filter(None, keys)))
     items = summarize(plural(maker.count, "item"), digest.digest())
-    return {**describe_values(values), "items": items}
+    parts = {**describe_values(values), "items": items}
+    return PartsWithConstants(parts, {**_without_env(values), "items": sequences})
+
+
+def _without_env(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Leave out the environment variables, whose values no message shows."""
+    return {name: value for name, value in values.items() if name not in ("env", "surroundings")}
+
+
+def describe_disco_pack(data: bytes) -> Parts:
+    """Summarize a ready-made job pack in Disco's format, to recognize it after a restart."""
+    from peerdisco.foreign.packs import parse_disco
+
+    try:
+        contents = repr((parse_disco(data)._replace(home=b""), _unzip_worker(data))).encode()
+    except (ValueError, BadZipFile):  # The cluster says what is wrong with the pack.
+        contents = data
+    return {"the ready-made job pack": f"hash {hashlib.sha256(contents).hexdigest():.20}"}
 
 
 def describe_values(values: Mapping[str, Any], spare: Spare | None = None) -> dict[str, str]:
@@ -103,9 +127,7 @@ def describe_values(values: Mapping[str, Any], spare: Spare | None = None) -> di
     with PICKLING, own_modules_by_value():
         for name, value in values.items():
             try:
-                fingerprint = Fingerprint(value, spare=spare, sought=[os.fsencode(_folder())])
-                if fingerprint.found:
-                    fingerprint = _RelocatedFingerprint(value, spare=spare)
+                fingerprint = fingerprint_in_run(value, spare=spare)
             except Unkeyable as error:
                 raise BadJob(
                     f"cannot pickle the job's {name}: {error}. Create such an object inside the "
@@ -122,6 +144,12 @@ def describe_values(values: Mapping[str, Any], spare: Spare | None = None) -> di
                 if isinstance(content, _SCALARS):
                     parts[f"the global {variable}"] = summarize(_preview(content))
     return parts
+
+
+def fingerprint_in_run(value: object, **options: Any) -> Fingerprint:
+    """Return a `Fingerprint` that is the same in every attempt. Raises Unkeyable."""
+    fingerprint = Fingerprint(value, sought=[os.fsencode(_folder())], **options)
+    return _RelocatedFingerprint(value, **options) if fingerprint.found else fingerprint
 
 
 class _RelocatedFingerprint(Fingerprint):
@@ -174,7 +202,6 @@ def _identify_input(location: Location) -> str:
 def _unzip_worker(data: bytes) -> object:
     """Return the contents of a Disco job pack without the timestamps of its ZIP archive."""
     from io import BytesIO
-    from zipfile import ZipFile
 
     from peerdisco.foreign.packs import parse_disco
 

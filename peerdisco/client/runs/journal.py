@@ -17,35 +17,38 @@ alive, but it cannot announce another change (`fenced_log.py`).
 from __future__ import annotations
 
 import hashlib
-import inspect
 import itertools
 import os
 import pickle
+import random
 import signal
 import sys
 import threading
 import time
 import traceback
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from types import FrameType
 from typing import Any, NoReturn, TypeVar, cast
 
 from msgspec.structs import replace
 
 from peerdisco import jobpack
 from peerdisco.client.errors import BadJob, NoCluster, NotFound, Refused, Unavailable
-from peerdisco.client.jobs.future import Outages, follow
+from peerdisco.client.jobs.future import Outages
 from peerdisco.client.runs import appends
-from peerdisco.client.runs.current import Attempt, Parts, Steps, current_attempt
+from peerdisco.client.runs.advice import Advisor, find_program_frames
+from peerdisco.client.runs.constants import PartsWithConstants, find_constants, to_texts
+from peerdisco.client.runs.current import Attempt, JobCluster, Parts, Steps, current_attempt
 from peerdisco.client.runs.fenced_log import OUTAGE_S_MAX, FencedLog, Interrupted
+from peerdisco.client.runs.folder import FolderWatch, list_names
 from peerdisco.client.runs.replay import OTHER_THREAD, Replay, Request, Step
+from peerdisco.client.runs.stopping import is_stopped, mark_stopped, refuse_if_stopped
+from peerdisco.client.runs.unawaited import UnawaitedWork
 from peerdisco.errors import PeerdiscoError
 from peerdisco.spec import run_logs
 from peerdisco_common.codec import decode, encode
-from peerdisco_common.rest.jobs import Outcome
 
 T = TypeVar("T")
 
@@ -60,8 +63,8 @@ TAG_HISTORY_MIN = 32
 """A tag lists this many recent changes, and always recognizes their operation IDs."""
 ADVICE = (
     "A run must make the same requests in every attempt. Use peerdisco.run_time() instead of the "
-    "current time, seed random generators, and fetch changing data inside a job. The order "
-    "of a thread's requests must not depend on timing."
+    "current time, and peerdisco.once(function) for IDs, downloads and other values that change. "
+    "The order of a thread's requests must not depend on timing."
 )
 
 _last_ended_job = ContextVar("last_ended_job", default="")
@@ -70,27 +73,37 @@ _last_ended_job = ContextVar("last_ended_job", default="")
 class _ThreadState(threading.local):
     step: Step | None = None
     """The step that the thread is performing. Requests within a step are not recorded."""
+    once: str = ""
+    """The name of the function that the thread is calling for `peerdisco.once`."""
 
 
 class Journal(Steps):
     """The journal of the run that this process belongs to."""
 
     def __init__(self, attempt: Attempt) -> None:
+        self._attempt = attempt
         self._run = attempt.run
         self._is_scheduled = bool(attempt.schedule)
-        with _restarting_if_interrupted():
+        with _stopping_if_interrupted(self._attempt):
             self._log = FencedLog(run_logs.journal_tag(attempt.run), attempt)
             records = [decode(zlib.decompress(data), Step) for data in self._log.records()]
             self._stop_executors(records)
-        steps = {step.number: step for step in records if step.number}
-        self._replay = Replay(steps.values())
-        self._numbers = itertools.count(max(steps, default=0) + 1)
+        self._replay = Replay(step for step in records if step.number)
+        self._last_earlier_number = max((step.number for step in records), default=0)
+        self._numbers = itertools.count(self._last_earlier_number + 1)
         self._position = 0
         self._markers = set(itertools.filterfalse(run_logs.is_record, self._log.earlier))
-        self._unawaited_jobs: set[str] = set()
+        if self._is_scheduled:
+            self.work = UnawaitedWork(self._markers, self.add_marker)
         self._thread = _ThreadState()
         self._lock = threading.Condition()
         self._replayed_at = time.monotonic()
+        self._advisor = Advisor(attempt)
+        self._advisor.volatile.watch_uuids(lambda: self.is_in_step)
+
+    @property
+    def is_in_step(self) -> bool:
+        return self._thread.step is not None
 
     def read(self, action: str, describe: Callable[[], Parts], perform: Callable[[], T]) -> T:
         if self._thread.step is not None:
@@ -102,6 +115,7 @@ class Journal(Steps):
         self, action: str, tag: str, describe: Callable[[], Parts], perform: Callable[[str], T]
     ) -> T:
         if self._thread.step is not None:
+            self.refuse_in_once(action)
             return perform("")
         step = self._find_step(action, describe(), is_change=True)
         session = hashlib.sha256(self._run.encode()).hexdigest()[:32]
@@ -118,20 +132,96 @@ class Journal(Steps):
         name: str,
         describe: Callable[[], Parts],
         perform: Callable[[], object],
-        resubmit: Callable[[bytes], object],
+        cluster: JobCluster,
     ) -> str:
-        action = f"submit the job {name.partition('@')[0]}"
-        step = self._find_step(action, describe(), is_change=True)
+        self.refuse_in_once("submit a job")
+        prefix = name.partition("@")[0]
+        parts = describe()
+        if isinstance(parts, PartsWithConstants):
+            parts.described = {"the job's name": prefix, **parts.described}
+        step = self._find_step(f"submit the job {prefix}", parts, is_change=True)
 
         def submit_once() -> str:
-            if step.pack and self._finish_submission(step.pack, resubmit):
+            if step.pack and self._finish_submission(step.pack, cluster.submit):
                 return _job_name(step.pack)
             perform()
             return name
 
         job = self._complete(step, submit_once)
-        self._unawaited_jobs.add(job)
+        self.work.add_job(job, cluster)
         return job
+
+    def submit_unnamed_job(
+        self, describe: Callable[[], Parts], perform: Callable[[], str], cluster: JobCluster
+    ) -> str:
+        self.refuse_in_once("submit a job")
+        step = self._find_step("submit a Disco job pack", describe(), is_change=True)
+
+        def announce_and_perform() -> str:
+            if step.number <= self._last_earlier_number:
+                _fail(
+                    "the run was interrupted while it submitted a Disco job pack, and it cannot "
+                    "tell whether that job exists. Check `peerdisco job list` before you run the "
+                    "program again."
+                )
+            self._write(step)
+            name = perform()
+            self._write(step, run_logs.JOB + name)
+            return name
+
+        job = self._complete(step, announce_and_perform)
+        self.work.add_job(job, cluster)
+        return job
+
+    def call_once(
+        self, function: Callable[..., T], arguments: Sequence[Any], keywords: Mapping[str, Any]
+    ) -> T:
+        from peerdisco.client.runs.recorded_calls import CallOutcome, RecordedCall  # slow to import
+
+        if self._thread.step is not None:
+            return function(*arguments, **keywords)
+        call = RecordedCall(function, arguments, keywords)
+        # Without a fixed order, a thread could otherwise receive the result of another's call.
+        parts = {} if _has_fixed_order() else call.describe()
+        # As a change, the call is never discarded from the replay, and so is never repeated.
+        step = self._find_step(f"call {call.name} once", parts, is_change=True)
+
+        def perform() -> CallOutcome:
+            folder = FolderWatch(self._attempt.folder)
+            self._thread.once = call.name
+            try:
+                outcome = call.perform()
+            finally:
+                self._thread.once = ""
+            self._check_call(call.name, outcome.data, folder.find_written_files())
+            return outcome
+
+        outcome = self._complete(step, perform)
+        if outcome.random_state and step.outcome is not None and _has_fixed_order():
+            random.setstate(outcome.random_state)
+        result = call.deliver(outcome)
+        self._advisor.volatile.accept(find_constants({"result": result}, self._attempt))
+        return cast("T", result)
+
+    def _check_call(self, function: str, result: bytes, written_files: Sequence[str]) -> None:
+        self.check_secrets(f"the result of {function}", [result])
+        if written_files:
+            self._advisor.warn(
+                "files",
+                f"{function} has written {list_names(written_files)} in the run's temporary "
+                "folder. A restarted program will not have that file, because once() does not "
+                "repeat the call. Return the file's contents instead.",
+            )
+
+    def refuse_in_once(self, action: str) -> None:
+        if function := self._thread.once:
+            raise PeerdiscoError(
+                f"{function} cannot {action}, because it was passed to once(). Jobs and changes to "
+                "tags already happen exactly once, so move that code out of the function"
+            )
+
+    def check_secrets(self, what: str, pieces: Iterable[bytes | memoryview]) -> None:
+        self._advisor.check_secrets(what, pieces)
 
     def send_pack(self, pack: bytes, send: Callable[[], T]) -> T:
         name = _job_name(pack)
@@ -146,16 +236,14 @@ class Journal(Steps):
         return self._wait_out_outages(send)
 
     def add_marker(self, marker: str) -> None:
-        if self._is_scheduled and marker not in self._markers:
-            with _restarting_if_interrupted():
+        if self._is_scheduled and marker not in self._markers and not is_stopped(self._attempt):
+            with _stopping_if_interrupted(self._attempt):
                 self._log.append_marker(marker)
             self._markers.add(marker)
 
     def note_ended(self, job: str, *, is_visible: bool = True) -> None:
-        if self._thread.step is None:
-            self._unawaited_jobs.discard(job)
-            if is_visible:
-                _last_ended_job.set(job)
+        if self._thread.step is None and is_visible:
+            _last_ended_job.set(job)
 
     def check_complete(self) -> None:
         """Fail the run if the program exited normally but left work undone.
@@ -163,15 +251,12 @@ class Journal(Steps):
         The program may have skipped a change that an earlier attempt made. A scheduled run also
         waits for the jobs that the program did not wait for, and fails if any of them fails.
         """
+        if is_stopped(self._attempt):
+            return
         if skipped := self._replay.next_change:
             _fail_diverged(f"It has ended at a point where it used to {skipped.action}.")
-        # A schedule must not count an interval as done while a job is still working on it.
-        for name in sorted(self._unawaited_jobs) if self._is_scheduled else ():
-            with suppress(NotFound):  # The job is on another cluster.
-                outages = Outages(name, is_known=True)
-                *_, job = follow(self._log.cluster, outages, each_change=False)
-                if job.outcome is Outcome.FAILED:
-                    _fail(f"job {name} has failed, and the program did not notice: {job.reason}")
+        if failure := self.work.find_failure():
+            _fail(failure)
 
     def _find_step(self, action: str, parts: Parts, *, is_change: bool) -> Step:
         """Return the recorded step that matches a request, or else a new step."""
@@ -181,37 +266,47 @@ class Journal(Steps):
             position = self._position
             if is_change:
                 self._position += 1
-        lines = tuple(line for _, line in _find_program_frames())
+        lines = tuple(line for _, line in find_program_frames(self._attempt.folder))
         request = Request(action, tuple(sorted(parts.items())), is_change, position, lines)
         with self._lock:
             if step := self._replay.take(request, after_job):
                 self._replayed_at = time.monotonic()
                 self._lock.notify_all()
                 return step
-            self._wait_for_other_threads(request)
-            self._replay.finish()
+        described = parts.described if isinstance(parts, PartsWithConstants) else {}
+        constants = find_constants(described, self._attempt)
+        step = Step(0, request, after_job, 0.0, constants=to_texts(constants, self._attempt))
+        with self._lock:
+            if not is_stopped(self._attempt):  # A program that cleans up does not follow its past.
+                self._wait_for_other_threads(step)
+                self._replay.finish()
             number = next(self._numbers)
         if number > STEPS_MAX:
             _fail(f"a run can record at most {STEPS_MAX:,} steps. Split it into several runs.")
-        return Step(number, request, after_job, _now())
+        if is_change:
+            self._advisor.check_constants(action, constants)
+        return replace(step, number=number, started_at=_now())
 
-    def _wait_for_other_threads(self, request: Request) -> None:
+    def _wait_for_other_threads(self, new: Step) -> None:
         """Wait until other threads have replayed all the changes recorded in the journal.
 
         The run fails if those changes are not going to be replayed.
         """
+        request = new.request
         began = time.monotonic()
         has_reported = False
         while self._replay.next_change is not None:
             is_out_of_order = _has_fixed_order() and self._replay.has_change_at(request.position)
             is_overdue = time.monotonic() > max(began, self._replayed_at) + THREADS_WAIT_S
             if is_out_of_order or is_overdue or threading.active_count() == 1:
-                _fail_diverged(self._replay.describe_difference(request))
+                _fail_diverged(self._replay.describe_difference(new))
             if not has_reported and time.monotonic() > began + THREADS_NOTICE_S:
                 has_reported = True
                 expected = self._replay.next_change.action
                 os.write(2, f"peerdisco: waiting for a thread to {expected} again\n".encode())
             self._lock.wait(THREADS_POLL_S)
+        if self._attempt.is_check and request.is_change:
+            _fail_diverged(f"It now tries to {request.action}, which it did not do before.")
 
     def _complete(self, step: Step, perform: Callable[[], T]) -> T:
         """Return a step's recorded result, or call `perform` and record the result.
@@ -231,7 +326,8 @@ class Journal(Steps):
                 error = raised
             finally:
                 self._thread.step = None
-            self._write(replace(step, outcome=pickle.dumps((result, error)), pack=b""))
+            outcome = pickle.dumps((result, error))
+            self._write(replace(step, outcome=outcome, pack=b"", constants=()))
         if error is not None:
             raise error
         return cast("T", result)
@@ -283,24 +379,18 @@ class Journal(Steps):
 
     def _wait_out_outages(self, request: Callable[[], T]) -> T:
         outages = Outages(self._run, is_known=True, is_silent=True)
-        with _restarting_if_interrupted():
+        with _stopping_if_interrupted(self._attempt):
             return outages.retry(request, time.monotonic() + OUTAGE_S_MAX)
 
     def _write(self, step: Step, *markers: str) -> None:
-        with _restarting_if_interrupted():
+        if is_stopped(self._attempt):  # The change that a step announces is refused too.
+            return
+        with _stopping_if_interrupted(self._attempt):
             self._log.append(zlib.compress(encode(step), 1), *markers)
 
 
 def _job_name(pack: bytes) -> str:
     return jobpack.parse(pack, python=None).spec.name
-
-
-def _find_program_frames() -> list[tuple[FrameType, int]]:
-    """Return the frames of the call stack that belong to the program's files, outermost first."""
-    attempt = current_attempt()
-    folder = attempt.folder if attempt else ""
-    stack = reversed(list(traceback.walk_stack(inspect.currentframe())))
-    return [(frame, line) for frame, line in stack if frame.f_code.co_filename.startswith(folder)]
 
 
 def _has_fixed_order() -> bool:
@@ -320,17 +410,23 @@ def _now() -> float:
 
 
 @contextmanager
-def _restarting_if_interrupted() -> Iterator[None]:
-    """Kill this process if the `with` block loses access to the cluster or the journal.
+def _stopping_if_interrupted(attempt: Attempt) -> Iterator[None]:
+    """Stop this attempt if the `with` block loses access to the cluster or the journal.
 
-    The run then restarts as it would after a node failure. No exception is raised, because the
-    program must not handle this error.
+    The run then restarts as it would after a node failure, unless it was killed. SIGTERM ends most
+    programs at once. One that handles the signal receives an error, and can change nothing more.
     """
     try:
         yield
     except (Interrupted, NoCluster, Unavailable) as error:
-        os.write(2, f"peerdisco: {error}\n".encode())
-        os.kill(os.getpid(), signal.SIGKILL)
+        try:
+            if mark_stopped(attempt):
+                os.write(2, f"peerdisco: {error}\n".encode())
+                os.kill(os.getpid(), signal.SIGTERM)
+        except OSError:
+            os.kill(os.getpid(), signal.SIGKILL)
+        refuse_if_stopped(attempt)
+        raise
 
 
 def _fail_diverged(difference: str) -> NoReturn:
@@ -342,6 +438,8 @@ def _fail(reason: str) -> NoReturn:
 
     Raising an exception would let the program's handlers make further changes.
     """
-    frames = traceback.StackSummary.extract(_find_program_frames())
-    os.write(2, f"{''.join(traceback.format_list(frames))}peerdisco: {reason}\n".encode())
+    attempt = current_attempt()
+    frames = traceback.StackSummary.extract(find_program_frames(attempt.folder if attempt else ""))
+    text = f"{''.join(traceback.format_list(frames))}peerdisco: {reason}\n"
+    os.write(2, text.encode(errors="backslashreplace"))
     os._exit(1)

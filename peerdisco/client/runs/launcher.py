@@ -7,10 +7,7 @@ both names must remain importable.
 from __future__ import annotations
 
 import os
-import selectors
-import signal
-import subprocess
-import sys
+import shutil
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -22,30 +19,46 @@ from peerdisco.client.errors import NoCluster, Refused, Unavailable
 from peerdisco.client.resolve import connect
 from peerdisco.client.runs.current import RUN_VARIABLE, Attempt
 from peerdisco.client.runs.fenced_log import FencedLog, Interrupted
-from peerdisco.client.runs.output import FLUSH_S, OutputWriter
+from peerdisco.client.runs.folder import FolderWatch, list_names
+from peerdisco.client.runs.output import OutputWriter
+from peerdisco.client.runs.process import ProgramProcess
 from peerdisco.spec import run_logs
 from peerdisco.spec.masking import Mask
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 
-PIPE_BYTES = 1 << 16
-DRAIN_S_MAX = 2.0
-"""How long output is read after the program's exit, if one of its children keeps printing."""
-SIGNALLED = 128
-"""Shells report death by a signal as this status plus the signal's number."""
-INTERRUPTING_SIGNALS = (signal.SIGKILL, signal.SIGTERM)
-"""A machine that shuts down may send these to the program before it stops the node."""
 REASON_CHARACTERS_MAX = 1000
-_START = "from peerdisco.client.runs.main import main; main()"
+CHECK_DELAY_S = 1.0
+"""The pause before a restart is checked, so that a clock with whole seconds has moved on."""
 
 
 class ProgramFailed(Exception):
     """The program of a run has exited with a status other than 0."""
 
 
-def launch(command: Sequence[str], *_stage_arguments: object) -> None:
-    """Run a program from the task's working directory. Raises ProgramFailed and Interrupted."""
+class Settings(msgspec.Struct, frozen=True):
+    """How to start a program, apart from its command line.
+
+    Attributes:
+        modes: The permission bits of the program's files, by their paths.
+        check_restart: Whether to replay the program after it has succeeded.
+    """
+
+    modes: dict[str, int] = {}
+    check_restart: bool = False
+
+
+def launch(command: Sequence[str], *arguments: object) -> None:
+    """Run a program from the task's working directory. Raises ProgramFailed and Interrupted.
+
+    The first of the `arguments` contains the `Settings` as JSON, except in packs of 0.6.0. The
+    others belong to the stage. Nodes of 0.6.0 ignore all of them.
+    """
     assert RUNNING.facts is not None
+    encoded = arguments[0] if isinstance(arguments[0], bytes) else b"{}"
+    settings = msgspec.json.decode(encoded, type=Settings)
+    for name, mode in settings.modes.items():
+        os.chmod(name, mode)
     attempt = _describe_attempt(RUNNING.facts.attempt)
     os.environ[RUN_VARIABLE] = msgspec.json.encode(attempt).decode()
     # Read-only users can see the output, so a printed environment must not reveal the access token.
@@ -58,11 +71,53 @@ def launch(command: Sequence[str], *_stage_arguments: object) -> None:
     else:
         if log.earlier:
             output.note(f"the run was interrupted, and restarts on node {RUNNING.facts.host}")
-        status = _run_process(command, output)
+        if settings.check_restart:
+            status, output = _run_twice(command, attempt, output)
+        else:
+            status = _run_program(command, attempt, output)
         output.close(status)
     if status:
         reason = _find_reason(output.error_tail.decode(errors="replace"))
-        raise ProgramFailed(f"{command[0]} exited with status {status}{reason and ': '}{reason}")
+        program = command[1] if command[0] == "-m" else command[0]
+        raise ProgramFailed(f"{program} exited with status {status}{reason and ': '}{reason}")
+
+
+def _run_program(command: Sequence[str], attempt: Attempt, output: OutputWriter) -> int:
+    """Run the program, warn about files that it leaves behind, and return its exit status."""
+    watch = FolderWatch(attempt.folder)
+    status = ProgramProcess(attempt, output).run(command)
+    if not status and (written := watch.find_written_files()):
+        output.end_lines()
+        output.note(
+            f"warning: the program has written {list_names(written)} in its temporary folder, "
+            "which is now deleted. The next run starts without these changes. Keep results and "
+            "state in a tag, an object store or a shared folder, and scratch files in tempfile."
+        )
+    return status
+
+
+def _run_twice(
+    command: Sequence[str], attempt: Attempt, output: OutputWriter
+) -> tuple[int, OutputWriter]:
+    """Run the program, and replay it if it succeeds. Return the last status and output writer."""
+    # As after a real restart, the replay starts with the original files, in another folder.
+    replay = msgspec.structs.replace(attempt, folder=f"{attempt.folder}.replay", is_check=True)
+    shutil.copytree(attempt.folder, replay.folder)
+    if status := _run_program(command, attempt, output):
+        return status, output
+    output.end_lines()
+    output.note(
+        "the program has succeeded, and now runs again to check a restart. Its side effects "
+        "outside the cluster happen twice, unless it uses peerdisco.once."
+    )
+    output.flush()
+    time.sleep(CHECK_DELAY_S)  # noqa: TID251 - a task's own process
+    output = OutputWriter(FencedLog(run_logs.output_tag(attempt.run), attempt))
+    status = ProgramProcess(replay, output).run(command)
+    if not status:
+        output.end_lines()
+        output.note("the restart check has passed: the program made the same requests again.")
+    return status, output
 
 
 def _describe_attempt(number: int) -> Attempt:
@@ -86,54 +141,9 @@ def _describe_attempt(number: int) -> Attempt:
         since=spec.run.since,
         timezone=spec.run.timezone,
         schedule=spec.run.schedule,
+        secret_names=tuple(name for _, name in spec.options.secrets),
+        stop_file=f"{os.getcwd()}.stopped",
     )
-
-
-def _run_process(command: Sequence[str], output: OutputWriter) -> int:
-    """Run the program to its end, and return its exit status."""
-    # The program is an ordinary client, so its jobs must not count as the nested jobs of a task.
-    environment = {name: value for name, value in os.environ.items() if name != PACK_VARIABLE}
-    environment.setdefault("PYTHONIOENCODING", "utf-8")
-    with subprocess.Popen(  # noqa: S603 - running the program is the purpose
-        [sys.executable, "-u", "-P", "-c", _START, *command],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        env=environment,
-    ) as process:
-        try:
-            _copy_output(process, output)
-        finally:
-            process.kill()
-    status = process.returncode
-    if -status in INTERRUPTING_SIGNALS:
-        output.flush()
-        raise Interrupted(f"the program was stopped by {signal.Signals(-status).name}")
-    return status if status >= 0 else SIGNALLED - status
-
-
-def _copy_output(process: subprocess.Popen[bytes], output: OutputWriter) -> None:
-    assert process.stdout is not None
-    assert process.stderr is not None
-    with selectors.DefaultSelector() as selector:
-        selector.register(process.stdout, selectors.EVENT_READ)
-        selector.register(process.stderr, selectors.EVENT_READ)
-
-        def copy_available(wait_s: float) -> bool:
-            ready = selector.select(wait_s)
-            for pipe, _ in ready:
-                if data := os.read(pipe.fd, PIPE_BYTES):
-                    output.write(data, is_stderr=pipe.fileobj is process.stderr)
-                else:
-                    selector.unregister(pipe.fileobj)
-            return bool(ready)
-
-        while selector.get_map() and process.poll() is None:
-            copy_available(FLUSH_S)
-            output.flush_if_due()
-        process.wait()
-        deadline = time.monotonic() + DRAIN_S_MAX
-        while copy_available(0) and time.monotonic() < deadline:
-            pass
 
 
 def _find_reason(errors: str) -> str:

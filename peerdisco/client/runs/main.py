@@ -1,40 +1,47 @@
-"""Runs a program as `python PROGRAM ARGUMENTS` would, with the journal of its run installed."""
+"""Runs a program as `python PROGRAM` or `python -m MODULE` would, with its journal installed."""
 
 from __future__ import annotations
 
 import atexit
+import functools
 import os
 import random
 import sys
+from collections.abc import Callable
+from importlib.util import find_spec
 from pathlib import Path
-from types import ModuleType
+from types import CodeType, ModuleType
+from typing import Any
 
 from peerdisco.client.runs.current import Steps, current_attempt
 from peerdisco.client.runs.journal import Journal
 from peerdisco.spec.masking import Mask
+from peerdisco.worker.process.stacks import serve_stacks
+
+EXIT_STATUSES = 256
+"""The system keeps only the remainder of an exit status, so `sys.exit(256)` is a success."""
 
 
 def main() -> None:
-    """Run the program that `sys.argv[1]` names."""
+    """Run the command in `sys.argv`, which follows the descriptor of the pipe for stacks."""
     attempt = current_attempt()
     assert attempt is not None
+    serve_stacks(int(sys.argv[1]), tick=lambda: None)
+    del sys.argv[:2]
     Mask.current = Mask(os.environ[name] for name in attempt.secrets)
     journal = Steps.current = Journal(attempt)
     os.register_at_fork(after_in_child=lambda: _detach(journal))
     # This handler runs last, after the program's threads and its own handlers.
     atexit.register(journal.check_complete)
+    _check_before_abrupt_exits(journal)
     random.seed(attempt.run)
 
-    del sys.argv[0]
-    path = Path(sys.argv[0]).absolute()
-    sys.path.insert(0, str(path.parent))
     program = sys.modules["__main__"] = ModuleType("__main__")
-    program.__file__ = str(path)
     try:
-        code = compile(path.read_bytes(), path, "exec", dont_inherit=True)
+        code = _load_module(program) if sys.argv[0] == "-m" else _load_file(program)
         exec(code, vars(program))  # noqa: S102 - running the program is the purpose
     except SystemExit as request:
-        if request.code:
+        if not _is_success(request.code):
             atexit.unregister(journal.check_complete)
         raise
     except Exception as error:
@@ -42,6 +49,59 @@ def main() -> None:
         frames = error.__traceback__.tb_next if error.__traceback__ else None
         sys.excepthook(type(error), error.with_traceback(frames), frames)
         sys.exit(1)
+
+
+def _load_file(program: ModuleType) -> CodeType:
+    path = Path(sys.argv[0]).absolute()
+    sys.path.insert(0, str(path.parent))
+    program.__file__ = str(path)
+    return compile(path.read_bytes(), path, "exec", dont_inherit=True)
+
+
+def _load_module(program: ModuleType) -> CodeType:
+    """Find a module as `python -m` does. `runpy` would remove it before its threads have ended."""
+    name = sys.argv.pop(1)
+    sys.path.insert(0, os.getcwd())
+    spec = find_spec(name)
+    if spec is not None and spec.submodule_search_locations is not None:
+        name += ".__main__"
+        spec = find_spec(name)
+    if spec is None:
+        sys.exit(f"peerdisco: the node has no module named {name}. Install it with --packages")
+    loader: Any = spec.loader
+    vars(program).update(
+        __spec__=spec, __package__=spec.parent, __loader__=loader, __file__=spec.origin
+    )
+    sys.argv[0] = str(spec.origin)
+    code: CodeType = loader.get_code(name)
+    return code
+
+
+def _is_success(status: object) -> bool:
+    return status is None or (isinstance(status, int) and not status % EXIT_STATUSES)
+
+
+def _check_before_abrupt_exits(journal: Journal) -> None:
+    """Check the program's work before the functions that end a program without `atexit`."""
+
+    def guard(name: str, may_succeed: Callable[..., bool]) -> None:
+        original = getattr(os, name)
+
+        @functools.wraps(original)
+        def check_and_exit(*arguments: Any, **keywords: Any) -> None:
+            if Steps.current is journal and may_succeed(*arguments, **keywords):
+                dispatcher = sys.modules.get("peerdisco.client.items.dispatcher")
+                if dispatcher and journal.work.is_watched:
+                    dispatcher.finish_all_calls()
+                journal.check_complete()
+            original(*arguments, **keywords)
+
+        check_and_exit.__module__ = "os"  # A job that refers to the function pickles only its name.
+        setattr(os, name, check_and_exit)
+
+    guard("_exit", _is_success)
+    for name in ("execv", "execve"):  # The other `exec` functions call these.
+        guard(name, lambda *_, **__: True)
 
 
 def _detach(journal: Journal) -> None:

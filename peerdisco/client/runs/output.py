@@ -83,7 +83,7 @@ class OutputWriter:
             if is_stderr:
                 self._omitted_errors = (self._omitted_errors + lines)[-TAIL_BYTES:]
             return
-        self._pending.append(OutputChunk(is_stderr, lines))
+        self._pending.append(OutputChunk(is_stderr, lines, _now()))
         self._total_bytes += len(lines)
         if self._total_bytes > OUTPUT_BYTES_MAX:
             self.note(
@@ -93,7 +93,12 @@ class OutputWriter:
 
     def note(self, text: str) -> None:
         """Buffer a message from peerdisco itself."""
-        self._pending.append(OutputChunk(True, f"peerdisco: {text}\n".encode()))
+        self._pending.append(OutputChunk(True, f"peerdisco: {text}\n".encode(), _now()))
+
+    def end_lines(self) -> None:
+        """Buffer the program's last lines, even if they are incomplete."""
+        for is_stderr in self._streams:
+            self.write(b"", is_stderr=is_stderr)
 
     def flush_if_due(self) -> None:
         """Store the buffered output if it is large or has waited long enough."""
@@ -103,9 +108,10 @@ class OutputWriter:
 
     def flush(self, *markers: str) -> None:
         """Append the buffered output to the run's log, followed by any marker entries."""
+        groups = groupby(self._pending, lambda chunk: (chunk.is_stderr, chunk.time))
         merged = [
-            OutputChunk(is_stderr, b"".join(chunk.data for chunk in chunks))
-            for is_stderr, chunks in groupby(self._pending, lambda chunk: chunk.is_stderr)
+            OutputChunk(is_stderr, b"".join(chunk.data for chunk in chunks), second)
+            for (is_stderr, second), chunks in groups
         ]
         self._log.append(encode(merged), *markers)
         self._pending.clear()
@@ -115,8 +121,11 @@ class OutputWriter:
 
     def close(self, status: int) -> None:
         """Store the remaining output and the program's exit status."""
-        for is_stderr in self._streams:
-            self.write(b"", is_stderr=is_stderr)
+        self.end_lines()
         if self._omitted_errors:
-            self._pending.append(OutputChunk(True, self._omitted_errors))
+            self._pending.append(OutputChunk(True, self._omitted_errors, _now()))
         self.flush(f"{run_logs.EXIT}{status}")
+
+
+def _now() -> int:
+    return time.time_ns() // 10**9

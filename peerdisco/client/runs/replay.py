@@ -17,6 +17,9 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
+from peerdisco.client.runs.constants import Texts, find_differences
 from peerdisco_common.codec import Message
 
 OTHER_THREAD = -1
@@ -45,6 +48,7 @@ class Step(Message, frozen=True, array_like=True):
         after_job: The last job that the thread had seen end.
         outcome: The pickled result and exception, or None if a change has only been announced.
         pack: The job pack of a submission that has been announced.
+        constants: The values within the request, which are stored only with its announcement.
     """
 
     number: int
@@ -53,15 +57,20 @@ class Step(Message, frozen=True, array_like=True):
     started_at: float
     outcome: bytes | None = None
     pack: bytes = b""
+    constants: Texts = ()
 
 
 class Replay:
     """The recorded steps that the program has not repeated yet."""
 
-    def __init__(self, steps: Iterable[Step]) -> None:
+    def __init__(self, records: Iterable[Step]) -> None:
+        steps: dict[int, Step] = {}
+        for record in records:
+            constants = steps.get(record.number, record).constants
+            steps[record.number] = replace(record, constants=constants)
         self._steps: defaultdict[Request, deque[Step]] = defaultdict(deque)
         self._changes: dict[int, Step] = {}
-        for step in sorted(steps, key=lambda step: step.number):
+        for step in sorted(steps.values(), key=lambda step: step.number):
             self._steps[step.request].append(step)
             if step.request.is_change:
                 self._changes[step.number] = step
@@ -97,8 +106,9 @@ class Replay:
         """Return True if the recorded write operation number `position` is not replayed yet."""
         return any(step.request.position == position for step in self._changes.values())
 
-    def describe_difference(self, request: Request) -> str:
-        """Return a message that explains how a request differs from the closest recorded step."""
+    def describe_difference(self, new: Step) -> str:
+        """Return a message that explains how a new step differs from the closest recorded step."""
+        request = new.request
 
         def distance(step: Step) -> tuple[bool, bool, int]:
             recorded = step.request
@@ -109,17 +119,24 @@ class Replay:
             )
 
         remaining = (step for steps in self._steps.values() for step in steps)
-        recorded = min(remaining, key=distance).request
+        closest = min(remaining, key=distance)
+        recorded = closest.request
         if recorded.action != request.action:
             return f"It now tries to {request.action}, but it used to {recorded.action}."
         before = dict(recorded.parts)
         now = dict(request.parts)
-        lines = [
-            f"  {name}\n    before: {before.get(name, 'not set')}\n"
-            f"    now:    {now.get(name, 'not set')}"
+        differences = [
+            (name, before.get(name, "not set"), now.get(name, "not set"))
             for name in before | now
             if before.get(name) != now.get(name)
         ]
-        if not lines:
+        if not differences:
             return f"It tries to {request.action} at a different point, or in a different thread."
+        shown = [(old, current) for _, old, current in differences]
+        constants = find_differences(closest.constants, new.constants)
+        differences[:0] = [constant for constant in constants if constant[1:] not in shown]
+        lines = (
+            f"  {name}\n    before: {old}\n    now:    {current}"
+            for name, old, current in differences
+        )
         return "\n".join([f"It tries to {request.action} with these differences:", *lines])

@@ -6,16 +6,21 @@ import math
 import os
 import re
 import shlex
+import stat
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+import msgspec
 
 from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import BadJob
+from peerdisco.client.errors import BadInput, BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.future import Outages
 from peerdisco.client.jobs.packing import PICKLING
@@ -26,18 +31,22 @@ from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.runs.bundle import Bundle
 from peerdisco.client.runs.current import current_run
 from peerdisco.client.runs.fenced_log import Interrupted
-from peerdisco.client.runs.launcher import launch
+from peerdisco.client.runs.launcher import Settings, launch
 from peerdisco.client.submitting.stages import Stage
+from peerdisco.client.warnings import warn
 from peerdisco.messages import Need, RunInfo
 from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX
 from peerdisco.spec.job_options import RUN_OPTIONS
 from peerdisco.spec.option_checks import SCRIPT
 from peerdisco.spec.wire_versions import Feature
-from peerdisco_common.rest.runs import OutputPage, RunView
+from peerdisco_common.rest.runs import OutputChunkView, OutputPage, RunView
 
 COMMAND_CHARACTERS_MAX = 200
 """How much of a run's command line is shown in its status."""
 OUTPUT_WAIT_S = 10.0
+TIME_MAX = 221_845_392_000
+"""The start of the year 9000, which leaves room to show a time in any zone."""
+_NO_TIMES = RunInfo("")
 
 
 class Run(Job):
@@ -58,14 +67,23 @@ class Run(Job):
         Args:
             follow: Whether to wait for more output until the run ends.
         """
+        return ((chunk.stream, chunk.data) for chunk in self.output(follow=follow))
+
+    def output(self, *, follow: bool = True) -> Iterator[OutputChunkView]:
+        """Yield what the program has printed, as objects with `stream`, `data` and `time`.
+
+        The time is in whole seconds since the epoch, or 0 if a node of 0.6.0 ran the program.
+
+        Args:
+            follow: Whether to wait for more output until the run ends.
+        """
         outages = Outages(self.name)
         query = {"after": 0, "wait_s": OUTPUT_WAIT_S if follow else 0}
         request = partial(self.cluster.session.call, "GET", f"{self._path}/output", OutputPage)
         while True:
             page = outages.retry(partial(request, query=query))
             outages.is_known = True
-            for chunk in page.chunks:
-                yield chunk.stream, chunk.data
+            yield from page.chunks
             if page.is_last or (page.next == query["after"] and not follow):
                 return
             query["after"] = page.next
@@ -81,6 +99,12 @@ def run_program(
     *,
     name: str | None = None,
     files: Iterable[str | Path] = (),
+    module: bool = False,
+    project: str | Path | None = None,
+    since: datetime | None = None,
+    until: datetime | None = None,
+    timezone: str | None = None,
+    check_restart: bool = False,
     peer: Peer = None,
     **options: Any,
 ) -> Run:
@@ -88,18 +112,28 @@ def run_program(
 
     If the program's node fails, the program starts again on another node. It then reattaches to
     the jobs that it has already submitted, and does not repeat its changes to tags. All other side
-    effects of the program are repeated.
+    effects of the program are repeated, unless it passes them to `once`.
 
     Args:
         program: The path of the program. Your own modules that it imports are sent with it.
         arguments: The command-line arguments of the program.
         name: The prefix of the run's name. The default is the name of the program's file.
         files: Files and folders to copy into the program's working directory.
+        module: Whether `program` is the name of a module or a package, as for `python -m`.
+        project: A folder that contains the program, and that is sent as its working directory.
+            `.git`, `.env` files, virtual environments and what `.gitignore` names are left out.
+        since: The start of the interval that `run_interval` returns. The default is None.
+        until: The end of that interval, which is also `run_time`. The default is the present.
+        timezone: The IANA time zone in which the program sees these times. The default is UTC.
+            `since` and `until` must have a zone of their own unless you pass this option.
+        check_restart: Whether to replay the program after it has succeeded, and to fail the run if
+            it then makes different requests. The program's other side effects happen twice.
         peer: The `host:port` of any node, or a client string. See `connect` for the default.
         options: The job options `packages`, `wheels`, `secrets`, `env`, `cpus`, `memory`, `gpus`,
             `labels`, `priority`, `timeout`, `retries` and `owner`.
 
     Raises:
+        BadInput: `since`, `until` or `timezone` is invalid.
         BadJob: A file is missing, the program has a syntax error, or an option is invalid.
 
     Example:
@@ -113,12 +147,40 @@ def run_program(
     """
     if run := current_run():
         raise BadJob(f"the run {run} cannot start another run. Import the program and call it")
+    times = _check_times(since, until, timezone)
     cluster = connect(peer)
-    prefix = name or re.sub(r"[^A-Za-z0-9_-]", "_", Path(program).stem)[:PREFIX_CHARACTERS_MAX]
+    stem = str(program) if module else Path(program).stem
+    prefix = name or re.sub(r"[^A-Za-z0-9_-]", "_", stem)[:PREFIX_CHARACTERS_MAX]
     name = unique_job_name(prefix or "run")
-    pack, packages = pack_program(cluster, name, Path(program), arguments, files, options)
+    options |= {"module": module, "project": project}
+    pack, packages = pack_program(
+        cluster, name, Path(program), arguments, files, options, times, check_restart=check_restart
+    )
     packages.submit(pack)
     return Run(name, cluster)
+
+
+def _check_times(since: datetime | None, until: datetime | None, timezone: str | None) -> RunInfo:
+    """Return a `RunInfo` with a run's interval, and without its command. Raises BadInput."""
+    try:
+        zone = ZoneInfo(timezone) if timezone else None
+    except (ZoneInfoNotFoundError, ValueError, OSError):
+        raise BadInput(f"unknown time zone {timezone!r}: use a name such as Europe/Oslo") from None
+
+    def to_seconds(name: str, value: datetime | None) -> float:
+        if value is None:
+            return 0.0
+        if not isinstance(value, datetime) or (value.utcoffset() is None and zone is None):
+            raise BadInput(f"{name} needs a time with a time zone, as in 2026-01-31T00:00Z")
+        seconds = value.replace(tzinfo=value.tzinfo or zone).timestamp()
+        if not 0 < seconds < TIME_MAX:
+            raise BadInput(f"{name} must be after 1970-01-01T00:00Z, and before the year 9000")
+        return seconds
+
+    start, end = to_seconds("since", since), to_seconds("until", until)
+    if start >= (end or time.time_ns() / 1e9):
+        raise BadInput(f"since must be earlier than {'until' if end else 'the present'}")
+    return RunInfo("", end, start, timezone or "")
 
 
 def pack_program(
@@ -128,32 +190,48 @@ def pack_program(
     arguments: Sequence[str],
     files: Iterable[str | Path],
     options: Mapping[str, Any],
+    times: RunInfo = _NO_TIMES,
+    *,
+    check_restart: bool = False,
 ) -> tuple[bytes, Packages]:
     """Build the serialized job that runs a program on the cluster.
 
-    Returns the job pack, and the `Packages` object that adds the required packages. Raises BadJob.
+    Besides job options, `options` may contain `module` and `project`. Returns the job pack, and the
+    `Packages` object that adds the required packages. Raises BadJob.
     """
+    options = dict(options)
+    module, project = options.pop("module", False), options.pop("project", None)
     for unknown in sorted(options.keys() - RUN_OPTIONS):
         raise TypeError(f"a run has no option {unknown!r}: use one of {', '.join(RUN_OPTIONS)}")
     if isinstance(arguments, str) or isinstance(files, str | Path):
         raise TypeError("the arguments and the files of a run must be lists")
     given = {key: value for key, value in options.items() if value is not None}
     if given.get("packages") == SCRIPT:
+        if module:
+            raise BadJob(
+                f"packages={SCRIPT!r} needs a script. For a module, name a requirements file"
+            )
         given["packages"] = os.fspath(program)
-    command = [program.name, *map(str, arguments)]
     job_options = {
         "owner": default_owner(),
         "timeout": math.inf,  # The cluster's default is meant for tasks, not for whole programs.
         **given,
         "input": ["raw://program"],
-        "pipeline": [("split", Stage("program", process=partial(launch, command)))],
+        "pipeline": [("split", Stage("program", process=launch))],
         "retry_on": [Interrupted],
         "backups": False,
         "max_failed_inputs": 0,
     }
     packages = Packages(cluster, planned(job_options).values)
-    bundle = Bundle(program, files, packages.provided)
-    plan = planned({**job_options, "required_files": bundle.files})
+    folder = None if project is None else Path(project)
+    bundle = Bundle(program, files, packages.provided, module=module, project=folder)
+    for warning in bundle.list_warnings(map(str, arguments)):
+        warn(warning)
+    command = [*bundle.command, *map(str, arguments)]
+    settings = msgspec.json.encode(Settings(bundle.modes, check_restart))
+    pipeline = [("split", Stage("program", process=partial(launch, command, settings)))]
+    plan = planned({**job_options, "pipeline": pipeline, "required_files": bundle.files})
+    is_new = module or check_restart or _depends_on_modes(bundle)
     shown = shlex.join(command).encode(errors="backslashreplace").decode()
     spec = jobpack.new_spec(
         name,
@@ -161,8 +239,8 @@ def pack_program(
         plan.values,
         inputs=(("raw://program",),),
         submitted_at=time.time_ns() / 1e9,
-        wire=Feature.RUNS.since,
-        run=RunInfo(shown[:COMMAND_CHARACTERS_MAX]),
+        wire=(Feature.RUN_MODULES if is_new else Feature.RUNS).since,
+        run=msgspec.structs.replace(times, command=shown[:COMMAND_CHARACTERS_MAX]),
     )
     imports = dict.fromkeys(sorted(bundle.libraries), Need.RUN)
     try:
@@ -170,3 +248,12 @@ def pack_program(
             return jobpack.build(spec, plan.functions, imports=imports), packages
     except jobpack.BadPack as error:
         raise BadJob(str(error)) from None
+
+
+def _depends_on_modes(bundle: Bundle) -> bool:
+    """Return True if a program may need the modes of its files, which nodes of 0.6.0 ignore."""
+    names = (
+        name for name in bundle.modes if not name.endswith(".py") and name not in bundle.command
+    )
+    others = (bundle.modes[name] for name in names)
+    return any(mode & stat.S_IXUSR or not mode & stat.S_IRGRP for mode in others)

@@ -11,7 +11,9 @@ from urllib.parse import unquote
 import msgspec
 
 from peerdisco.client.runs import appends
+from peerdisco.client.runs.constants import PartsWithConstants
 from peerdisco.client.runs.current import Attempt, Parts, Steps
+from peerdisco.client.runs.stopping import refuse_if_stopped
 from peerdisco.spec.masking import Mask
 from peerdisco.spec.run_logs import RUN_HEADER
 from peerdisco_common.rest.messages import OPERATION_HEADER, Append, TokenValue
@@ -29,15 +31,24 @@ def send_for_run(
     method: str,
     path: str,
     value: object,
-    send: Callable[[object, Mapping[str, str]], T],
+    transmit: Callable[[object, Mapping[str, str]], T],
 ) -> T:
     """Send a run's HTTP request to the cluster, recording tag operations for replay.
 
-    `send` receives the JSON body and additional headers.
+    `transmit` receives the JSON body and additional headers.
     """
+
+    def send(body: object, headers: Mapping[str, str]) -> T:
+        # This is checked last, because the journal skips the announcements of a stopped attempt.
+        if method != "GET":
+            refuse_if_stopped(attempt)
+        return transmit(body, headers)
+
     fence = {RUN_HEADER: f"{attempt.cluster}/{attempt.number}/{attempt.run}"}
     match = _TAG_PATH.fullmatch(path)
     if match is None:
+        if method != "GET":
+            Steps.current.refuse_in_once("change the cluster")
         return send(value, fence)
     tag = unquote(match["tag"] or "")
     detail = unquote(match["detail"])
@@ -48,7 +59,9 @@ def send_for_run(
         value = msgspec.structs.replace(value, session="", sequence=0)  # The header has the ID.
 
     def describe() -> Parts:
-        return {"request": f"{method} {tag}{detail}", **_describe_body(value)}
+        parts = {"request": f"{method} {tag}{detail}", **_describe_body(value)}
+        values = {"the tag's name": tag, "the attribute": getattr(value, "value", None)}
+        return parts if method == "GET" else PartsWithConstants(parts, values)
 
     def change(operation: str) -> T:
         headers = {**fence, OPERATION_HEADER: operation} if operation else fence

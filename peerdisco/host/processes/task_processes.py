@@ -278,6 +278,13 @@ class HostProcess:
         if self._pid and not self._ended.done():
             self._kill_group()
 
+    def terminate(self) -> None:
+        if not self._pid:
+            self.kill()
+        elif not self._ended.done():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self._pid, signal.SIGTERM)
+
     async def wait(self) -> int:
         status = await asyncio.shield(self._ended)
         self._frames.close()

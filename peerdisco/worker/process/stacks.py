@@ -18,9 +18,10 @@ import os
 import re
 import signal
 import sys
+import time
 import warnings
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 
 ASK, INSIST = signal.SIGWINCH, signal.SIGURG
 _ALL_BUT_INSIST = signal.valid_signals() - {INSIST}
@@ -33,6 +34,17 @@ _FORK_WARNING = re.compile("This process .* is multi-threaded", re.IGNORECASE)
 TICK_S = 1.0
 THREAD_STACK_BYTES = 256 << 10
 """Far below the default, since it counts against a job's `memory`."""
+
+PROGRAM_END = "End of the program's stacks\n"
+"""Separates the stacks of a run's program from those of the task that has started it."""
+PROGRAM_WAIT_S = 0.5
+PROGRAM_POLL_S = 0.02
+"""How long a program has to write its stacks after each signal, and how often they are read."""
+PROGRAM_BYTES_MAX = 48 << 10
+"""Leaves room for the task's own stacks in the pipe to the node."""
+_OUTERMOST_FRAME = b'"<string>", line 1 in <module>\n'
+
+_programs: list[_Program] = []
 
 
 def serve_stacks(
@@ -69,6 +81,48 @@ def send_request(pid: int, listener: int, number: int) -> None:
             os.kill(listener, number)
 
 
+@contextmanager
+def showing_program(pid: int, descriptor: int) -> Iterator[None]:
+    """Include the stacks of a run's program, which passes the other end to `serve_stacks`."""
+    _programs.append(_Program(pid, descriptor))
+    try:
+        yield
+    finally:
+        _programs.pop()
+
+
+class _Program:
+    """Asks a child process for its stacks, in the same way as the node asks this process."""
+
+    def __init__(self, pid: int, descriptor: int) -> None:
+        os.set_blocking(descriptor, False)
+        self._pid = pid
+        self._descriptor = descriptor
+        self._listener = 0
+
+    def read_stacks(self) -> bytes:
+        self._read()  # a late response to an earlier request
+        dump = b""
+        for number in (ASK, INSIST):
+            send_request(self._pid, self._listener, number)
+            deadline = time.monotonic() + PROGRAM_WAIT_S
+            while _OUTERMOST_FRAME not in dump and time.monotonic() < deadline:
+                time.sleep(PROGRAM_POLL_S)  # noqa: TID251 - a task's own process
+                dump += self._read()
+            if dump:
+                return dump[-PROGRAM_BYTES_MAX:] + PROGRAM_END.encode()
+        return b""
+
+    def _read(self) -> bytes:
+        data = b""
+        with suppress(BlockingIOError):
+            data = os.read(self._descriptor, 1 << 16)
+        if data.startswith(LISTENER):
+            line, _, data = data.partition(b"\n")
+            self._listener = int(line.removeprefix(LISTENER))
+        return data
+
+
 def _await_stack_requests(
     descriptor: int, tick: Callable[[], None], of_calls: Callable[[], str]
 ) -> None:
@@ -78,6 +132,8 @@ def _await_stack_requests(
     while True:
         with suppress(Exception):  # such as a lack of memory, which the task itself reports
             if _is_asked():
+                for program in _programs:
+                    os.write(descriptor, program.read_stacks())
                 os.write(descriptor, of_calls().encode(errors="backslashreplace"))
                 faulthandler.dump_traceback(descriptor)
             else:

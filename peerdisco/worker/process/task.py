@@ -220,7 +220,7 @@ class _TaskProcess:
             request = decode_request(frame)
             self._enter_directory(request)
             given_variables.update(request.variables)
-            Mask.current = Mask(given_variables[name] for name, _ in request.assignment.secrets)
+            Mask.current = Mask(request.masked)
             _limit_memory(request.assignment.memory_bytes)
             settings = process_settings() if self._service.persistent is None else None
             WAITS.begin_task(lambda jobs: self._send(Waiting(jobs)))

@@ -252,6 +252,9 @@ class SimProcess:
     def kill(self) -> None:
         self._end(-signal.SIGKILL)
 
+    def terminate(self) -> None:
+        self._end(-signal.SIGTERM)
+
     async def wait(self) -> int:
         return await asyncio.shield(self._status)
 

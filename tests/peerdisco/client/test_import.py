@@ -70,7 +70,7 @@ def test_completion_and_help_show_public_names_and_real_defaults():
         "increment_counter",
         "map",
         "shared",
-        *("run_program", "Run", "run_time", "run_interval"),
+        *("run_program", "Run", "run_time", "run_interval", "once"),
     } == names
     assert all(getattr(peerdisco, name) for name in dir(peerdisco))
     parameters = signature(peerdisco.Job.run).parameters.values()

@@ -27,6 +27,7 @@ def test_a_restarted_program_appends_once_and_sees_what_it_saw_before(start, fin
         pytest.param(
             "peerdisco.map(abs, [0, day])", "items\n    before: 2 items", marks=pytest.mark.quick
         ),
+        ("peerdisco.map(abs, [0, day + 7])", "items\n    before: 8\n    now:    9"),
         ("ddfs.push('t', [io.BytesIO(bytes(day))])", "append to the tag t with these differences"),
         ("ddfs.delete(f't{day}')", "delete the tag t2, but it used to delete the tag t1"),
         ("ddfs.exists(f't{day}'); submit()", "read the tag t2, but it used to read the tag t1"),
@@ -180,3 +181,54 @@ def test_a_table_is_read_by_its_path_and_then_replaced(start, finish):
         """)
     )
     assert run.stdout == "[2]\n", run.stderr
+
+
+def test_the_check_of_a_restart_names_the_differing_value_of_a_dataset(start, finish):
+    pytest.importorskip("duckdb")
+    source = """
+        import datetime
+        rows = peerdisco.from_items([{"id": 1}], tasks=1)
+        rows.with_columns(day=peerdisco.run_time(), loaded_at=datetime.datetime.now()).take(1)
+        """
+    run = finish(start(source, check_restart=True))
+    first, second = run.stderr.split("runs again to check a restart")
+    assert first.count("warning") == 1
+    assert "loaded_at (CAST(" in first
+    assert "differences:\n  loaded_at\n    before: " in second
+    assert run.status == 1
+
+
+def test_the_check_of_a_restart_makes_no_new_change(start, finish, cluster):
+    source = """
+        ddfs.tag("t", ["raw://first"])
+        if is_restarted:
+            ddfs.tag("t", ["raw://second"])
+        (folder / "crashed").touch()
+        """
+    run = finish(start(source, check_restart=True))
+    assert "append to the tag t, which it did not do before" in run.stderr
+    assert (run.status, cluster.tag("t").entries) == (1, 1)
+
+
+def test_ready_made_packs_are_reattached(start, finish, cluster):
+    run = finish(
+        start("""
+        import peerdisco.functions
+        from peerdisco.client.jobs.packing import packed
+        from peerdisco.client.jobs.planning import planned
+        from peerdisco.client.names import unique_job_name
+        from peerdisco.disco.core import Disco
+        from peerdisco.foreign.packs import build_disco
+
+        cluster = peerdisco.connect()
+        plan = planned({"input": ["raw://a"], "map": peerdisco.functions.nop_map})
+        print(cluster.submit(packed(cluster, unique_job_name("own"), plan)[0]))
+        fields = {"prefix": "disco", "owner": "me", "worker": "w", "pipeline": [["map", "split"]]}
+        fields |= {"inputs": [[0, 0, ["raw://a"]]], "save_results": False}
+        print(Disco().submit(build_disco(fields, {"w": b"#!/bin/sh"}, {})))
+        crash_once()
+        """)
+    )
+    assert (run.status, run.attempts) == (0, 2), run.stderr
+    assert tuple(run.stdout.split()) == run.jobs
+    assert len(list(cluster.all_jobs())) == 3

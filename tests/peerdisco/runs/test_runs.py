@@ -1,6 +1,7 @@
 """A run behaves like the same program on the user's machine, and like any other job."""
 
 import json
+import re
 import urllib.request
 
 import msgspec
@@ -91,6 +92,10 @@ def test_killing_a_run_kills_its_jobs_and_applies_the_purges_that_waited(start, 
     run.kill()
     wait_until(lambda: finished not in job_names(cluster), "the purge")
     assert cluster.job(sleeping).outcome == "killed"
+    with urllib.request.urlopen(f"http://{nodes[0].address}/jobs/{run.name}") as response:
+        page = response.read().decode()
+    assert "done, then purged" in page
+    assert page.count('<svg class="bar"') == 2
     cluster.purge_all([run.name, sleeping])
     assert cluster.tags().names == ()
 
@@ -147,6 +152,66 @@ def test_secrets_reach_the_program_and_are_masked_in_its_output(start, finish, c
     run = finish(start("print(os.environ['KEY'], len(os.environ['KEY']))", secrets=["KEY"]))
     cluster.secrets.remove("KEY")
     assert run.stdout == "*********** 11\n"
+
+
+def test_secrets_are_masked_in_the_jobs_of_a_run_but_not_passed_to_them(start, finish, cluster):
+    cluster.secrets.set("KEY", "open-sesame")
+    source = """
+        KEY = os.environ["KEY"]
+        def fail(_):
+            print("calling with", KEY)
+            raise ValueError(KEY, KEY in str(os.environ))
+        print(peerdisco.map(fail, [1], return_exceptions=True)[0])
+        """
+    run = finish(start(source, secrets=["KEY"]))
+    cluster.secrets.remove("KEY")
+    assert run.stdout == "('***********', False)\n"
+    assert "the job map contains the secret KEY" in run.stderr
+    events = str(cluster.events(run.jobs[0]))
+    assert "calling with ***********" in events
+    assert "open-sesame" not in events
+
+
+def test_a_module_runs_in_its_project_with_an_interval_and_times(cli, tmp_path):
+    (tmp_path / "work/etl").mkdir(parents=True)
+    (tmp_path / "work/etl/__init__.py").write_text("NAME = 'etl'")
+    (tmp_path / "work/etl/daily.py").write_text(
+        "import os, sys, peerdisco\nfrom . import NAME\n"
+        "print(NAME, __name__, sys.argv[1:], *peerdisco.run_interval())\n"
+        "os.system('./tool.sh > state.txt; cat state.txt')"
+    )
+    (tmp_path / "work/tool.sh").write_text("#!/bin/sh\necho executed")
+    (tmp_path / "work/tool.sh").chmod(0o755)
+    interval = [
+        "--since",
+        "2026-01-01",
+        "--until",
+        "2026-01-02T00:00Z",
+        "--timezone",
+        "Europe/Oslo",
+    ]
+    result = cli("run", "-m", "etl.daily", "--project", "work", *interval, "--timestamps", "x")
+    assert re.sub(r"(?m)^20\S+Z ", "TIME ", result.stdout) == (
+        "TIME etl __main__ ['x'] 2026-01-01 00:00:00+01:00 2026-01-02 01:00:00+01:00\n"
+        "TIME executed\n"
+    )
+    assert "has written state.txt in its temporary folder" in result.stderr
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        (["--since", "2026-01-01"], "needs a time with a time zone"),
+        (["--since", "1970-01-01T00:00Z"], "must be after 1970"),
+        (["--since", "2026-01-02T00:00Z", "--until", "2026-01-01T00:00Z"], "earlier than until"),
+        (["--timezone", "Oslo"], "unknown time zone"),
+    ],
+)
+def test_an_invalid_interval_is_refused(cli, options, error):
+    result = cli("run", "load.py", *options)
+    assert result.exit_code
+    assert error in f"{result.stderr} {result.exception}"
 
 
 def test_a_rerun_starts_afresh_with_a_later_time(start, finish, cluster):

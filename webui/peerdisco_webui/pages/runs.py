@@ -9,13 +9,15 @@ from typing import NamedTuple
 from peerdisco_common.background import each
 from peerdisco_common.rest.errors import ApiError
 from peerdisco_common.rest.jobs import JobView
-from peerdisco_common.rest.runs import RunView
+from peerdisco_common.rest.runs import PurgedJob, RunView
 from peerdisco_webui.ports import Views
 
 JOBS_SHOWN_MAX = 50
 OUTPUT_LINES_MAX = 40
 OUTPUT_BYTES_MAX = 16 << 10
 TIMEOUT_S = 3.0
+BAR_WIDTH = 1000
+BAR_WIDTH_MIN = 4
 
 
 class RunReport(NamedTuple):
@@ -23,13 +25,24 @@ class RunReport(NamedTuple):
 
     details: RunView
     output: str
-    jobs: dict[str, JobView | None]
+    jobs: dict[str, JobView | PurgedJob | None]
+
+    @staticmethod
+    def place_bar(run: JobView, job: JobView | PurgedJob, now: float) -> tuple[int, int]:
+        """Return the start and the width of a job's bar, on a timeline that spans its run."""
+        duration = max((run.finished_at or now) - run.submitted_at, 1e-3)
+
+        def place(moment: float) -> int:
+            return round(BAR_WIDTH * min(max((moment - run.submitted_at) / duration, 0), 1))
+
+        start = min(place(job.submitted_at), BAR_WIDTH - BAR_WIDTH_MIN)
+        return start, max(place(job.finished_at or now) - start, BAR_WIDTH_MIN)
 
 
 async def load_run(views: Views, name: str) -> RunReport | None:
     """Return as much of a run's report as can be read in time."""
     report = None
-    jobs: dict[str, JobView | None] = {}
+    jobs: dict[str, JobView | PurgedJob | None] = {}
 
     async def load_job(job: str) -> None:
         with suppress(ApiError, OSError):
@@ -41,5 +54,6 @@ async def load_run(views: Views, name: str) -> RunReport | None:
             lines = (await views.runs.output_tail(name, OUTPUT_BYTES_MAX)).splitlines()
             jobs.update(dict.fromkeys(reversed(details.jobs[-JOBS_SHOWN_MAX:])))
             report = RunReport(details, "\n".join(lines[-OUTPUT_LINES_MAX:]), jobs)
-            await each(list(jobs), load_job)
+            jobs.update({job.name: job for job in details.purged_jobs if job.name in jobs})
+            await each([name for name, job in jobs.items() if job is None], load_job)
     return report

@@ -1,0 +1,52 @@
+"""Tells a scheduled run which calls of an Executor have failed, and whether the program knows."""
+
+from __future__ import annotations
+
+from concurrent import futures
+from typing import Any
+
+from peerdisco.client.items.dispatcher import INTERRUPTED
+from peerdisco.client.runs.current import Steps
+
+
+class WatchedCalls:
+    """Calls whose failure the program learns through one exception, such as those of one `map`."""
+
+    def __init__(self, function: str) -> None:
+        self._function = function
+        self._is_excused = False
+
+    def note_failure(self, error: BaseException) -> None:
+        """Report the error of a call, unless the program has cancelled the call."""
+        is_stopped = isinstance(error, futures.BrokenExecutor) and error.args == (INTERRUPTED,)
+        if not (is_stopped or isinstance(error, futures.CancelledError)):
+            Steps.current.work.add_failed_call(self, self._function, error)
+        if self._is_excused:  # This is checked last, because another thread may be in `excuse`.
+            self.excuse()
+
+    def excuse(self) -> None:
+        """Note that the program has received an error of these calls."""
+        self._is_excused = True
+        Steps.current.work.excuse_call(self)
+
+
+class WatchedFuture(futures.Future[Any]):
+    """A future that notes whether the program has asked for its outcome."""
+
+    def __init__(self, function: str) -> None:
+        super().__init__()
+        self._calls = WatchedCalls(function)
+
+    def set_exception(self, exception: BaseException | None) -> None:
+        if exception is not None and not self.done():
+            self._calls.note_failure(exception)
+        super().set_exception(exception)
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        error = super().exception(timeout)
+        self._calls.excuse()
+        return error
+
+    def result(self, timeout: float | None = None) -> Any:
+        self.exception(timeout)
+        return super().result()

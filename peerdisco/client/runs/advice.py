@@ -1,0 +1,81 @@
+"""`Advisor`: warns in a run's output about habits whose harm would show only later."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import traceback
+from collections.abc import Iterable, Sequence
+from types import FrameType
+from urllib.parse import urlsplit
+
+from peerdisco.client.runs.constants import Constant, name_constant
+from peerdisco.client.runs.current import Attempt
+from peerdisco.client.runs.volatile import VolatileValues
+
+WARNINGS_MAX = 20
+SECRET_BYTES_MIN = 8
+"""A shorter value, such as a port or a user name, could be in a job by chance."""
+VALUE_CHARACTERS_MAX = 80
+
+
+class Advisor:
+    """Prints each kind of warning once for each line of the program."""
+
+    def __init__(self, attempt: Attempt) -> None:
+        self.volatile = VolatileValues(attempt)
+        self._folder = attempt.folder
+        self._secrets = [
+            (name, form) for name in attempt.secrets for form in _list_forms(os.environ[name])
+        ]
+        self._warned: set[tuple[str, str]] = set()
+
+    def check_constants(self, action: str, constants: Sequence[Constant]) -> None:
+        """Warn if a request contains a value that would differ after a restart."""
+        if found := self.volatile.find(constants):
+            (path, value), phrase = found
+            shown = str(value) if len(str(value)) <= VALUE_CHARACTERS_MAX else ""
+            self.warn(
+                "constants",
+                f"{name_constant(path)}{shown and f' ({shown})'} {phrase}. If this run restarts, "
+                f"it will fail when it tries to {action} with another value. Use "
+                "peerdisco.run_time() for the time, and peerdisco.once(function) for other values "
+                "that change.",
+            )
+
+    def check_secrets(self, what: str, pieces: Iterable[bytes | memoryview]) -> None:
+        """Warn if data that is stored in the cluster contains one of the run's secrets."""
+        for data in map(bytes, pieces) if self._secrets else ():
+            for name, form in self._secrets:
+                if form in data:
+                    self.warn(
+                        name,
+                        f"{what} contains the secret {name}, which is therefore stored in the "
+                        "cluster without encryption. Read the secret from os.environ inside the "
+                        "function that needs it, and pass secrets=[...] to that function's job.",
+                    )
+
+    def warn(self, kind: str, text: str) -> None:
+        """Print a warning with the program's current line, unless that line has had this kind."""
+        place = ""
+        for frame, line in find_program_frames(self._folder)[-1:]:
+            place = f"{os.path.relpath(frame.f_code.co_filename, self._folder)}, line {line}: "
+        if (kind, place) not in self._warned and len(self._warned) < WARNINGS_MAX:
+            self._warned.add((kind, place))
+            os.write(2, f"peerdisco: warning: {place}{text}\n".encode(errors="backslashreplace"))
+
+
+def _list_forms(secret: str) -> list[bytes]:
+    """Return a secret, and its password if it is a URL."""
+    try:
+        password = urlsplit(secret).password or ""
+    except ValueError:
+        password = ""
+    forms = (secret.strip().encode(), password.encode())
+    return [form for form in forms if len(form) >= SECRET_BYTES_MIN]
+
+
+def find_program_frames(folder: str) -> list[tuple[FrameType, int]]:
+    """Return the frames of the call stack that belong to the program's files, outermost first."""
+    stack = reversed(list(traceback.walk_stack(inspect.currentframe())))
+    return [(frame, line) for frame, line in stack if frame.f_code.co_filename.startswith(folder)]

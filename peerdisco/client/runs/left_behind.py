@@ -1,0 +1,111 @@
+"""Finds local files that a program's source refers to, but that are not sent with its run.
+
+Such a program often does not fail: `glob` finds nothing, and `configparser` uses its fallbacks.
+"""
+
+from __future__ import annotations
+
+import ast
+import glob
+import os
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+
+PATH_CHARACTERS_MAX = 200
+MATCHES_MAX = 200
+"""How many files of one folder or pattern are examined."""
+PATH_FUNCTIONS = frozenset(
+    {"Path", "open", "join", "joinpath", "with_name", "listdir", "scandir", "walk", "chdir"}
+    | {"glob", "rglob", "iglob", "exists", "isdir", "isfile", "FileSystemLoader"}
+)
+"""A plain word counts as a path only as an argument of these, or as an operand of `/`."""
+
+
+def find_left_behind(
+    sources: Mapping[Path, ast.Module], root: Path, arguments: Iterable[str], sent: Collection[Path]
+) -> list[Path]:
+    """Return the files and folders that a program's sources or arguments name, and that stay here.
+
+    Args:
+        sources: The program's modules, by their absolute paths.
+        root: The local folder that corresponds to the run's working directory.
+        arguments: The program's command-line arguments.
+        sent: The resolved paths of the files that are sent.
+    """
+    words = (argument.rpartition("=")[2] for argument in arguments)
+    named = {(root, word) for word in words if _looks_like_path(word)}
+    for path, tree in sources.items():
+        for name in _find_paths(tree):
+            named |= {(path.parent, name), (root, name)}
+    folders_with_sent_files = {folder for path in sent for folder in path.parents}
+    found = set()
+    for folder, name in named | {(Path.cwd(), name) for _, name in named}:
+        for path in _expand(folder, name):
+            if path.resolve() not in sent and path.resolve() not in folders_with_sent_files:
+                found.add(path)
+    return sorted(path for path in found if found.isdisjoint(path.parents))
+
+
+def _find_paths(tree: ast.Module) -> Iterator[str]:
+    """Yield the strings of a module that may be relative paths."""
+    comments = {id(node.value) for node in ast.walk(tree) if isinstance(node, ast.Expr)}
+    for node in ast.walk(tree):
+        match node:
+            case ast.Constant(value=str(text)) if id(node) not in comments:
+                if _looks_like_path(text):
+                    yield text
+            case ast.BinOp(op=ast.Div()):
+                yield from _join_strings(_list_operands(node))
+            case ast.Call(func=ast.Name(id=function) | ast.Attribute(attr=function)):
+                if function in PATH_FUNCTIONS:
+                    yield from _join_strings(node.args[:1] if function == "open" else node.args)
+                if function == "rglob":
+                    yield from (f"**/{pattern}" for pattern in _join_strings(node.args))
+                if function in ("load_dotenv", "dotenv_values") and not node.args:
+                    yield ".env"
+
+
+def find_imported_files(sources: Mapping[Path, ast.Module], folder: Path) -> Iterator[Path]:
+    """Yield the files that the modules may import, if Python looks for modules in `folder`."""
+    for path, tree in sources.items():
+        for node in ast.walk(tree):
+            match node:
+                case ast.Import(names=aliases):
+                    yield from (folder / _module_file(alias.name) for alias in aliases)
+                case ast.ImportFrom(module=module, names=aliases, level=level):
+                    start = path.parents[min(level, len(path.parents)) - 1] if level else folder
+                    for name in ("", *(alias.name for alias in aliases)):
+                        yield start / _module_file(f"{module or ''}.{name}".strip("."))
+
+
+def _list_operands(node: ast.expr) -> list[ast.expr]:
+    if isinstance(node, ast.BinOp) and isinstance(node.op, ast.Div):
+        return [*_list_operands(node.left), node.right]
+    return [node]
+
+
+def _join_strings(nodes: Iterable[ast.expr]) -> Iterator[str]:
+    constants = (node.value for node in nodes if isinstance(node, ast.Constant))
+    if parts := [value for value in constants if isinstance(value, str)]:
+        yield "/".join(parts)
+
+
+def _module_file(module: str) -> str:
+    return f"{module.replace('.', '/')}.py"
+
+
+def _looks_like_path(text: str) -> bool:
+    return "." in text or "/" in text
+
+
+def _expand(folder: Path, name: str) -> list[Path]:
+    """Return the existing paths that a name or a pattern stands for. An absolute one is shared."""
+    is_plausible = len(name) <= PATH_CHARACTERS_MAX and name.isprintable()
+    if not is_plausible or os.path.isabs(name) or not any(map(str.isalpha, name)):
+        return []
+    with suppress(OSError, ValueError):
+        matches = glob.iglob(name, root_dir=folder, recursive=True)
+        return [Path(os.path.normpath(folder / match)) for match in islice(matches, MATCHES_MAX)]
+    return []
