@@ -7,6 +7,7 @@ Once an upsert or a compaction has rewritten one of those files, its rows are mi
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -23,8 +24,9 @@ from peerdisco_dht.errors import Conflict, Denied, NoSuchTag, NoSuchVersion
 from peerdisco_dht.tags.head import DETAIL_CHARACTERS_MAX, Event, Urls
 from peerdisco_dht.versions.versioned_tags import VersionedTags
 
-RACES_MAX = 8
+RACES_MAX = 50
 """How often the removal from one tag is tried while other writers change that tag."""
+RACE_PAUSE_S = 0.1
 
 
 class CannotUndo(Exception):
@@ -93,7 +95,8 @@ class Undo:
                         as_append=False,
                     )
                 return
-        raise CannotUndo(f"other writers keep changing the tag {tag}")
+            await asyncio.sleep(RACE_PAUSE_S)
+        raise CannotUndo(f"other writers keep changing the tag {tag}, so try again later")
 
     async def _plan(self, tag: str, authors: Collection[str]) -> _Removal | None:
         """Return the change that removes the run's rows from a tag, or None if it has none."""
