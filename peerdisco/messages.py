@@ -463,6 +463,7 @@ class RunInfo(Message, frozen=True, array_like=True):
         since: The `time` of the schedule's last successful run, or 0 if there is no such run.
         timezone: The IANA name of the zone in which the program sees these times; empty for UTC.
         schedule: The name of the schedule that has started the run, if any.
+        sources: The options that name local files and packages, as they were given, for display.
     """
 
     command: str
@@ -470,6 +471,7 @@ class RunInfo(Message, frozen=True, array_like=True):
     since: float = 0.0
     timezone: str = ""
     schedule: str = ""
+    sources: tuple[tuple[str, str], ...] = ()
 
 
 class JobSpec(Message, frozen=True, array_like=True):
@@ -485,6 +487,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         function: The name of a map's function, or of that of an open job's first call, for display.
         run: Set if the job is a run.
         parent_run: The name of the run whose program has submitted the job, if any.
+        parent_has_interval: Whether that run is scheduled, or was given the start of an interval.
         rerun_of, rerun_by: The job of which this job is a copy, and the user who asked for that.
     Input, which is either `inputs` (see `listed_inputs`) or `blocks`:
         inputs: For each input, the URLs of its replicas; `tag://` stands for all blobs of a tag.
@@ -558,6 +561,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     rerun_of: str = ""
     rerun_by: str = ""
     file_groups: tuple[FileGroups, ...] = ()
+    parent_has_interval: bool = False
 
     @property
     def calls(self) -> dict[int, CallLimits]:

@@ -109,13 +109,15 @@ def show_schedule(name: str, cluster: Cluster, output: Printer) -> None:
 
     To read a run's output, use `peerdisco run --attach RUN`.
     """
+    from peerdisco_common.rest.schedules import format_options
+
     view = cluster.schedules.show(name)
     facts = {
         "Schedule": view.name,
         "State": f"paused ({view.paused})" if view.state == "paused" else view.state,
         "Program": view.command,
         "Version": _describe_version(view),
-        "Options": "; ".join(f"--{key} {value}" for key, value in view.options.items()),
+        "Options": format_options(view.options),
         "Owner": view.owner,
         "Timing": view.describe_timing(),
         "On failure": view.describe_policy(),

@@ -35,11 +35,14 @@ from peerdisco_common.rest.schedules import (
     ScheduledRunView,
     SchedulePage,
     ScheduleView,
+    format_options,
 )
 from peerdisco_common.urls import tag_name
 
 PATH = "/api/v1/schedules"
 POLL_S = 0.25
+LIST_OPTIONS = ("file", "secrets", "env", "labels")
+"""A replacement can drop some of the items of these options, and keep others."""
 
 
 class Schedules:
@@ -313,13 +316,15 @@ def _is_triggered(run: ScheduledRunView) -> bool:
 
 
 def _warn_of_dropped_options(old: ScheduleView, new: ScheduleView) -> None:
-    dropped = [
-        f"--{name} {value}" for name, value in old.options.items() if name not in new.options
-    ]
-    if dropped:
+    dropped = {name: value for name, value in old.options.items() if name not in new.options}
+    for name in LIST_OPTIONS:
+        kept = new.options.get(name, "").split(",")
+        if missing := [item for item in old.options.get(name, "").split(",") if item not in kept]:
+            dropped[name] = ",".join(missing)
+    if flags := format_options(dropped):
         warn(
             f"the new program of {new.name} lacks these options of the old program: "
-            f"{'; '.join(dropped)}. Add the schedule again with them, or return to the old "
+            f"{flags}. Add the schedule again with them, or return to the old "
             f"program with `peerdisco schedule rollback {new.name}`"
         )
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import enum
 import re
+import shlex
+from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Annotated
 
@@ -22,6 +24,8 @@ KEEP_RUNS_MAX = 1000
 REPEATS_MAX = 10
 REPEAT_DELAY_S_DEFAULT = 300.0
 REPEAT_DELAY_S_MAX = 86400.0
+REPEATED_FLAGS = ("file", "env")
+"""These flags take one item each, instead of a list with commas."""
 
 Time = Annotated[float, msgspec.Meta(ge=0, le=TIME_MAX)]
 
@@ -217,3 +221,12 @@ class SchedulePage(msgspec.Struct, frozen=True, kw_only=True):
     """All schedules of a cluster, sorted by name."""
 
     schedules: tuple[ScheduleView, ...]
+
+
+def format_options(options: Mapping[str, str]) -> str:
+    """Return the `options` of a schedule as the flags of a shell command."""
+    words = []
+    for name, value in options.items():
+        for item in value.split(",") if name in REPEATED_FLAGS else [value]:
+            words += [f"--{name}", item] if item else []
+    return shlex.join(words)

@@ -6,10 +6,9 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from peerdisco import jobpack
-from peerdisco.api.jobs.job_details import list_options
+from peerdisco.api.masking import masked
 from peerdisco.coordination.ports import Ports
-from peerdisco.messages import JobSpec
-from peerdisco.spec.job_options import RUN_OPTIONS
+from peerdisco.messages import GPU, JobSpec
 from peerdisco.spec.variables import MissingSecret
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.errors import BadRequest
@@ -64,6 +63,31 @@ class SchedulePrograms:
 
 
 def _list_run_options(spec: JobSpec) -> Iterator[tuple[str, str]]:
-    for name, value in list_options(spec):
-        if value and name in RUN_OPTIONS:
-            yield name, value
+    """Yield a run's options in the form that the command line accepts, without any `env` values."""
+    options = spec.options
+    secrets = (
+        name if name == variable else f"{variable}={name}" for variable, name in options.secrets
+    )
+    locked = spec.environment.lock.splitlines() if spec.environment else ()
+    described = {
+        # A pack of 0.6.0 has no `sources`, but its lock still names the packages.
+        "packages": ",".join(line.partition(" ")[0] for line in locked if line[:1].isalnum()),
+        **dict(spec.run.sources if spec.run else ()),
+        "secrets": ",".join(secrets),
+        "env": ",".join(name for name, _ in options.env),
+        "cpus": str(options.cpus or ""),
+        "memory": _format_memory(options.memory_bytes) if options.memory_bytes else "",
+        "gpus": f"{options.gpus / GPU:g}" if options.gpus else "",
+        "labels": ",".join(options.labels),
+        "priority": str(options.priority or ""),
+        "timeout": f"{options.timeout_s:.15g}" if options.timeout_s else "",
+        "retries": "" if options.retries is None else str(options.retries),
+    }
+    return ((name, masked(value)) for name, value in described.items() if value)
+
+
+def _format_memory(size: int) -> str:
+    for unit, unit_bytes in (("G", 1 << 30), ("M", 1 << 20)):
+        if size % unit_bytes == 0:
+            return f"{size // unit_bytes}{unit}"
+    return str(size)

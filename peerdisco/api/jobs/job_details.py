@@ -79,9 +79,7 @@ class JobDetailsApi:
             inputs=tuple(_inputs(spec)),
             total=found.inputs,
             next=first + limit if first + limit < found.inputs else -1,
-            options=tuple(
-                OptionView(name=key, value=text) for key, text in list_options(spec) if text
-            ),
+            options=tuple(OptionView(name=key, value=text) for key, text in _options(spec) if text),
             output=spec.output,
             plan=tuple(_plan(spec, job)),
             placeholders=found.placeholders,
@@ -148,7 +146,7 @@ def _public(url: str) -> str:
     return text if len(text) <= URL_CHARACTERS_MAX else f"{text[:URL_CHARACTERS_MAX]}…"
 
 
-def list_options(spec: JobSpec) -> Iterator[tuple[str, str]]:
+def _options(spec: JobSpec) -> Iterator[tuple[str, str]]:
     """The options of a job as names and values; an empty value is left out."""
     options, reuse, environment = spec.options, spec.reuse, spec.environment
     for stage in spec.stages:

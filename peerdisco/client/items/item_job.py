@@ -42,7 +42,7 @@ from peerdisco.client.names import input_tag, owner, unique_job_name
 from peerdisco.client.opening import read_any
 from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer
-from peerdisco.client.runs.current import Parts, Steps, current_run
+from peerdisco.client.runs.current import Parts, Steps, current_run, has_interval
 from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.dataflow.errors import CorruptRecords
 from peerdisco.dataflow.record_stream import item_results
@@ -376,6 +376,7 @@ class ItemJob:
                 self._limits,
                 is_nested=is_in_task(),
                 parent_run=current_run(),
+                parent_has_interval=has_interval(),
                 submitted_at=now,
                 temporary_tag=tag,
                 function=self._function_name,

@@ -36,7 +36,7 @@ from peerdisco.client.jobs.traits import traits_of
 from peerdisco.client.names import default_owner, input_tag, owner
 from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.results import ResultUrls
-from peerdisco.client.runs.current import current_run
+from peerdisco.client.runs.current import current_run, has_interval
 from peerdisco.client.storage.chunks import CHUNK_BYTES
 from peerdisco.client.storage.folders import with_partition_types
 from peerdisco.client.transport.forking import ModuleLock
@@ -126,6 +126,7 @@ def _new_spec(name: str, plan: JobPlan) -> JobSpec:
         {"owner": default_owner(), **plan.values},
         is_nested=is_in_task(),
         parent_run=current_run(),
+        parent_has_interval=has_interval(),
         submitted_at=time.time_ns() / 1e9,
         keep_s=min(KEEP_S, resumable_s),
         resumable_s=0.0 if plan.worker else resumable_s,

@@ -73,6 +73,12 @@ def current_run() -> str:
     return attempt.run if attempt else ""
 
 
+def has_interval() -> bool:
+    """Return True if this process belongs to a run that must process only a certain interval."""
+    attempt = current_attempt()
+    return attempt is not None and bool(attempt.schedule or attempt.since)
+
+
 _is_peeking = ContextVar("is_peeking", default=False)
 
 

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import functools
+import os
 from datetime import UTC, datetime, tzinfo
+from pathlib import Path
 from typing import NamedTuple
 
 from peerdisco.client.runs.current import Steps, current_attempt
 from peerdisco.client.runs.interval_condition import build_condition
+from peerdisco.errors import PeerdiscoError
 from peerdisco.spec import run_logs
+from peerdisco.spec.running_task import RUNNING
 
 
 class Interval(NamedTuple):
@@ -68,8 +72,23 @@ def run_interval() -> Interval:
         >>> events.filter(peerdisco.run_interval().contains("created")).count()
         1
     """
+    if RUNNING.facts is not None and current_attempt() is None:
+        _refuse_in_job_of_run()
     Steps.current.add_marker(run_logs.INTERVAL_USED)
     return Interval(*_find_bounds())
+
+
+def _refuse_in_job_of_run() -> None:
+    """Raise PeerdiscoError in a task that would mistake its run's interval for all of history."""
+    from peerdisco import jobpack
+    from peerdisco.worker.process.main_shim import PACK_VARIABLE
+
+    pack = os.environ.get(PACK_VARIABLE)
+    if pack and jobpack.parse(Path(pack).read_bytes(), python=None).spec.parent_has_interval:
+        raise PeerdiscoError(
+            "a job's function cannot call run_interval(), because only the run's program knows "
+            "the interval. Call it in the program, and pass the result to the function"
+        )
 
 
 def _find_bounds() -> tuple[datetime | None, datetime]:

@@ -43,6 +43,7 @@ from peerdisco_common.rest.runs import OutputChunkView, OutputPage, RunView
 
 COMMAND_CHARACTERS_MAX = 200
 """How much of a run's command line is shown in its status."""
+SOURCE_CHARACTERS_MAX = 1000
 OUTPUT_WAIT_S = 10.0
 TIME_MAX = 221_845_392_000
 """The start of the year 9000, which leaves room to show a time in any zone."""
@@ -224,6 +225,7 @@ def pack_program(
     }
     packages = Packages(cluster, planned(job_options).values)
     folder = None if project is None else Path(project)
+    files = list(files)
     bundle = Bundle(program, files, packages.provided, module=module, project=folder)
     for warning in bundle.list_warnings(map(str, arguments)):
         warn(warning)
@@ -233,6 +235,7 @@ def pack_program(
     plan = planned({**job_options, "pipeline": pipeline, "required_files": bundle.files})
     is_new = module or check_restart or _depends_on_modes(bundle)
     shown = shlex.join(command).encode(errors="backslashreplace").decode()
+    sources = _describe_sources({**options, "file": files, "project": project})
     spec = jobpack.new_spec(
         name,
         plan.stages,
@@ -240,7 +243,7 @@ def pack_program(
         inputs=(("raw://program",),),
         submitted_at=time.time_ns() / 1e9,
         wire=(Feature.RUN_MODULES if is_new else Feature.RUNS).since,
-        run=msgspec.structs.replace(times, command=shown[:COMMAND_CHARACTERS_MAX]),
+        run=msgspec.structs.replace(times, command=shown[:COMMAND_CHARACTERS_MAX], sources=sources),
     )
     imports = dict.fromkeys(sorted(bundle.libraries), Need.RUN)
     try:
@@ -248,6 +251,17 @@ def pack_program(
             return jobpack.build(spec, plan.functions, imports=imports), packages
     except jobpack.BadPack as error:
         raise BadJob(str(error)) from None
+
+
+def _describe_sources(options: Mapping[str, Any]) -> tuple[tuple[str, str], ...]:
+    """Return the options that name local files or packages, so that a colleague can repeat them."""
+    described = []
+    for name in ("file", "project", "packages", "wheels"):
+        if value := options.get(name):
+            items = value if isinstance(value, list | tuple | set) else [value]
+            text = ",".join(map(str, items)).encode(errors="backslashreplace").decode()
+            described.append((name, text[:SOURCE_CHARACTERS_MAX]))
+    return tuple(described)
 
 
 def _depends_on_modes(bundle: Bundle) -> bool:

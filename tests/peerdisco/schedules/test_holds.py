@@ -165,6 +165,11 @@ def test_a_child_process_that_uses_the_interval_counts(cluster, add, mail):
     assert fail(cluster).held
 
 
+def test_a_job_cannot_mistake_the_interval_for_all_of_history(cluster, add):
+    add("list(peerdisco.map(lambda _: peerdisco.run_interval().start, [1]))")
+    assert "Call it in the program" in fail(cluster).error
+
+
 def test_the_option_restores_the_next_run_and_survives_a_replacement(cluster, add, mail):
     add(RAW + MAIL, mail, hold=False)
     add(RAW + MAIL, mail, replace=True)
@@ -249,12 +254,14 @@ def test_a_backfill_leaves_the_position(cluster, add):
     assert (view.since, view.runs[0].is_backfill) == (since.timestamp(), True)
 
 
-def test_a_replacement_warns_of_dropped_options_and_can_be_rolled_back(cluster, add):
-    add("print('old')", timeout=60, env={"REGION": "north"})
+def test_a_replacement_warns_of_dropped_options_and_can_be_rolled_back(cluster, add, tmp_path):
+    (settings := tmp_path / "my settings.ini").touch()
+    add("print('old')", timeout=60, memory="1G", env={"REGION": "north"}, files=[settings])
     with pytest.raises(Refused, match="no previous program"):
         cluster.schedules.rollback("load")
-    with pytest.warns(UserWarning, match="--timeout 1 min 0 s; --env REGION"):
-        assert add("print('new')", replace=True).version == 2
+    dropped = "--file '.*/my settings.ini' --memory 1G --timeout 60 --env REGION"
+    with pytest.warns(UserWarning, match=dropped):
+        assert add("print('new')", env={"SHOP": "7"}, replace=True).version == 2
     restored = cluster.schedules.rollback("load")
     assert (restored.version, restored.previous_version) == (1, 2)
     assert cluster.schedules.show("load").options["env"] == "REGION"
