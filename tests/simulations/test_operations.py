@@ -5,7 +5,7 @@ import pytest
 from peerdisco_sim.measure import operations
 
 SMALL_JOB = {
-    "messages": 44.5,
+    "messages": 46.5,
     "own_calls": 10,
     "raft_entries": 1.2,
     "hand_overs": 30.5,

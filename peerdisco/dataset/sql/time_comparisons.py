@@ -28,7 +28,7 @@ from peerdisco.errors import BadQuery
 
 _TIME_WITH_OFFSET = re.compile(
     r"""\s*\d{4}-\d\d?-\d\d?[T ]\s*\d\d?:\d\d(:\d\d(\.\d*)?)?+\s*+
-    (?!([+-][0:]+|Z|(Etc/)?(UTC|GMT))\s*$) ([+-]\d[\d:]*|[A-Z][\w/+-]*)\s*""",
+    (?!([+-][0:]+|Z|[AP]M|(Etc/)?(UTC|GMT))\s*$) ([+-]\d[\d:]*|[A-Z][\w/+-]*)\s*""",
     re.VERBOSE | re.IGNORECASE,
 )
 _TIME_OF_DAY = re.compile(r"\d:\d\d")
@@ -60,10 +60,9 @@ def check_offsets(
                 probes[expression.text] = tree_to_sql(probed)
     if probes and _LOST_OFFSET.search(explain(partial(_replace_expressions, probes))):
         raise BadQuery(
-            "a string with a UTC offset is compared with values that have no time zone, so its "
-            "offset would be ignored. For a run's interval, use "
-            "peerdisco.run_interval().contains(COLUMN). Otherwise pass a datetime, as in "
-            "sql('created < $end', end=end), which treats the values as UTC, or remove the offset"
+            "the string's UTC offset would be ignored, because the other values have no time zone. "
+            "Use run_interval().contains(COLUMN), or pass a datetime, as in "
+            "sql('created < $end', end=end), which treats those values as UTC"
         )
 
 

@@ -30,13 +30,13 @@ def check_history_is_kept(cluster: Cluster, target: str, matching: Iterable[Part
     marks = {part.mark for part in matching}
     suffix = first_load_suffix()
     if marks and suffix:
-        history = cluster.tag_history(tag_name(target), token=default_token(write=False))
+        token = default_token(write=False)
+        history = cluster.tag_history(tag_name(target), token=token, complete=True)
         jobs = (event.job for event in history.events)
         marks -= {mark_of(job) for job in jobs if job.partition("@")[0].endswith(suffix)}
     if marks:
         command = "peerdisco schedule add --replace" if suffix else "peerdisco run"
         raise BadQuery(
-            f"the run's interval has no start, so replace_where would remove all earlier rows of "
-            f"{shown(target)}, including rows that were loaded in another way. Nothing was "
-            f"written. Give the interval a start with `{command} --since TIME`"
+            f"the run's interval has no start, so replace_where would remove the history in "
+            f"{shown(target)}. Nothing was written. Set a start with `{command} --since TIME`"
         )

@@ -109,12 +109,11 @@ GUARANTEES = (
     "storage.lease_s",
     "storage.tombstone_s",
     "notifications.tolerance_after_s",
-    "notifications.check_interval_s",
 )
 """Settings that change the guarantees; a schedule may set them with workloads that expect it."""
 
-EXPLICIT_ONLY = ("coordination.job.retries",)
-"""Settings under which jobs may fail: no seed sets them, but a schedule may."""
+EXPLICIT_ONLY = ("coordination.job.retries", "notifications.check_interval_s")
+"""Settings that no seed sets, but a schedule may. Jobs may fail under other values of the first."""
 
 
 SIMULATOR_DEFAULTS: Mapping[str, Value] = {
