@@ -81,7 +81,7 @@ def revenant() -> None:
 
 
 @bug(
-    *("B5", "T1", "R7", "B1"),
+    *("B5", "T1", "R7", "B1", "V3"),
     schedule=lambda seed: focused(seed, work={"tags": {}}, nodes=3, duration_s=20.0),
 )
 def canary() -> None:

@@ -26,6 +26,7 @@ def test_every_component_has_settings_with_defaults():
         "reuse",
         "exports",
         "retention",
+        "notifications",
     }
     assert known["storage.repair_concurrency"] == StorageConfig().repair_concurrency
 
