@@ -7,6 +7,7 @@ import json
 import os
 import subprocess
 import sys
+from pathlib import Path
 from types import ModuleType, SimpleNamespace
 
 import cloudpickle
@@ -113,7 +114,7 @@ print(json.dumps(missing))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", ["0.2.0", "0.5.0"])
+@pytest.mark.parametrize("version", ["0.2.0", "0.6.0"])
 def test_a_release_and_this_code_load_each_others_pickles_of_public_names(tmp_path, version):
     try:
         release = take_out(RELEASES[version].commit, tmp_path)
@@ -132,3 +133,19 @@ def test_a_release_and_this_code_load_each_others_pickles_of_public_names(tmp_pa
     assert len(shared) > 100
     assert [] == run(release, MISSING, [new[name] for name in shared])
     assert [] == run(ROOT, MISSING, [old[name] for name in shared])
+
+
+@pytest.mark.slow
+def test_a_pack_of_every_kind_pickles_exactly_the_saved_names(nodes, tmp_path):
+    """A schedule stores its pack indefinitely, so a saved name must never be renamed or moved.
+
+    If packs contain a new name, add it to `pack_names.txt`. Never remove a line from that file
+    without keeping the name importable.
+    """
+    for library in ("duckdb", "deltalake", "psycopg"):
+        pytest.importorskip(library)
+    here = Path(__file__).parent
+    variables = {**os.environ, "PEERDISCO": nodes[0].address, "PYTHONSAFEPATH": "1"}
+    command = [sys.executable, here / "every_pack.py"]
+    pickled = subprocess.check_output(command, cwd=tmp_path, env=variables, text=True)
+    assert pickled.splitlines() == (here / "pack_names.txt").read_text().splitlines()
