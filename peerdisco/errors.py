@@ -1,4 +1,4 @@
-"""Errors that end a command, each with its exit code.
+"""Errors that end a command, each with its exit code. Pure.
 
 A message says what happened, where, and what to do; nothing was changed unless it says so. The exit
 codes: 1 error, 2 usage, 3 job failed, 4 no cluster reachable, 5 timeout, 6 done in part, 78 bad

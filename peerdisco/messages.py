@@ -1,4 +1,4 @@
-"""The messages that describe jobs, tasks and their outcomes, on the wire and on disk.
+"""The messages that describe jobs, tasks and their outcomes, on the wire and on disk. Pure.
 
 Clients write a `JobSpec`, coordinators hand out `Assignment`s, nodes respond with an `Outcome`.
 Every value is a frozen Struct carried as CBOR arrays: append fields with a default, never reorder

@@ -1,7 +1,7 @@
 """The shape of the house, checked on every run: who may know whom, and what code may touch.
 
-One walk over the syntax trees of all product code. There is no list of exceptions: a rule either
-holds or is changed here, for all. To declare a module pure, let its path match a glob of `PURE`.
+One walk over the syntax trees of all product code. A module is checked for purity if its docstring
+contains the word "pure".
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import gc
 import graphlib
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache, cached_property
@@ -39,65 +40,8 @@ MAY_IMPORT = {
     "peerdisco_sim": tuple(PACKAGES),
 }
 
-PURE = (
-    "**/core.py",
-    "**/effects.py",
-    "**/errors.py",
-    "**/facts.py",
-    "**/messages.py",
-    "**/quorum.py",
-    "common/peerdisco_common/rest/activity.py",
-    "common/peerdisco_common/rest/cache.py",
-    "peerdisco/spec/call_warnings.py",
-    "peerdisco/spec/error_groups.py",
-    "peerdisco/spec/host_pauses.py",
-    "peerdisco/coordination/limits/health.py",
-    "peerdisco/worker/calls/retries.py",
-    "peerdisco/worker/calls/suspects.py",
-    "peerdisco/spec/export_messages.py",
-    "common/peerdisco_common/rest/exports.py",
-    "common/peerdisco_common/rest/file_names.py",
-    "common/peerdisco_common/rest/jobs.py",
-    "common/peerdisco_common/rest/raft.py",
-    "common/peerdisco_common/rest/tasks.py",
-    "common/peerdisco_common/rest/tokens.py",
-    "common/peerdisco_common/rest/upkeep.py",
-    "peerdisco/spec/library_notes.py",
-    "peerdisco/spec/auto_labels.py",
-    "peerdisco/spec/limits.py",
-    "peerdisco/spec/merges.py",
-    "peerdisco/spec/moves.py",
-    "peerdisco/spec/wire_versions.py",
-    "peerdisco/notifications/outbox.py",
-    "peerdisco/notifications/wording.py",
-    "peerdisco/reuse/names.py",
-    "peerdisco/reuse/rows.py",
-    "common/peerdisco_common/backoff.py",
-    "common/peerdisco_common/bounded.py",
-    "common/peerdisco_common/plural.py",
-    "common/peerdisco_common/urls.py",
-    "peerdisco/dataflow/*.py",
-    "peerdisco/coordination/state/*.py",
-    "peerdisco/coordination/state/*/*.py",
-    "peerdisco/coordination/scheduling/*.py",
-    "election/peerdisco_election/*.py",
-    "gossip/peerdisco_gossip/awareness.py",
-    "gossip/peerdisco_gossip/broadcast.py",
-    "gossip/peerdisco_gossip/detector.py",
-    "gossip/peerdisco_gossip/ledger.py",
-    "gossip/peerdisco_gossip/members.py",
-    "gossip/peerdisco_gossip/probe.py",
-    "gossip/peerdisco_gossip/rosters.py",
-    "gossip/peerdisco_gossip/suspicion.py",
-    "dht_storage/peerdisco_dht/keys.py",
-    "dht_storage/peerdisco_dht/layout/layout.py",
-    "dht_storage/peerdisco_dht/layout/placement.py",
-    "dht_storage/peerdisco_dht/registers/acceptor.py",
-    "dht_storage/peerdisco_dht/registers/value.py",
-    "dht_storage/peerdisco_dht/tags/head.py",
-    "dht_storage/peerdisco_dht/tags/tokens.py",
-    "dht_storage/peerdisco_dht/versions/rules.py",
-)
+CALLS_ITSELF_PURE = re.compile(r"\bpure\b", re.IGNORECASE)
+MUST_BE_PURE = ("**/core.py", "**/effects.py", "**/errors.py", "**/messages.py")
 IMPURE_IMPORTS = (
     "asyncio",
     "aiohttp",
@@ -199,6 +143,13 @@ REFER_BACK = (
 )
 """Only here may imports for annotations close a cycle: packages that export names lazily, Raft's
 roles with their core, and the parts of the simulated world, which all hold their owners."""
+
+BACK_IMPORTS = (
+    ("peerdisco.client.cluster", "peerdisco.client.scheduled_programs"),
+    ("peerdisco.disco.job", "peerdisco.disco.core"),
+)
+"""The only imports that close a cycle at run time. Released interfaces are circular in both places:
+`Cluster.schedules.add` packs a job, which has a `Cluster`, and a Disco job has its `Disco`."""
 
 FUNCTION_LINES_MAX = 70
 
@@ -341,7 +292,9 @@ def records_decoded_in_the_daemon(module):
 
 def impurities(module):
     """A pure module has no clock, no loop, no socket, no log; `random` only as a type."""
-    if not module.matches(PURE):
+    if not CALLS_ITSELF_PURE.search(ast.get_docstring(module.tree) or ""):
+        if module.matches(MUST_BE_PURE):
+            yield 1, "a module of this name must be pure, and its docstring must say so"
         return
     for line, name in _imported(module):
         if name.split(".")[0] in IMPURE_IMPORTS:
@@ -582,8 +535,13 @@ def test_the_source_keeps_the_rule(rule, modules):
 
 
 def test_no_file_is_in_an_import_cycle(graph):
-    """Imports inside functions and for annotations count too: they only hide a cycle."""
+    """Imports inside functions, for annotations and by `import_module` only hide a cycle."""
     assert [] == _cycle(graph)
+
+
+@pytest.mark.parametrize(("importer", "imported"), BACK_IMPORTS)
+def test_every_allowed_back_import_is_still_needed(graph, importer, imported):
+    assert _cycle({**graph, importer: [*graph[importer], imported]})
 
 
 @pytest.mark.parametrize("package", PACKAGES)
@@ -616,8 +574,21 @@ def _import_graph(modules):
             elif isinstance(node, ast.ImportFrom):
                 full = (f"{node.module}.{alias.name}" for alias in node.names)
                 imported += [name if name in names else node.module for name in full]
-        graph[module.name] = [name for name in imported if name in names and name != module.name]
+        imported += _imported_by_name(module)
+        graph[module.name] = [
+            name
+            for name in imported
+            if name in names and name != module.name and (module.name, name) not in BACK_IMPORTS
+        ]
     return graph
+
+
+def _imported_by_name(module):
+    """Yield the modules whose names a module passes to `import_module` as literals."""
+    for call in module.find(ast.Call):
+        is_import = module.dotted(call.func) == "importlib.import_module"
+        if is_import and isinstance(call.args[0], ast.Constant):
+            yield call.args[0].value
 
 
 def _executed(node):
@@ -644,6 +615,7 @@ def _cycle(graph):
         ("def f():\n    from peerdisco import a", True),
         ("def f():\n    import peerdisco.a", True),
         ("if TYPE_CHECKING:\n    import peerdisco.a", True),
+        ("from importlib import import_module\nimport_module('peerdisco.a')", True),
         ("import peerdisco.c", False),
     ],
 )
@@ -652,7 +624,7 @@ def test_a_cycle_is_found(source, is_cycle):
     assert is_cycle == bool(_cycle(_import_graph(pair)))
 
 
-@pytest.mark.parametrize("glob", PURE + OUTSIDE_THE_SIMULATOR + DECODING + REFER_BACK)
+@pytest.mark.parametrize("glob", MUST_BE_PURE + OUTSIDE_THE_SIMULATOR + DECODING + REFER_BACK)
 def test_every_glob_names_something(glob, modules):
     assert any(module.matches((glob,)) for module in modules)
 
@@ -734,9 +706,10 @@ def test_what_is_allowed_passes(rule, source):
 
 
 def test_a_pure_module_may_not_know_the_clock_or_the_loop():
-    path = "gossip/peerdisco_gossip/core.py"
-    assert _judge(impurities, "import asyncio", path)
-    assert _judge(impurities, "from time import monotonic", path)
-    assert _judge(impurities, "async def f(): pass", path)
-    assert _judge(impurities, "import random", path) == []
+    pure = '"""Rules. Pure."""\n'
+    assert _judge(impurities, f"{pure}import asyncio")
+    assert _judge(impurities, f"{pure}from time import monotonic")
+    assert _judge(impurities, f"{pure}async def f(): pass")
+    assert _judge(impurities, f"{pure}import random") == []
+    assert _judge(impurities, "import random", "gossip/peerdisco_gossip/core.py")
     assert _judge(impurities, "import asyncio", "gossip/peerdisco_gossip/driver.py") == []

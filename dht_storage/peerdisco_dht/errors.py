@@ -1,4 +1,4 @@
-"""The errors of the storage, and what each of them left unchanged.
+"""The errors of the storage, and what each of them left unchanged. Pure.
 
 Errors between machines are plain OSErrors and stay inside this package; a user of `Storage` sees
 only the errors below.

@@ -4,7 +4,7 @@ Repair and scrub take their bytes from a `Throttle` before they move them. While
 blobs through this node, or tasks run on it, the busy rate applies; a moment after the last of them
 the full one, so that an idle node rebuilds as fast as it can.
 
-`Pace` is pure; `Traffic` and `Throttle` know the loop's clock.
+`Pace` never reads a clock; `Traffic` and `Throttle` know the loop's clock.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The candidate, and the pre-candidate, which only asks whether it would win.
+"""The candidate, and the pre-candidate, which only asks whether it would win. Pure.
 
 A pre-candidate changes no state. A candidate's requests are sent when its own vote is durable:
 after a crash a node must not get votes for a log or a term that it no longer has. Requests to

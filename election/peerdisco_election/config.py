@@ -1,4 +1,4 @@
-"""All limits and intervals of Raft, in one frozen value.
+"""All limits and intervals of Raft, in one frozen value. Pure.
 
 Times are seconds, sizes are bytes. The defaults suit machines on one network; tests and the
 simulator shrink them. Nothing here may differ between the members of a group in a way that

@@ -1,4 +1,4 @@
-"""The actions that a core requests from its driver, in order.
+"""The actions that a core requests from its driver, in order. Pure.
 
 `Persist` does not block the core. A `Send` that depends on it has its number in `after`, and is
 sent when the driver has reported `persisted(number)`; all other effects are performed at once. The

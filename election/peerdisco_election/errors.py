@@ -1,4 +1,4 @@
-"""The errors of proposals, reads and recoveries, and what each of them left unchanged."""
+"""The errors of proposals, reads and recoveries, and what each of them left unchanged. Pure."""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 Under a driver that watches the leader's node (`Core.watched`) a follower that knows a leader has
 no timer at all; `suspect` gives it one and ends the protection of the leader. Next: `candidate.py`.
+
+This module is pure.
 """
 
 from __future__ import annotations

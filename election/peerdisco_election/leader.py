@@ -1,4 +1,4 @@
-"""The leader: replicates its log, counts acknowledgements, confirms reads.
+"""The leader: replicates its log, counts acknowledgements, confirms reads. Pure.
 
 Appends leave before the leader's own entries are durable; its own acknowledgement is
 `Core.persisted`. Everything lost is repeated by the reminder timer, which under a driver that

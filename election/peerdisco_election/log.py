@@ -1,4 +1,4 @@
-"""The entries of one group that are not yet compacted into a snapshot.
+"""The entries of one group that are not yet compacted into a snapshot. Pure.
 
 All of them are in memory; the store has the same ones, after a delay. Three indexes advance:
 `committed` (a quorum has it), `offered` (handed to a `Persist`) and `stable` (durable here).

@@ -1,4 +1,4 @@
-"""The messages of Raft between nodes, and its records on disk.
+"""The messages of Raft between nodes, and its records on disk. Pure.
 
 Every value is a frozen Struct, encoded as a CBOR array: append fields with a default, and never
 reorder them. `encode` and `decode` are the only way in and out, and the only error is `BadMessage`.

@@ -1,4 +1,4 @@
-"""Forced recovery: one member of a group that lost its majority becomes the whole group.
+"""Forced recovery: one member of a group that lost its majority becomes the whole group. Pure.
 
 Raft has no such operation, and with reason: entries that only the lost members had are gone, and a
 lost majority that comes back would continue on its own. So only an operator can start it

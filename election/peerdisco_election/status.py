@@ -1,4 +1,4 @@
-"""The status of a group, for operators: plain values, made on demand."""
+"""The status of a group, for operators: plain values, made on demand. Pure."""
 
 from __future__ import annotations
 

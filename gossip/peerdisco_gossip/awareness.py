@@ -1,4 +1,4 @@
-"""Lifeguard's local health (section IV.A): how reliably this node receives.
+"""Lifeguard's local health (section IV.A): how reliably this node receives. Pure.
 
 A node that misses responses may itself be the faulty one. Its score rises, and it gives all other
 nodes more time.

@@ -1,4 +1,4 @@
-"""The queue of rumours, and which of them go into the next packet.
+"""The queue of rumours, and which of them go into the next packet. Pure.
 
 Fresh rumours go first (SWIM, section 4.1): those sent least often, and among them the newest. A
 rumour is sent a logarithmic number of times and then dropped; a newer one about the same subject

@@ -1,4 +1,4 @@
-"""The membership protocol of one node, without clock, network or tasks.
+"""The membership protocol of one node, without clock, network or tasks. Pure.
 
 Inputs are methods that take `now`; each returns the effects that the driver performs in order. The
 driver calls `tick` when `deadline` has passed, and before it delivers a message that arrived

@@ -1,4 +1,4 @@
-"""The failure detector: SWIM's probes (section 3.1), with Lifeguard's corrections.
+"""The failure detector: SWIM's probes (section 3.1), with Lifeguard's corrections. Pure.
 
 In each interval one member is pinged. If it does not respond in time, helpers are asked to ping it,
 and it is contacted over TCP; after an interval without any response it is suspected. Helpers report

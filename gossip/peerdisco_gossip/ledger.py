@@ -6,6 +6,8 @@ so rumours die out. A node refutes a claim against itself by raising its incarna
 
 This is safe because claims are ordered, not because senders are trusted: a node can always
 supersede what others say about it. The README says what a malicious insider can still do.
+
+This module is pure.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The table of members, and the order of claims about them.
+"""The table of members, and the order of claims about them. Pure.
 
 Claims are ordered by (generation, incarnation, state). The generation counts the starts of the
 node, the incarnation its refutations within one start; with equal numbers the more severe state

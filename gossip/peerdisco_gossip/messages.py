@@ -1,4 +1,4 @@
-"""The wire format of gossip, and its decoders.
+"""The wire format of gossip, and its decoders. Pure.
 
 A packet is one body (a request or a response of the failure detector) and as many updates as fit.
 Updates are encoded separately, so that a rumour is encoded only once and its size is known before

@@ -1,4 +1,4 @@
-"""One probe as a value, and the order in which members are probed.
+"""One probe as a value, and the order in which members are probed. Pure.
 
 The order is SWIM's (section 4.3): every member once per cycle in random order, new members at a
 random place. So no member waits longer than two cycles.

@@ -1,4 +1,4 @@
-"""How two nodes find the differences between their views without sending them.
+"""How two nodes find the differences between their views without sending them. Pure.
 
 A push-pull begins with one checksum per bucket, that is, per first character of an id: the
 exclusive or of the fingerprints of its members (`members.py` maintains them). Equal checksums mean

@@ -1,4 +1,4 @@
-"""How long a suspect has to refute the suspicion (Lifeguard, section IV.B).
+"""How long a suspect has to refute the suspicion (Lifeguard, section IV.B). Pure.
 
 The timeout starts long and shrinks with every independent accuser, because a single accuser may
 itself be faulty. `ledger.py` decides which members are suspected.

@@ -8,7 +8,6 @@ import secrets
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from importlib import import_module
 from numbers import Integral
 from types import NoneType
 from urllib.parse import quote
@@ -17,7 +16,7 @@ from peerdisco.client.earlier_nodes import filtered, newer_release, newer_route
 from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.names import owner, unique_job_name
 from peerdisco.client.runs.current import Steps, current_attempt
-from peerdisco.client.schedules import Schedules
+from peerdisco.client.schedules import ProgramUpload, Schedules
 from peerdisco.client.secrets import Secrets
 from peerdisco.client.storage.chunks import size_for
 from peerdisco.client.tagging.tagnames import default_token
@@ -183,12 +182,13 @@ class Cluster:
     @property
     def schedules(self) -> Schedules:
         """An object that runs programs at fixed times, or after a tag has changed."""
+        return Schedules(self.session, self._upload_program)
 
-        def upload_program(*arguments: object) -> None:
-            # Packing a program needs the whole client, which is built on this class.
-            import_module("peerdisco.client.scheduled_programs").upload_program(self, *arguments)
+    def _upload_program(self, request: ProgramUpload) -> None:
+        # Packing a program needs the whole client, which is built on this class.
+        from peerdisco.client.scheduled_programs import upload_program
 
-        return Schedules(self.session, upload_program)
+        upload_program(self, request)
 
     def join_command(self) -> str:
         """Return a shell command that joins another machine to the cluster."""
@@ -225,10 +225,15 @@ class Cluster:
             BadJob: No node has the resources that the job requests.
         """
         if attempt := current_attempt():
-            # Only runs load this module, which is built on this class.
-            submit_in_run = import_module("peerdisco.client.runs.packs").submit_in_run
-            return str(submit_in_run(attempt, self, pack, self._send_pack))
+            from peerdisco.client.runs.packs import submit_in_run  # Only runs load this module.
+
+            return submit_in_run(attempt, self, self._find_cluster_id, pack, self._send_pack)
         return self._send_pack(pack)
+
+    def _find_cluster_id(self) -> str:
+        if not self.session.cluster_id:
+            self.members()  # Any response contains the ID.
+        return self.session.cluster_id
 
     def _send_pack(self, pack: bytes) -> str:
         def send() -> Submitted:

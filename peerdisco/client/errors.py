@@ -1,4 +1,4 @@
-"""The exceptions that clients raise.
+"""The exceptions that clients raise. Pure.
 
 The base class and the exit codes are in `peerdisco.errors`.
 """

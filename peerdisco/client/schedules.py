@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import secrets
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 from urllib.parse import quote
 
 import msgspec
@@ -45,6 +45,21 @@ LIST_OPTIONS = ("file", "secrets", "env", "labels")
 """A replacement can drop some of the items of these options, and keep others."""
 
 
+class ProgramUpload(NamedTuple):
+    """A program that is to be uploaded for a schedule.
+
+    Attributes:
+        store: Receives the blob ID of the uploaded job pack, and adds the schedule.
+    """
+
+    schedule: str
+    program: Path
+    arguments: Sequence[str]
+    files: Iterable[str | Path]
+    options: Mapping[str, Any]
+    store: Callable[[str], None]
+
+
 class Schedules:
     """Runs programs at fixed times, or after a tag has changed. Available as `Cluster.schedules`.
 
@@ -55,7 +70,7 @@ class Schedules:
     epoch. The methods raise NotFound for an unknown schedule.
     """
 
-    def __init__(self, session: Session, upload_program: Callable[..., None]) -> None:
+    def __init__(self, session: Session, upload_program: Callable[[ProgramUpload], None]) -> None:
         self._session = session
         self._upload_program = upload_program
 
@@ -140,7 +155,7 @@ class Schedules:
             stored.append(call_schedule(self._session, "PUT", name, value=complete))
 
         options |= {"module": module, "project": project}
-        self._upload_program(name, Path(program), arguments, files, options, store)
+        self._upload_program(ProgramUpload(name, Path(program), arguments, files, options, store))
         if when:
             self._warn_if_missing(tag_name(when))
         if replaced is not None:

@@ -1,4 +1,4 @@
-"""Errors of requests about jobs."""
+"""Errors of requests about jobs. Pure."""
 
 from __future__ import annotations
 

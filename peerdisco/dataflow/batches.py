@@ -1,4 +1,4 @@
-"""Reads a record stream as batches of pairs or as tables, whichever of the two was written.
+"""Reads a record stream as batches of pairs or as tables, whichever of the two was written. Pure.
 
 pyarrow is imported only when a table is read or requested. Next: `formats.py`.
 """

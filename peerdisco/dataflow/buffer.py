@@ -1,4 +1,4 @@
-"""A task's buffer of records, which can attribute an error to one of them.
+"""A task's buffer of records, which can attribute an error to one of them. Pure.
 
 Records are stored long after their function yielded them, so an error names the record's number,
 key and value. Next: `collect.py`.

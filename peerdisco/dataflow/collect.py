@@ -1,4 +1,4 @@
-"""The map side: from the records a function yields to one segment per label.
+"""The map side: from the records a function yields to one segment per label. Pure.
 
 A collector takes chunks of records (never one record at a time), keeps them run-length encoded
 or partitioned and pickled until its memory limit, and then spills and finally merges them.

@@ -1,4 +1,4 @@
-"""The map side of jobs with a combiner, with Disco's semantics.
+"""The map side of jobs with a combiner, with Disco's semantics. Pure.
 
 `combiner(key, value, buffer, done, params)` sees every record after partitioning, with one
 dictionary per label as its buffer. Only what it returns or yields is stored. After the last record

@@ -1,4 +1,4 @@
-"""Reads and writes Disco's own record stream, for chunks that Disco's programs must read.
+"""Reads and writes Disco's own record stream, for chunks that Disco's programs must read. Pure.
 
 A stream is a series of hunks. Each has a header (version, compression flag, CRC-32 of the
 uncompressed bytes, length), then concatenated pickles of protocol 1, optionally compressed by zlib.

@@ -1,4 +1,4 @@
-"""Errors about records and input files. The type says whose fault it is."""
+"""Errors about records and input files. The type says whose fault it is. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The file system interface of the data plane.
+"""The file system interface of the data plane. Pure.
 
 A worker process implements it on the node's data directory, the simulator on a simulated disk, and
 tests on a dictionary.

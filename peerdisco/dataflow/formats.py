@@ -5,6 +5,8 @@ the row that it got. To add a format, write its module and add a row to `FORMATS
 
 All compression methods are one row here; `texts/compression.py` has their own table, which a daemon
 may use too. Text encodings are not formats (`texts/decoding.py`).
+
+This module is pure.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The most frequent keys of a map task, estimated from a sample of its records.
+"""The most frequent keys of a map task, estimated from a sample of its records. Pure.
 
 All records of a key go to one reduce task, however many partitions there are. The coordinator adds
 up what the maps report (`coordination/state/forecasts.py`).

@@ -1,4 +1,4 @@
-"""Which partition a key belongs to, the same in every process and on every machine.
+"""Which partition a key belongs to, the same in every process and on every machine. Pure.
 
 A reduce that groups by equality must see equal keys together. Python's `hash` of text is salted per
 process, so keys are encoded and the CRC-32 of that is taken. What Python takes for equal has one

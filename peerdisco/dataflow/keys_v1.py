@@ -1,4 +1,4 @@
-"""The partitioning of jobs of wire version 1, which must stay as it is, byte for byte.
+"""The partitioning of jobs of wire version 1, which must stay as it is, byte for byte. Pure.
 
 During an upgrade, nodes of different versions work on one such job. It separates some equal keys,
 such as one instant in two time zones; `keys.py` fixes that for later wire versions. Delete this

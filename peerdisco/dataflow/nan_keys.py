@@ -1,4 +1,4 @@
-"""Handles NaN among keys, which has no order, so that sorting would separate equal keys.
+"""Handles NaN among keys, which has no order, so that sorting would separate equal keys. Pure.
 
 NaN here is any number or time that differs from itself, also within a key.
 Next: `dataflow/ordering.py`.

@@ -1,4 +1,4 @@
-"""Reads Disco's oldest record format, `<length> <key> <length> <value>` and a newline.
+"""Reads Disco's oldest record format, `<length> <key> <length> <value>` and a newline. Pure.
 
 `plain_output_stream` writes it. It has no magic number and may be a text by chance, so it is
 recognised only by readers that expect records.

@@ -1,4 +1,4 @@
-"""The reduce side: records in sorted order, or with equal records adjacent.
+"""The reduce side: records in sorted order, or with equal records adjacent. Pure.
 
 Distinct records and their counts are sorted as columns, and expanded only afterwards. Input beyond
 the memory limit goes through an external merge sort.

@@ -1,4 +1,4 @@
-"""Partitions as ranges of keys: samples keys, computes bounds from them, and labels keys.
+"""Partitions as ranges of keys: samples keys, computes bounds from them, and labels keys. Pure.
 
 Bounds ascend, and a key's label is the number of bounds that are not above it. So equal keys have
 one label, and any bounds give a total order: a poor sample costs only balance. The keys of pairs

@@ -1,4 +1,4 @@
-"""What a reader needs of its files: in which form it gets them, and where they may be split.
+"""What a reader needs of its files: in which form it gets them, and where they may be split. Pure.
 
 A reader declares its kind with `@reads(...)`; a user's own function has none and gets whole files.
 Job packs name the built-in readers by reference, so a node finds the kind on its own copy of a

@@ -2,6 +2,8 @@
 
 A node of a tree with parent links reaches the whole tree. Checking that the tree is unchanged is
 far cheaper than copying and storing it again for each record. See `snapshot_records.py`.
+
+This module is pure.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The record stream: the format of segments and results, on disk and on the wire.
+"""The record stream: the format of segments and results, on disk and on the wire. Pure.
 
 A stream is a head (magic and version), any number of batches, and an end mark that repeats the
 number of records, so a truncated stream never looks complete. A batch holds columns, not

@@ -1,4 +1,4 @@
-"""The text of a file whose records are lines, for callers that read bytes and not records.
+"""The text of a file whose records are lines, for callers that read bytes and not records. Pure.
 
 Records of any other kind raise NoText. `formats.py` supplies the records, batch by batch.
 """

@@ -1,4 +1,4 @@
-"""Readers for results and chunks, as clients and map functions use them.
+"""Readers for results and chunks, as clients and map functions use them. Pure.
 
 `formats.py` knows the formats; `ordering.py` sorts and groups records for a reduce.
 """

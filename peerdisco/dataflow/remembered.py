@@ -1,4 +1,4 @@
-"""The values and arguments in runs of remembered results (`spec/remembered.py`).
+"""The values and arguments in runs of remembered results (`spec/remembered.py`). Pure.
 
 Each is `Pickled` as the result of an item is, and compressed if that pays.
 """

@@ -1,4 +1,4 @@
-"""How peerdisco's readers tell a task where they are, and which rows are bad.
+"""How peerdisco's readers tell a task where they are, and which rows are bad. Pure.
 
 Outside a task there is no watcher, and a bad row is an error. Next: `worker/bad_records.py`.
 """

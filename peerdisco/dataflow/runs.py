@@ -1,4 +1,4 @@
-"""Run-length encoding of equal records while they leave the map function.
+"""Run-length encoding of equal records while they leave the map function. Pure.
 
 `("the", 1)` is then partitioned, sorted, compressed and sent once, with a count, instead of
 thousands of times. Counting uses equality, for which 1, 1.0 and True are the same, but a record

@@ -1,4 +1,4 @@
-"""The outputs of one task: one record stream per label, spilled when memory runs short.
+"""The outputs of one task: one record stream per label, spilled when memory runs short. Pure.
 
 A spill is a single file with the batches of all labels one after the other. At the end every
 label's batches are copied, as they are, from the spills into its stream. Streams that stay on the

@@ -1,4 +1,4 @@
-"""Takes records from the user's functions, as snapshots.
+"""Takes records from the user's functions, as snapshots. Pure.
 
 A function may change a list or an object after yielding it. So whatever can change is copied, at
 any depth, before the function resumes. Next: `record_copier.py`, then `collect.py`.

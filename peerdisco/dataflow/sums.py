@@ -1,4 +1,4 @@
-"""The addition that `sum_reduce`, `sum_combiner` and `SummingCollector` share."""
+"""The addition that `sum_reduce`, `sum_combiner` and `SummingCollector` share. Pure."""
 
 from __future__ import annotations
 

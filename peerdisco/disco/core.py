@@ -1,4 +1,4 @@
-"""`Disco`, a client of the cluster, and `result_iterator`."""
+"""`Disco`, a client of the cluster, and `result_iterator`. Pure."""
 
 from __future__ import annotations
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from importlib import import_module
 from inspect import signature
 from types import FunctionType, MappingProxyType
 from typing import Any, Self, cast
@@ -104,7 +103,9 @@ class Job(client.Job):
     def disco(self) -> Any:
         """The job's `Disco` client. Assign another client to use a different cluster."""
         # Disco's interface is circular here: a `Disco` makes jobs, and a job has its `Disco`.
-        return import_module("peerdisco.disco.core").Disco(self._native.cluster, self.settings)
+        from peerdisco.disco.core import Disco
+
+        return Disco(self._native.cluster, self.settings)
 
     @disco.setter
     def disco(self, master: Any) -> None:

@@ -1,4 +1,4 @@
-"""How remembered results are stored: as *runs*, each a blob of one tag. Pure.
+"""How remembered results are stored: as *runs*, each a blob of one tag.
 
     head     MAGIC, and the number of results
     index    for each result its key, and the sizes of its value and of its arguments

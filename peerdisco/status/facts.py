@@ -1,4 +1,4 @@
-"""What a node announces about itself through gossip."""
+"""What a node announces about itself through gossip. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The messages between a node and its worker processes.
+"""The messages between a node and its worker processes. Pure.
 
 The node sends a RunTask; the worker responds with any Progress and Waiting, and one Completed. The
 node responds to each SideResultWanted with a SideResultFound, to each InputsWanted with an

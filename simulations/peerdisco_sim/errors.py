@@ -1,4 +1,4 @@
-"""Errors of the simulation itself, as opposed to failures of what it simulates."""
+"""Errors of the simulation itself, as opposed to failures of what it simulates. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Progress bars, symbols and short phrases about jobs, for the templates. Pure."""
+"""Progress bars, symbols and short phrases about jobs, for the templates."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The messages about what nodes do and did: one node, charts, the feed, and the views of others."""
+"""The messages about what nodes do and did: one node, charts, the feed, and the views of others.
+
+This module is pure.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Disco's URLs of blobs and tags, and how tags store them. Pure.
+"""Disco's URLs of blobs and tags, and how tags store them.
 
 A blob's Disco URL has the blob's id where Disco had two digits of a hash:
 `disco://HOST/ddfs/vol0/blob/b3-.../NAME$TIME`. A tag stores it after the blob's own URL, which jobs

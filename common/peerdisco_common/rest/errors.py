@@ -1,4 +1,4 @@
-"""The errors of the REST API, with their HTTP status.
+"""The errors of the REST API, with their HTTP status. Pure.
 
 The API raises these, or OSError, which means "unavailable at the moment". The application converts
 them to `application/problem+json`. Any other exception is a bug: it is logged, and the response is

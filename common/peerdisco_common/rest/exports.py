@@ -1,4 +1,7 @@
-"""The JSON messages of the REST API about files, results and their previews; see `messages.py`."""
+"""The JSON messages of the REST API about files, results and their previews; see `messages.py`.
+
+This module is pure.
+"""
 
 from __future__ import annotations
 

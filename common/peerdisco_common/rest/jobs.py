@@ -1,4 +1,4 @@
-"""The JSON messages of the REST API about jobs; see `messages.py`."""
+"""The JSON messages of the REST API about jobs; see `messages.py`. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The JSON messages of the REST API: every body under `/api/v1` is one of these Structs.
+"""The JSON messages of the REST API: every body under `/api/v1` is one of these Structs. Pure.
 
 The pages are rendered from the same values, so the API offers everything that they show. Clients
 ignore unknown fields: append fields with a default, and never rename or remove one.

@@ -1,4 +1,4 @@
-"""The JSON messages of the REST API about Raft groups; see `messages.py` for the rules."""
+"""The JSON messages of the REST API about Raft groups; see `messages.py` for the rules. Pure."""
 
 from __future__ import annotations
 

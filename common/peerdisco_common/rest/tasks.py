@@ -1,4 +1,4 @@
-"""The JSON messages of the REST API about the tasks of a job; see `messages.py`."""
+"""The JSON messages of the REST API about the tasks of a job; see `messages.py`. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The JSON messages about tokens of the cluster. Only the response to a creation has a secret."""
+"""The JSON messages about tokens of the cluster. Only the response to a creation has a secret.
+
+This module is pure.
+"""
 
 from __future__ import annotations
 

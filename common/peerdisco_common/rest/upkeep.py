@@ -1,4 +1,4 @@
-"""The JSON messages of the REST API about the maintenance of the storage.
+"""The JSON messages of the REST API about the maintenance of the storage. Pure.
 
 Garbage collection, the layout and lookups. The rules of `messages.py` hold: clients ignore fields
 that they do not know, fields are appended with a default, sizes are bytes, times are seconds.

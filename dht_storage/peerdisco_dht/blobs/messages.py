@@ -1,4 +1,4 @@
-"""The messages about blobs between nodes, and the rows of blobs in the index."""
+"""The messages about blobs between nodes, and the rows of blobs in the index. Pure."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ Caches are evicted, the oldest first. Below the *read-only* mark it accepts none
 put blobs through it. Reading, deleting, tags and garbage collection always continue: space is
 reserved.
 
-`state_of` is pure; `DiskSpace` asks the disk, at most once a second.
+`state_of` applies these rules, and `DiskSpace` asks the disk, at most once a second.
 """
 
 from __future__ import annotations

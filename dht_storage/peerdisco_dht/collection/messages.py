@@ -1,4 +1,4 @@
-"""The messages of a garbage collection, and the content of its register."""
+"""The messages of a garbage collection, and the content of its register. Pure."""
 
 from __future__ import annotations
 

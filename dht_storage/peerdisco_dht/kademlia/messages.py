@@ -1,4 +1,4 @@
-"""Kademlia's datagrams (channel 1). The transport authenticates every sender."""
+"""Kademlia's datagrams (channel 1). The transport authenticates every sender. Pure."""
 
 from __future__ import annotations
 

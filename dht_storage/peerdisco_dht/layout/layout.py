@@ -1,4 +1,4 @@
-"""The layout: which nodes count for storage, agreed by a Raft group and numbered by epochs.
+"""The layout: which nodes count for storage, agreed by a Raft group and numbered by epochs. Pure.
 
 `Layout` is small and changes a few times a day. `LayoutMachine` applies the commands of the group
 "layout" to it; it is deterministic and does no I/O. A change of the nodes does not replace the old

@@ -1,4 +1,4 @@
-"""The messages of the register service between nodes, and its rows on disk.
+"""The messages of the register service between nodes, and its rows on disk. Pure.
 
 A register is named by a string; its partition follows from the name. Requests travel inside
 `EpochRequest`, which carries the epoch. Messages hold tuples of items, so that many registers can

@@ -6,7 +6,7 @@ during a round as one batch, and since its acceptors have promised it the next b
 (Rystsov 2018, section 2.2.1), a batch costs one round trip and one sync. So does the first batch of
 a new register: see round 0 in `acceptor.py`.
 
-The pure parts are `quorum.py` and `value.py`; this module runs the rounds. `service.py` receives
+The rules are in `quorum.py` and `value.py`; this module runs the rounds. `service.py` receives
 operations, `router.py` sends them.
 """
 

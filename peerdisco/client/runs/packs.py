@@ -8,14 +8,17 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from peerdisco import jobpack
-from peerdisco.client.cluster import Cluster
-from peerdisco.client.runs.current import Attempt, Parts, Steps
+from peerdisco.client.runs.current import Attempt, JobCluster, Parts, Steps
 from peerdisco.spec.variables import MASK_ONLY
 from peerdisco_common.codec import encode
 
 
 def submit_in_run(
-    attempt: Attempt, cluster: Cluster, data: bytes, send: Callable[[bytes], str]
+    attempt: Attempt,
+    cluster: JobCluster,
+    find_cluster_id: Callable[[], str],
+    data: bytes,
+    send: Callable[[bytes], str],
 ) -> str:
     """Submit a job pack by calling `send`, and return the name of the job."""
     steps = Steps.current
@@ -29,20 +32,20 @@ def submit_in_run(
 
     def perform() -> str:
         steps.check_secrets(f"the job {spec.name.partition('@')[0]}", [data])
-        return send(_add_masks(attempt, cluster, data, pack))
+        return send(_add_masks(attempt, find_cluster_id, data, pack))
 
     if steps.is_in_step or spec.is_open:  # The calls of an Executor are repeated after a restart.
         return perform()
     return steps.submit_job(spec.name, describe, perform, cluster)
 
 
-def _add_masks(attempt: Attempt, cluster: Cluster, data: bytes, pack: jobpack.Pack) -> bytes:
+def _add_masks(
+    attempt: Attempt, find_cluster_id: Callable[[], str], data: bytes, pack: jobpack.Pack
+) -> bytes:
     """Name the run's secrets in a pack, so that nodes mask them in what the job prints."""
     options = pack.spec.options
     missing = sorted(set(attempt.secret_names) - {name for _, name in options.secrets})
-    if missing and not cluster.session.cluster_id:
-        cluster.members()  # Any response contains the ID. Another cluster has other secrets.
-    if not missing or cluster.session.cluster_id != attempt.cluster:
+    if not missing or find_cluster_id() != attempt.cluster:  # Another cluster has other secrets.
         return data
     masks = [(f"{MASK_ONLY}{n}", name) for n, name in enumerate(missing, len(options.secrets))]
     options = replace(options, secrets=(*options.secrets, *masks))

@@ -1,4 +1,4 @@
-"""Details of a job's tasks, on the wire between nodes and in the archive.
+"""Details of a job's tasks, on the wire between nodes and in the archive. Pure.
 
 A status has only counts of tasks. The details have calls of their own.
 """

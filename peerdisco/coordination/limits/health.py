@@ -1,4 +1,4 @@
-"""Job-wide information about the health of the servers that a function calls.
+"""Job-wide information about the health of the servers that a function calls. Pure.
 
 Tasks use it to pause calls to one host, and to distinguish an outage from a few bad items (see
 `worker/calls/suspects.py`).

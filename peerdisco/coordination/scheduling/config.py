@@ -1,4 +1,4 @@
-"""Every limit and interval of coordination, in one frozen value. Times are in seconds."""
+"""Every limit and interval of coordination, in one frozen value. Times are in seconds. Pure."""
 
 from __future__ import annotations
 

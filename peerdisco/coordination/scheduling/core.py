@@ -1,4 +1,4 @@
-"""`CoordinatorCore`: the decisions of the leader of a job's group, without any I/O.
+"""`CoordinatorCore`: the decisions of the leader of a job's group, without any I/O. Pure.
 
 Methods add requests; `turn` processes them together and returns the events to commit, the responses
 to send once they are committed, and the nodes to offer work to. The core keeps a *draft*: the

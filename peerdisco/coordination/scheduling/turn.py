@@ -1,4 +1,4 @@
-"""`Turn`: what `CoordinatorCore` has decided at one time, for its driver."""
+"""`Turn`: what `CoordinatorCore` has decided at one time, for its driver. Pure."""
 
 from __future__ import annotations
 

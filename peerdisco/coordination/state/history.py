@@ -1,4 +1,4 @@
-"""`JobHistory`: the events of a job that users see, the latest of each kind.
+"""`JobHistory`: the events of a job that users see, the latest of each kind. Pure.
 
 Events of the job itself, lines that its tasks print and warnings about its data have separate
 limits, so that a print loop cannot displace the reason why a task failed. All are numbered in one

@@ -1,4 +1,4 @@
-"""`InputList`: a job's inputs, in encoded pieces as in the log.
+"""`InputList`: a job's inputs, in encoded pieces as in the log. Pure.
 
 Voters store the pieces without decoding them, and the coordinator decodes one when it needs an
 input of it. So a million inputs take no more than their bytes in log, state and snapshots.

@@ -1,4 +1,4 @@
-"""Outputs that a job keeps on the nodes that made them, and their URLs.
+"""Outputs that a job keeps on the nodes that made them, and their URLs. Pure.
 
     job://<digest>[.<file>]@<node>/<job>/<stage>/<task>/<label>
 

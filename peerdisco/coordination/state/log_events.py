@@ -1,4 +1,4 @@
-"""The events in a job's replicated log.
+"""The events in a job's replicated log. Pure.
 
 The leader decides what happens and adds its time; `apply` only turns events into state, so that
 another version comes to the same state. Events that are committed together form an `EventBatch`,

@@ -2,6 +2,8 @@
 
 First the status of jobs (`JobStatus`, `ArchivedJob`), then the job record, then the calls between
 nodes.
+
+This module is pure.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`TaskBlocks`: the encoded tasks of a job, a hundred at a time.
+"""`TaskBlocks`: the encoded tasks of a job, a hundred at a time. Pure.
 
 Encoding 100,000 tasks takes seconds. So a block is encoded when its last task has finished, and a
 snapshot encodes only those that are in use or have changed since.

@@ -1,4 +1,4 @@
-"""A job's tasks, attempts and stages, as stored in a snapshot.
+"""A job's tasks, attempts and stages, as stored in a snapshot. Pure.
 
 Tasks and attempts never change: `JobState` replaces them, so copies of a state share them.
 """

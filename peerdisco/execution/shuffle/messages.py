@@ -1,4 +1,4 @@
-"""The requests and responses of the shuffle.
+"""The requests and responses of the shuffle. Pure.
 
 A response is a stream: `WORKING` from time to time, so that a long merge causes no timeout; then
 `DONE`, the length of a message in 4 bytes and that message; and after a `Head` the requested bytes.

@@ -1,4 +1,4 @@
-"""The state machine that decides which calls a task starts, and when. It performs no I/O.
+"""The state machine that decides which calls a task starts, and when. It performs no I/O. Pure.
 
 The driver (`dispatcher.py`) passes in items, the outcomes of calls, the coordinator's grants and
 the time. It takes out the calls to begin and the requests to send.

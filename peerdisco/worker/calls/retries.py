@@ -1,4 +1,4 @@
-"""The policy that decides whether a failed call is retried, and after what delay."""
+"""The policy that decides whether a failed call is retried, and after what delay. Pure."""
 
 from __future__ import annotations
 
