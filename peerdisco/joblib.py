@@ -89,6 +89,8 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         except Exception as error:  # raised in a callback, it would be lost and `Parallel` hang
             future = Future()
             future.set_exception(error)
+        # `Parallel` raises only its first error, which for a scheduled run stands for all of them.
+        future.add_done_callback(lambda done: done.cancelled() or done.exception())
         if callback is not None:
             future.add_done_callback(callback)
         return future

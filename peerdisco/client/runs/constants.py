@@ -35,6 +35,9 @@ DIFFERENCES_SHOWN_MAX = 3
 CONTEXT_CHARACTERS = 40
 """How much of two long constants is shown before and after their first difference."""
 
+ITEMS = "items"
+"""The name of a map's items. Only there does the path of the run's folder count as a difference."""
+
 _SCALARS = (type(None), int, float, str, Decimal, dt.date, dt.time, dt.timedelta, UUID, PurePath)
 _OUR_PLANS = ("peerdisco.dataset", "peerdisco.functions", "peerdisco.client.submitting")
 """The packages whose objects hold the values that a user has passed to peerdisco."""
@@ -146,7 +149,8 @@ def to_texts(constants: Iterable[Constant], attempt: Attempt) -> Texts:
     for path, value in constants:
         with suppress(ValueError):  # An integer may be too long to print.
             text = repr(value[:CHARACTERS_MAX]) if isinstance(value, str) else str(value)
-            text = Mask.current.apply(text.replace(attempt.folder, "<the run's folder>"))
+            if path[0] != ITEMS:
+                text = text.replace(attempt.folder, "<the run's folder>")
             keys = (_printable(key) if isinstance(key, str) else key for key in path)
             texts.append((tuple(keys), _printable(text)))
             room -= len(text)
@@ -163,7 +167,10 @@ def name_constant(path: Path) -> str:
     """Return the last names on the way to a constant, such as `settings.started`."""
     names = [key for key in path if isinstance(key, str) and key != f"{_OURS}text"]
     own = list(takewhile(lambda name: not name.startswith(_OURS), reversed(names)))
-    return ".".join(reversed(own[:NAMES_SHOWN_MAX])) or f"the query's {names[-1].lstrip(_OURS)}"
+    if not own:
+        return f"the query's {names[-1].lstrip(_OURS)}"
+    index = f"[{path[-1]}]" if isinstance(path[-1], int) else ""
+    return ".".join(reversed(own[:NAMES_SHOWN_MAX])) + index
 
 
 def find_differences(before: Texts, now: Texts) -> list[tuple[str, str, str]]:

@@ -26,7 +26,7 @@ from peerdisco.client.jobs.output import is_external
 from peerdisco.client.jobs.packing import PICKLING
 from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.client.jobs.recipes import find_spare_attributes
-from peerdisco.client.runs.constants import PartsWithConstants
+from peerdisco.client.runs.constants import ITEMS, PartsWithConstants
 from peerdisco.client.runs.current import Parts, current_attempt
 from peerdisco.client.runs.tag_requests import identify_entry, summarize
 from peerdisco.items.blocks import BlockMaker
@@ -98,7 +98,9 @@ def describe_map(
         digest.update(data if None in keys else b"".join(filter(None, keys)))
     items = summarize(plural(maker.count, "item"), digest.digest())
     parts = {**describe_values(values), "items": items}
-    return PartsWithConstants(parts, {**_without_env(values), "items": sequences})
+    return PartsWithConstants(
+        parts, {**_without_env(values), ITEMS: sequences[0] if len(sequences) == 1 else sequences}
+    )
 
 
 def _without_env(values: Mapping[str, Any]) -> dict[str, Any]:

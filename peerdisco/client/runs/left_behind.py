@@ -37,15 +37,25 @@ def find_left_behind(
     words = (argument.rpartition("=")[2] for argument in arguments)
     named = {(root, word) for word in words if _looks_like_path(word)}
     for path, tree in sources.items():
-        for name in _find_paths(tree):
-            named |= {(path.parent, name), (root, name)}
+        folders = {path.parent, root, *([path.parent.parent] if _looks_upwards(tree) else [])}
+        named |= {(folder, name) for name in _find_paths(tree) for folder in folders}
+    # The current directory may be far too large to search as a whole.
+    named |= {(Path.cwd(), name) for _, name in named if "**" not in name}
     folders_with_sent_files = {folder for path in sent for folder in path.parents}
     found = set()
-    for folder, name in named | {(Path.cwd(), name) for _, name in named}:
+    for folder, name in named:
         for path in _expand(folder, name):
             if path.resolve() not in sent and path.resolve() not in folders_with_sent_files:
                 found.add(path)
     return sorted(path for path in found if found.isdisjoint(path.parents))
+
+
+def _looks_upwards(tree: ast.Module) -> bool:
+    """Return True if a module refers to the folder above its own."""
+    lines = (ast.unparse(node) for node in ast.walk(tree) if isinstance(node, ast.Attribute))
+    return any(
+        "__file__" in line and line.endswith((".parent.parent", ".parents")) for line in lines
+    )
 
 
 def _find_paths(tree: ast.Module) -> Iterator[str]:

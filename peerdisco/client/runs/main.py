@@ -15,6 +15,7 @@ from typing import Any
 
 from peerdisco.client.runs.current import Steps, current_attempt
 from peerdisco.client.runs.journal import Journal
+from peerdisco.client.runs.stopping import mark_stopped_on_sigterm
 from peerdisco.spec.masking import Mask
 from peerdisco.worker.process.stacks import serve_stacks
 
@@ -34,6 +35,7 @@ def main() -> None:
     # This handler runs last, after the program's threads and its own handlers.
     atexit.register(journal.check_complete)
     _check_before_abrupt_exits(journal)
+    mark_stopped_on_sigterm(attempt)
     random.seed(attempt.run)
 
     program = sys.modules["__main__"] = ModuleType("__main__")

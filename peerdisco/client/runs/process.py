@@ -106,7 +106,7 @@ class ProgramProcess:
             self._output.flush()
         if self._has_received_sigterm:
             signal.raise_signal(signal.SIGTERM)  # The node waits for the end of this process.
-        raise self._interruption or Interrupted("the program has lost access to its journal")
+        raise self._interruption or Interrupted("the program was stopped by SIGTERM")
 
     def _copy_output(self) -> None:
         process = self._process

@@ -134,6 +134,8 @@ class Replay:
             return f"It tries to {request.action} at a different point, or in a different thread."
         shown = [(old, current) for _, old, current in differences]
         constants = find_differences(closest.constants, new.constants)
+        if constants:  # The hashes of a query's whole plan add nothing to its values.
+            differences = [one for one in differences if not one[1].startswith("dict (hash")]
         differences[:0] = [constant for constant in constants if constant[1:] not in shown]
         lines = (
             f"  {name}\n    before: {old}\n    now:    {current}"

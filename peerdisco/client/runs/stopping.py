@@ -1,13 +1,18 @@
 """Marks an attempt as stopped, so that its program can clean up but cannot change the cluster.
 
 The mark is a file, because the program's child processes must see it too, and because the program
-may install its own handler for SIGTERM. Whoever creates the file sends that signal afterwards.
+may install its own handler for SIGTERM. Whoever creates the file sends that signal afterwards,
+unless the signal has already arrived from elsewhere.
 """
 
 from __future__ import annotations
 
 import os
+import signal
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from peerdisco.client.runs.current import Attempt
 from peerdisco.errors import PeerdiscoError
@@ -37,3 +42,29 @@ def refuse_if_stopped(attempt: Attempt) -> None:
             f"the run {attempt.run} is being stopped, so this attempt can no longer change "
             "anything in the cluster. Clean up only outside the cluster after SIGTERM"
         )
+
+
+def mark_stopped_on_sigterm(attempt: Attempt) -> None:
+    """Make every handler that this process installs for SIGTERM mark the attempt first.
+
+    The signal may bypass the launcher, as when an administrator sends it. A handler that exits with
+    status 0 must not turn half a load into a success.
+    """
+    install, program = signal.signal, os.getpid()
+
+    def with_mark(handler: Callable[..., Any]) -> Callable[..., Any]:
+        def mark_and_handle(*arguments: Any) -> Any:
+            if os.getpid() == program:  # A pool ends its forked workers with the same signal.
+                with suppress(OSError):
+                    mark_stopped(attempt)
+            return handler(*arguments)
+
+        return mark_and_handle
+
+    def install_with_mark(signalnum: int, handler: Any) -> Any:
+        is_marked = signalnum == signal.SIGTERM and callable(handler)
+        return install(signalnum, with_mark(handler) if is_marked else handler)
+
+    # A job that refers to the function must pickle only its name.
+    install_with_mark.__module__ = install_with_mark.__qualname__ = "signal"
+    signal.signal = install_with_mark  # type: ignore[assignment]

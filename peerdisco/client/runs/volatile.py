@@ -15,15 +15,16 @@ import uuid
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from pathlib import PurePath
 from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
-from peerdisco.client.runs.constants import CHARACTERS_MAX, Constant
+from peerdisco.client.runs.constants import CHARACTERS_MAX, ITEMS, Constant
 from peerdisco.client.runs.current import Attempt
 from peerdisco_common.bounded import BoundedDict
 
 UUIDS_MAX = 100_000
-KNOWN_TIMES_MAX = 10_000
+KNOWN_VALUES_MAX = 10_000
 SHIFTED_TIMES_MAX = 10
 """A job with more times than this contains data, some of which may match by chance."""
 SHIFT_DAYS_MAX = 400
@@ -58,8 +59,10 @@ class VolatileValues:
     def __init__(self, attempt: Attempt) -> None:
         self._started_at = time.time_ns() / 1e9
         self._zones = (None, dt.UTC, *([ZoneInfo(attempt.timezone)] if attempt.timezone else []))
+        self._folder = attempt.folder
+        self._known_texts: BoundedDict[int, None] = BoundedDict(KNOWN_VALUES_MAX)
         self._run_times = (attempt.time, attempt.since)
-        self._known_times: deque[float] = deque(maxlen=KNOWN_TIMES_MAX)
+        self._known_times: deque[float] = deque(maxlen=KNOWN_VALUES_MAX)
         self._uuids: BoundedDict[str, None] = BoundedDict(UUIDS_MAX)
 
     def watch_uuids(self, is_recorded: Callable[[], bool]) -> None:
@@ -84,18 +87,26 @@ class VolatileValues:
             self._known_times += (found.seconds for found in self._find_times(value))
             for start in _find_uuid_starts(value):
                 self._uuids.pop(start, None)
+            if self._names_folder(value):
+                self._known_texts[hash(value)] = None
 
     def find(self, constants: Sequence[Constant]) -> tuple[Constant, str] | None:
         """Return the first volatile constant and a phrase for what it is, or None."""
         for constant in constants:
             if any(start in self._uuids for start in _find_uuid_starts(constant.value)):
                 return constant, "is a random UUID"
+            if constant.path[0] == ITEMS and self._names_folder(constant.value):
+                return constant, "contains the path of the run's temporary folder"
         timed = [(one, times) for one in constants if (times := self._find_times(one.value))]
         days = SHIFT_DAYS_MAX if len(timed) <= SHIFTED_TIMES_MAX else 0
         for constant, times in timed:
             if self._is_current(times, days):
                 return constant, "seems to depend on the current time"
         return None
+
+    def _names_folder(self, value: object) -> bool:
+        is_text = isinstance(value, str | PurePath)
+        return is_text and self._folder in str(value) and hash(value) not in self._known_texts
 
     def _is_current(self, readings: list[_Time], days: int) -> bool:
         """Return True if a value may come from the clock, as `now() - timedelta(days=1)` does."""

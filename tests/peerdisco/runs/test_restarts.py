@@ -27,7 +27,7 @@ def test_a_restarted_program_appends_once_and_sees_what_it_saw_before(start, fin
         pytest.param(
             "peerdisco.map(abs, [0, day])", "items\n    before: 2 items", marks=pytest.mark.quick
         ),
-        ("peerdisco.map(abs, [0, day + 7])", "items\n    before: 8\n    now:    9"),
+        ("peerdisco.map(len, ['', __file__])", "items[1]\n    before: '"),
         ("ddfs.push('t', [io.BytesIO(bytes(day))])", "append to the tag t with these differences"),
         ("ddfs.delete(f't{day}')", "delete the tag t2, but it used to delete the tag t1"),
         ("ddfs.exists(f't{day}'); submit()", "read the tag t2, but it used to read the tag t1"),

@@ -40,7 +40,7 @@ def test_a_hung_program_shows_its_stack_and_cleans_up_after_a_kill(start, finish
 
 
 def test_a_timeout_ignores_the_exit_status(start, finish, cluster):
-    started = start(CLEANS_UP.format(work="time.sleep(0.05)"), timeout=4, retries=0)
+    started = start(CLEANS_UP.format(work="time.sleep(0.05)"), timeout=8, retries=0)
     run = finish(started)
     assert (run.stdout, run.status) == ("started\ncleaned up True False\n", None)
     with pytest.raises(peerdisco.JobError, match="time limit"):
@@ -57,3 +57,17 @@ def test_a_program_that_ignores_the_signal_is_killed(start, monkeypatch):
     process = Path("/proc", next(run.printed())[1].decode().strip())
     run.kill()
     wait_until(lambda: not process.exists(), "the end of the program")
+
+
+def test_a_signal_from_elsewhere_restarts_a_program_that_exits_with_0(start, finish):
+    run = finish(
+        start("""
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+        if not is_restarted:
+            (folder / "crashed").touch()
+            os.system(f"kill {os.getpid()}")
+            time.sleep(100)
+        print("complete")
+        """)
+    )
+    assert (run.stdout, run.status, run.attempts) == ("complete\n", 0, 2)

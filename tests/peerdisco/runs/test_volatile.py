@@ -38,12 +38,13 @@ def volatile(attempt, monkeypatch):
         lambda: f"load_{int(time.time())}",
         lambda: SimpleNamespace(started=time.time()),
         time.time_ns,
+        lambda: ['File "/folder/load.py", line 3'],
         lambda: [{"id": uuid.uuid4()}],
         lambda: f"batch-{uuid.uuid4().hex[:8]}",
     ],
 )
 def test_a_changing_value_is_found_unless_it_was_recorded(attempt, volatile, compute):
-    constants = find_constants({"params": compute()}, attempt)
+    constants = find_constants({"items": compute()}, attempt)
     assert volatile.find(constants)
     volatile.accept(constants)
     assert not volatile.find(constants)
