@@ -180,7 +180,7 @@ class Journal(Steps):
 
         if self._thread.step is not None:
             return function(*arguments, **keywords)
-        call = RecordedCall(function, arguments, keywords)
+        call = RecordedCall(self._attempt, function, arguments, keywords)
         # Without a fixed order, a thread could otherwise receive the result of another's call.
         parts = {} if _has_fixed_order() else call.describe()
         # As a change, the call is never discarded from the replay, and so is never repeated.
@@ -199,6 +199,14 @@ class Journal(Steps):
         outcome = self._complete(step, perform)
         if outcome.random_state and step.outcome is not None and _has_fixed_order():
             random.setstate(outcome.random_state)
+        # Arguments may differ, but a loop that has changed its order would skip an item unnoticed.
+        if outcome.arguments != call.arguments_hash:
+            self._advisor.warn(
+                "arguments",
+                f"{call.name} had other arguments before the restart, and once() returns the "
+                "result of that earlier call. If the call is in a loop whose order can change, "
+                "sort the loop's items, or get them from once() too.",
+            )
         result = call.deliver(outcome)
         self._advisor.volatile.accept(find_constants({"result": result}, self._attempt))
         return cast("T", result)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import pickle
 import random
 from collections.abc import Callable, Mapping, Sequence
@@ -9,7 +10,8 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from peerdisco.client.jobs.packing import PICKLING
-from peerdisco.client.runs.current import Parts
+from peerdisco.client.runs.constants import find_constants, to_texts
+from peerdisco.client.runs.current import Attempt, Parts
 from peerdisco.client.runs.job_requests import fingerprint_in_run
 from peerdisco.errors import PeerdiscoError
 from peerdisco.program.fingerprint import Unkeyable
@@ -26,18 +28,24 @@ class CallOutcome(NamedTuple):
         data: The pickled result or exception.
         random_state: The state of the `random` module, if the call has changed it. A restarted
             program skips the call, but must draw the same numbers afterwards.
+        arguments: A hash of the strings, numbers and times in the call's arguments.
     """
 
     data: bytes
     is_error: bool
     random_state: Any
+    arguments: bytes
 
 
 class RecordedCall:
     """One call of a function through `once`."""
 
     def __init__(
-        self, function: Callable[..., Any], arguments: Sequence[Any], keywords: Mapping[str, Any]
+        self,
+        attempt: Attempt,
+        function: Callable[..., Any],
+        arguments: Sequence[Any],
+        keywords: Mapping[str, Any],
     ) -> None:
         named = getattr(function, "func", function)
         self.name: str = getattr(named, "__name__", type(named).__name__)
@@ -45,6 +53,8 @@ class RecordedCall:
         self._arguments = arguments
         self._keywords = keywords
         self._error: Exception | None = None
+        constants = find_constants({"arguments": arguments, "keywords": keywords}, attempt)
+        self.arguments_hash = hashlib.sha256(repr(to_texts(constants, attempt)).encode()).digest()
 
     def describe(self) -> Parts:
         """Return hashes that tell this call from others that are made on the same line."""
@@ -74,7 +84,8 @@ class RecordedCall:
                 "save it in an object store and return its URL"
             )
         after = random.getstate()
-        return CallOutcome(data, self._error is not None, None if after == before else after)
+        state = None if after == before else after
+        return CallOutcome(data, self._error is not None, state, self.arguments_hash)
 
     def deliver(self, outcome: CallOutcome) -> Any:
         """Return the recorded result, or raise the recorded exception.

@@ -67,4 +67,4 @@ def mark_stopped_on_sigterm(attempt: Attempt) -> None:
 
     # A job that refers to the function must pickle only its name.
     install_with_mark.__module__ = install_with_mark.__qualname__ = "signal"
-    signal.signal = install_with_mark  # type: ignore[assignment]
+    signal.signal = install_with_mark

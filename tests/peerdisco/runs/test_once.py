@@ -54,7 +54,8 @@ def test_results_errors_and_random_numbers_are_replayed(start, finish, tmp_path)
     run = finish(start(source, check_restart=True))
     assert (run.status, run.stdout) == (0, "['code 7', 404, 0, 1]\n"), run.stderr
     assert "check has passed" in run.stderr
-    assert "warning" not in run.stderr
+    assert run.stderr.count("warning") == 1
+    assert "send had other arguments before the restart" in run.stderr
     assert sorted((tmp_path / "calls").read_text().split()) == ["0", "1", "sent"]
 
 
