@@ -23,13 +23,14 @@ from peerdisco import functions, util
 from peerdisco.cli.start import peerdisco as root_command
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.schedules import Schedules
+from peerdisco.client.webhook import Webhook
 from peerdisco.daemon.settings import describe_settings
 from peerdisco.spec.job_options import OPTIONS, Option, Source
 from peerdisco.spec.running_task import TaskFacts
 
 FOLDER = Path(__file__).parent
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
-RETURNED = (Records, peerdisco.Cluster, Schedules)
+RETURNED = (Records, peerdisco.Cluster, Schedules, Webhook)
 """Classes whose objects a program gets, but does not construct."""
 DATASETS = "dataset-methods.md"
 COMMON_MIN = 15
@@ -140,7 +141,10 @@ def python() -> Blocks:
     names.insert(names.index("per_process"), "shared")
     names.insert(names.index("Executor"), "Remembered")
     names += ["run_program", "Run", "run_time", "run_interval", "once"]
-    public = {name: getattr(peerdisco, name) for name in names} | {"Schedules": Schedules}
+    public = {name: getattr(peerdisco, name) for name in names} | {
+        "Schedules": Schedules,
+        "Webhook": Webhook,
+    }
     errors = {
         name: value
         for name, value in public.items()
