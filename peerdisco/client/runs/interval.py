@@ -13,6 +13,7 @@ from peerdisco.client.runs.interval_condition import build_condition
 from peerdisco.errors import PeerdiscoError
 from peerdisco.spec import run_logs
 from peerdisco.spec.running_task import RUNNING
+from peerdisco.worker.process.main_shim import PACK_VARIABLE
 
 
 class Interval(NamedTuple):
@@ -81,7 +82,6 @@ def run_interval() -> Interval:
 def _refuse_in_job_of_run() -> None:
     """Raise PeerdiscoError in a task that would mistake its run's interval for all of history."""
     from peerdisco import jobpack
-    from peerdisco.worker.process.main_shim import PACK_VARIABLE
 
     pack = os.environ.get(PACK_VARIABLE)
     if pack and jobpack.parse(Path(pack).read_bytes(), python=None).spec.parent_has_interval:
