@@ -262,6 +262,34 @@ OnProgress = Callable[[str], object]
 """Receives a line of progress, free of credentials, for the job's events."""
 
 
+@dataclass(frozen=True, slots=True)
+class EnvironmentsConfig:
+    """Limits of the environments that jobs bring with `packages=`.
+
+    Attributes:
+        size_bytes_max: The disk space for environments, uv's cache and downloaded interpreters.
+            Above this limit, the least recently used environments are deleted until usage falls to
+            three quarters. Environments that are in use are kept.
+        builds_max: The maximum number of environments that a node builds at the same time.
+        build_timeout_s: Timeout of building an environment, with its downloads.
+        warm_max: The number of idle environments that keep a preloaded process from which to fork
+            workers.
+        warm_idle_s: How long an idle environment keeps its preloaded process.
+    """
+
+    size_bytes_max: int = 20 << 30
+    builds_max: int = 2
+    build_timeout_s: float = 1800.0
+    warm_max: int = 4
+    warm_idle_s: float = 600.0
+
+    def __post_init__(self) -> None:
+        if self.builds_max < 1:
+            raise ValueError(
+                "environments.builds_max must be 1 or more; --no-environments turns them off"
+            )
+
+
 class NoEnvironment(Exception):
     """This node cannot have a job's environment. The message says why, and what to do."""
 
@@ -668,7 +696,7 @@ class Machine:
         deployer: None unless the operator has given the node a key.
         pack_installer: Yields this build as one file that installs itself. Raises OSError.
         proxy_for: Returns the proxy for the webhook's URL, if any. Raises OSError.
-        while_slow: Repeats a step of joining while a seed is slow; see `joining/slow_seeds.py`.
+        while_slow: Repeats a step of joining while a seed is slow; see `slow_seeds.py`.
     """
 
     disk: Disk

@@ -16,10 +16,10 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from peerdisco.access.host_names import Host, parse_host, parse_patterns
 from peerdisco.cli.output import Printer, peer_command
 from peerdisco.errors import PeerdiscoError
 from peerdisco.host.configuration import user_file
+from peerdisco.security.host_names import Host, parse_host, parse_patterns
 from peerdisco_common.rest.deployments import DeployState, DeployStep
 from peerdisco_common.terminal import escape_text
 from peerdisco_common.units import duration

@@ -17,7 +17,6 @@ from peerdisco.joining.entrance import UDP_TIMEOUT_S, known_addresses, no_datagr
 from peerdisco.joining.identity import KEY_BYTES, SECRET_PATH, load_secret
 from peerdisco.joining.joining import is_for, redeem_token
 from peerdisco.joining.reachability import Reachability
-from peerdisco.joining.slow_seeds import while_slow
 from peerdisco.machine import Disk, Machine
 from peerdisco.node import UDP_PORTS
 from peerdisco.security.secrets import ClusterSecret, node_id_of_private
@@ -29,6 +28,7 @@ from peerdisco.security.tokens import (
     parse_address,
     parse_token,
 )
+from peerdisco.slow_seeds import while_slow
 from peerdisco_common.addresses import Address
 from peerdisco_gossip import Datagrams, KeyRing, Seal
 

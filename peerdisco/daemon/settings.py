@@ -18,8 +18,8 @@ from peerdisco.coordination import CoordinationConfig
 from peerdisco.coordination.retention import RetentionConfig
 from peerdisco.errors import ConfigurationError
 from peerdisco.execution import ExecutionConfig
-from peerdisco.execution.config import EnvironmentsConfig, ExportConfig
-from peerdisco.machine import Setting, SettingLookup, with_overrides
+from peerdisco.execution.config import ExportConfig
+from peerdisco.machine import EnvironmentsConfig, Setting, SettingLookup, with_overrides
 from peerdisco.notifications.core import NotificationsConfig
 from peerdisco.reuse.sweeper import ReuseConfig
 from peerdisco.spec.moves import MoversConfig

@@ -20,11 +20,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
-from peerdisco.access.host_names import Host
 from peerdisco.deploy import agent
 from peerdisco.errors import PeerdiscoError
 from peerdisco.host.environments.interpreters import PLACES
 from peerdisco.jobpack import PYTHON
+from peerdisco.security.host_names import Host
 
 CONNECT_TIMEOUT_S = 20
 HELLO_TIMEOUT_S = 120.0

@@ -10,13 +10,13 @@ from typing import Any
 
 import msgspec
 
-from peerdisco.access.host_names import Host
 from peerdisco.deploy import units
 from peerdisco.deploy.agent import VARIABLES, digest
 from peerdisco.deploy.build import Build, package_name
 from peerdisco.deploy.ssh import HostFailed, HostKey, Ssh, SshSession, UnknownKey
 from peerdisco.errors import PeerdiscoError
 from peerdisco.jobpack import PYTHON
+from peerdisco.security.host_names import Host
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, parse_address
 from peerdisco_common.addresses import is_loopback
 from peerdisco_common.display import few

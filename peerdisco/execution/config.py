@@ -74,34 +74,6 @@ class ExecutionConfig:
 
 
 @dataclass(frozen=True, slots=True)
-class EnvironmentsConfig:
-    """Limits of the environments that jobs bring with `packages=`.
-
-    Attributes:
-        size_bytes_max: The disk space for environments, uv's cache and downloaded interpreters.
-            Above this limit, the least recently used environments are deleted until usage falls to
-            three quarters. Environments that are in use are kept.
-        builds_max: The maximum number of environments that a node builds at the same time.
-        build_timeout_s: Timeout of building an environment, with its downloads.
-        warm_max: The number of idle environments that keep a preloaded process from which to fork
-            workers.
-        warm_idle_s: How long an idle environment keeps its preloaded process.
-    """
-
-    size_bytes_max: int = 20 << 30
-    builds_max: int = 2
-    build_timeout_s: float = 1800.0
-    warm_max: int = 4
-    warm_idle_s: float = 600.0
-
-    def __post_init__(self) -> None:
-        if self.builds_max < 1:
-            raise ValueError(
-                "environments.builds_max must be 1 or more; --no-environments turns them off"
-            )
-
-
-@dataclass(frozen=True, slots=True)
 class ExportConfig:
     """Limits on the processes that make previews and downloads.
 

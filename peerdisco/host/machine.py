@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from peerdisco.execution.config import EnvironmentsConfig
 from peerdisco.host.environments import HostEnvironments
 from peerdisco.host.hardware.free_memory import memory_levels
 from peerdisco.host.hardware.meter import HostMeter
@@ -27,8 +26,8 @@ from peerdisco.host.storage.disk import HostDisk, sync_directory
 from peerdisco.host.storage.reserve import Reserve
 from peerdisco.host.storage.store import SqliteStore
 from peerdisco.host.tls import MutualTls
-from peerdisco.joining.slow_seeds import while_slow
 from peerdisco.machine import (
+    EnvironmentsConfig,
     Machine,
     NoEnvironments,
     SettingLookup,
@@ -37,6 +36,7 @@ from peerdisco.machine import (
 )
 from peerdisco.security.private_dirs import MODE, make_private
 from peerdisco.security.socket_owner import SocketOwners
+from peerdisco.slow_seeds import while_slow
 from peerdisco.spec.disk_space import reserve_of
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco_common.proxies import proxy_for

@@ -21,7 +21,6 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from peerdisco.errors import JoinFailed, JoinRefused
 from peerdisco.joining.names import resolve
-from peerdisco.joining.slow_seeds import while_slow
 from peerdisco.security.certificates import authority_certificate
 from peerdisco.security.names import ANY_NODE, fingerprint
 from peerdisco.security.secrets import ClusterSecret
@@ -33,6 +32,7 @@ from peerdisco.security.tokens import (
     check_grant,
     make_grant,
 )
+from peerdisco.slow_seeds import while_slow
 from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.connection_errors import reason_of

@@ -6,12 +6,12 @@ from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.coordination.state.messages import Form
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import Grouping, JobSpec, StageSpec
+from peerdisco_common.fault_tolerance import judge
 from peerdisco_common.rest import errors
 from peerdisco_sim.run.daemon import PEER_PORT
 from peerdisco_sim.run.schedule import Place
 from peerdisco_sim.workloads.programs import count_words
 from peerdisco_sim.world.world import World
-from peerdisco_webui.verdict import judge
 from tests.peerdisco.joining.test_layout_group import Spread
 
 NAMES = ("n1", "n2", "n3", "n4", "n5")

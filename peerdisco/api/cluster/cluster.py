@@ -51,6 +51,7 @@ from peerdisco.status.webhook_alerts import find_undelivered
 from peerdisco_common.addresses import format_address, is_loopback
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.display import few
+from peerdisco_common.fault_tolerance import NODES_FOR_SAFETY, judge, summarize
 from peerdisco_common.rest.errors import NotFound, Unavailable
 from peerdisco_common.rest.messages import (
     ClusterFacts,
@@ -64,7 +65,6 @@ from peerdisco_gossip import Member, MemberChanged
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
-from peerdisco_webui.verdict import NODES_FOR_SAFETY, judge, summarize
 
 STATES_MAX = 10_000
 DRAIN = {False: "draining", True: "drained"}

@@ -13,10 +13,10 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from peerdisco.access.client_access import ClientAccess
-from peerdisco.access.host_names import BadHost, allowed, parse_host, parse_patterns
 from peerdisco.api.cluster.tokens import Issuer
 from peerdisco.config import NodeConfig
 from peerdisco.machine import DeployRun, Machine
+from peerdisco.security.host_names import BadHost, allowed, parse_host, parse_patterns
 from peerdisco_common.rest.deployments import (
     Deployment,
     DeploymentList,

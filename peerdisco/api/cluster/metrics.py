@@ -18,6 +18,7 @@ from aiohttp import hdrs, web
 
 from peerdisco.api.cluster.cluster import ClusterApi
 from peerdisco.status.usage import Usage, UsageReader
+from peerdisco_common.fault_tolerance import judge
 from peerdisco_common.rest.errors import ApiError
 from peerdisco_common.rest.messages import ClusterFacts, Level, MemberState, MemberView
 from peerdisco_common.rest.schedules import SchedulePage, ScheduleView
@@ -25,7 +26,6 @@ from peerdisco_dht.capacity.space import SpaceState
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
-from peerdisco_webui.verdict import judge
 
 if TYPE_CHECKING:
     from prometheus_client.core import Metric

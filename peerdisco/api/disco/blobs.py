@@ -20,6 +20,7 @@ from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 from peerdisco.dataflow.texts import lines
 from peerdisco.dataflow.texts.disco_hunks import hunks_of_text
 from peerdisco.dataflow.texts.streams import buffered
+from peerdisco_common.fault_tolerance import READ_ONLY
 from peerdisco_common.rest.disco_urls import disco_blob_url, stamp, without_port
 from peerdisco_common.rest.messages import MemberState, MemberView
 from peerdisco_webui.disco_errors import Refused
@@ -31,7 +32,6 @@ from peerdisco_webui.http.wire import (
     query_durability,
     query_int,
 )
-from peerdisco_webui.verdict import READ_ONLY
 
 log = logging.getLogger(__name__)
 

@@ -13,11 +13,17 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from peerdisco.execution.config import EnvironmentsConfig
 from peerdisco.host.environments.building import EnvironmentBuild, EnvironmentFacts, name_of
 from peerdisco.host.environments.folders import Folders
 from peerdisco.host.processes.task_processes import HostProcesses, kill_leftovers, mark_of
-from peerdisco.machine import EnvironmentState, NoEnvironment, OnProgress, Prepared, ReadBlob
+from peerdisco.machine import (
+    EnvironmentsConfig,
+    EnvironmentState,
+    NoEnvironment,
+    OnProgress,
+    Prepared,
+    ReadBlob,
+)
 from peerdisco.messages import Environment
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.worker.foreign.user import WorkerUser

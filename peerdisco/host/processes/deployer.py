@@ -13,8 +13,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from peerdisco.access.host_names import parse_patterns
 from peerdisco.errors import ConfigurationError
+from peerdisco.security.host_names import parse_patterns
 from peerdisco.security.private_dirs import make_private
 
 PRINTED_BYTES_MAX = 1 << 20

@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco_common.fault_tolerance import judge
 from peerdisco_common.rest.messages import ClusterFacts, Verdict
 from peerdisco_dht import register_replicas_wanted
 from peerdisco_sim.run.outage import check_outage
 from peerdisco_sim.run.stored import blob_rows, corrupt_copies, has_intact, last_copies
-from peerdisco_webui.verdict import judge
 
 if TYPE_CHECKING:
     from peerdisco.node import Node

@@ -11,12 +11,12 @@ from peerdisco.joining.identity import Identity
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.status.facts import LOAD_KEY, NodeLoad, load_of
 from peerdisco_common.codec import encode
+from peerdisco_common.fault_tolerance import judge
 from peerdisco_common.rest.errors import Unavailable
 from peerdisco_common.rest.messages import Level, MemberState
 from peerdisco_dht import Layout, NodeState, StorageNode
 from peerdisco_gossip import Member
 from peerdisco_gossip import MemberState as Belief
-from peerdisco_webui.verdict import judge
 
 pytestmark = pytest.mark.quick
 

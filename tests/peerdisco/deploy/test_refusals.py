@@ -3,11 +3,11 @@
 import pytest
 from click.testing import CliRunner
 
-from peerdisco.access.host_names import BadHost, allowed, parse_host, parse_patterns
 from peerdisco.cli.start import peerdisco
 from peerdisco.deploy.ssh import Ssh
 from peerdisco.errors import ConfigurationError
 from peerdisco.host.processes.deployer import host_deployer
+from peerdisco.security.host_names import BadHost, allowed, parse_host, parse_patterns
 
 pytestmark = pytest.mark.quick
 

@@ -12,7 +12,6 @@ import msgspec
 import pytest
 
 from peerdisco import jobpack, native
-from peerdisco.execution.config import EnvironmentsConfig
 from peerdisco.host import uv
 from peerdisco.host.environments import HostEnvironments
 from peerdisco.host.environments.building import name_of
@@ -20,7 +19,7 @@ from peerdisco.host.environments.folders import Folders
 from peerdisco.host.environments.interpreters import find_python
 from peerdisco.host.environments.programs import run_program, shown
 from peerdisco.jobpack import PYTHON
-from peerdisco.machine import NoEnvironment
+from peerdisco.machine import EnvironmentsConfig, NoEnvironment
 from peerdisco.messages import Environment, Grouping, JobSpec, StageSpec, Wheel
 from tests.peerdisco.worker.processes import Tasks, is_gone, until
 

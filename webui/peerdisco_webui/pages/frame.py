@@ -12,6 +12,7 @@ from typing import TypeVar, cast
 from aiohttp import hdrs, web
 
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.fault_tolerance import summarize
 from peerdisco_common.rest.errors import ApiError, NotFound
 from peerdisco_common.rest.messages import ClusterView, MemberView
 from peerdisco_webui.assets import Assets
@@ -20,7 +21,6 @@ from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import GRANTED, Access, session_cookie
 from peerdisco_webui.http.wire import BROWSER_CHALLENGE
 from peerdisco_webui.ports import Cluster
-from peerdisco_webui.verdict import summarize
 
 T = TypeVar("T")
 

@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
+from peerdisco_common.fault_tolerance import judge
 from peerdisco_common.rest.messages import ClusterFacts, Lack, Level, MemberState, MemberView
-from peerdisco_webui.verdict import judge
 
 pytestmark = pytest.mark.quick
 
