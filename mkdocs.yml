@@ -13,6 +13,7 @@ validation:
 not_in_nav: |
   /docs/decisions/0*.md
   /peerdisco/*/README.md
+  /peerdisco/node/*/README.md
   /peerdisco/dataset/query/README.md
   /deploy/README.md
 
@@ -94,7 +95,7 @@ nav:
       - docs/reference/table-writes.md
       - docs/reference/tables.md
       - docs/reference/types.md
-      - REST API: peerdisco/api/README.md
+      - REST API: peerdisco/node/api/README.md
   - Development:
       - CONTRIBUTING.md
       - docs/architecture.md

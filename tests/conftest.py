@@ -189,8 +189,8 @@ class Puts:
 
 @pytest.fixture
 def puts(monkeypatch):
-    from peerdisco.api.storage.blobs import BlobsApi
-    from peerdisco.api.storage.bodies import size_of
+    from peerdisco.node.api.storage.blobs import BlobsApi
+    from peerdisco.node.api.storage.bodies import size_of
 
     put, seen = BlobsApi.put, Puts()
 

@@ -65,11 +65,11 @@ IMPURE_IMPORTS = (
 OUTSIDE_THE_SIMULATOR = (
     "peerdisco/__init__.py",
     "peerdisco/__main__.py",
-    "peerdisco/daemon/capacity.py",
-    "peerdisco/daemon/client_file.py",
-    "peerdisco/daemon/daemon.py",
-    "peerdisco/daemon/invitation.py",
-    "peerdisco/daemon/startup.py",
+    "peerdisco/node/startup/capacity.py",
+    "peerdisco/node/startup/client_file.py",
+    "peerdisco/node/startup/daemon.py",
+    "peerdisco/node/startup/invitation.py",
+    "peerdisco/node/startup/startup.py",
     "peerdisco/cli/**/*.py",
     "peerdisco/client/**/*.py",
     "peerdisco/dataset/**/*.py",
@@ -544,7 +544,7 @@ def test_every_allowed_back_import_is_still_needed(graph, importer, imported):
     assert _cycle({**graph, importer: [*graph[importer], imported]})
 
 
-@pytest.mark.parametrize("package", PACKAGES)
+@pytest.mark.parametrize("package", [*PACKAGES, "peerdisco.node"])
 def test_the_folders_of_a_package_are_layers(package, graph):
     """They have an order in which each imports only those before it."""
     folders: dict[str, list[str]] = {}
@@ -558,8 +558,11 @@ def test_the_folders_of_a_package_are_layers(package, graph):
 @cache
 def _folder(package, name):
     """The folder of a package in which a module is; empty for one that lies loose or elsewhere."""
-    top, folder, *_ = *name.split("."), ""
-    return folder if top == package and (ROOT / PACKAGES[package] / folder).is_dir() else ""
+    if not name.startswith(f"{package}."):
+        return ""
+    folder = name.removeprefix(f"{package}.").partition(".")[0]
+    top, *inner = package.split(".")
+    return folder if ROOT.joinpath(PACKAGES[top], *inner, folder).is_dir() else ""
 
 
 def _import_graph(modules):
@@ -663,7 +666,7 @@ async def wait(tasks):
         (banned_names, "import sqlite3"),
         (banned_names, "from asyncio import create_task\ncreate_task(x)"),
         (reaching_outside, "from peerdisco.host.storage.disk import HostDisk"),
-        (reaching_outside, "from peerdisco.daemon import daemon"),
+        (reaching_outside, "from peerdisco.node.startup import daemon"),
         (reaching_outside, "import peerdisco.client.job"),
         (records_decoded_in_the_daemon, "from peerdisco.dataflow import read_records"),
         (shared_state, "seen: dict[str, int] = {}"),

@@ -11,10 +11,10 @@ from docs import chart
 from docs.reference import generate
 from peerdisco.cli.map import SET_FOR_TASKS
 from peerdisco.client import resolve
-from peerdisco.daemon.capacity import EMBEDDED_OPTIONS
-from peerdisco.daemon.settings import known_settings
 from peerdisco.disco.settings import DEFAULTS
 from peerdisco.host.processes.task_processes import MATHS_THREADS
+from peerdisco.node.startup.capacity import EMBEDDED_OPTIONS
+from peerdisco.node.startup.settings import known_settings
 from peerdisco.spec.resources import THREAD_VARIABLES
 from peerdisco.worker.process.subprocesses import INHERITED
 from tests.test_architecture import PACKAGES, ROOT
@@ -36,7 +36,7 @@ COMPUTED = {
     "peerdisco.disco.settings": DEFAULTS,
     "peerdisco.worker.process.environment": (),  # those that a job names
     "peerdisco.worker.process.subprocesses": INHERITED,
-    "peerdisco.daemon.capacity": EMBEDDED_OPTIONS.values(),
+    "peerdisco.node.startup.capacity": EMBEDDED_OPTIONS.values(),
 }
 """The variables that a module reads by a name that is not one of its own constants."""
 OWN_VARIABLE = re.compile(r"(PEERDISCO|DISCO|DDFS)_[A-Z_]+")

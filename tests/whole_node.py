@@ -20,13 +20,13 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from peerdisco.api.cluster.cluster import ClusterApi
-from peerdisco.api.storage.uploads import Uploads
 from peerdisco.config import LocalUsers, NodeConfig
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
-from peerdisco.joining.identity import save_secret
-from peerdisco.node import Node, run_node
+from peerdisco.node.api.cluster.cluster import ClusterApi
+from peerdisco.node.api.storage.uploads import Uploads
+from peerdisco.node.joining.identity import save_secret
+from peerdisco.node.node import Node, run_node
 from peerdisco_webui import make_app, serving
 from peerdisco_webui.http.wire import json_response
 

@@ -31,13 +31,13 @@ from unittest.mock import patch
 from pages_parts.data import MEASURED
 
 from peerdisco.config import NodeConfig
-from peerdisco.daemon.settings import setting_lookup
 from peerdisco.demo.nodes import HOST
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
 from peerdisco.machine import NoMeter, SameInstallation
 from peerdisco.messages import Finished, Output
-from peerdisco.node import Node, run_node
+from peerdisco.node.node import Node, run_node
+from peerdisco.node.startup.settings import setting_lookup
 from peerdisco_dht.capacity.inventory import NodeInventory
 from peerdisco_gossip.broadcast import Rumours
 from peerdisco_webui.pages import Pages
@@ -174,5 +174,5 @@ if __name__ == "__main__":
     logging.basicConfig(level=logging.ERROR)
     gc.set_threshold(100_000)
     gc.disable()
-    with patch("peerdisco.node.keep_roster", _nothing):
+    with patch("peerdisco.node.node.keep_roster", _nothing):
         asyncio.run(main(*sys.argv[1:]))

@@ -21,13 +21,13 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from peerdisco import DDFS, Job, JobError, connect
-from peerdisco.coordination.catalog.archive import named_at
-from peerdisco.coordination.state.messages import ArchivedJob
 from peerdisco.demo.nodes import DaemonProcess, daemons
 from peerdisco.host.storage.disk import HostDisk
 from peerdisco.host.storage.store import SqliteStore
-from peerdisco.joining.identity import load_identity, save_secret
 from peerdisco.machine import Write
+from peerdisco.node.coordination.catalog.archive import named_at
+from peerdisco.node.coordination.state.messages import ArchivedJob
+from peerdisco.node.joining.identity import load_identity, save_secret
 from peerdisco.spec.job_names import job_name
 from peerdisco_common.codec import decode, encode
 from peerdisco_common.urls import JOB_TAG, blob_id, blob_url

@@ -24,7 +24,7 @@ from aiohttp import web
 
 from peerdisco.host.storage.store import SqliteStore
 from peerdisco.host.tls import MutualTls
-from peerdisco.peers import Peers
+from peerdisco.node.peers import Peers
 from peerdisco.security.secrets import ClusterSecret, node_id_of_private
 from peerdisco_election import Group, Groups, Network, RaftError
 from peerdisco_gossip import Datagrams, KeyRing, Seal, open_asyncio_port

@@ -20,8 +20,8 @@ from pathlib import Path
 ROOT = Path(__file__).parent.parent.parent
 sys.path[:0] = [str(ROOT), str(ROOT / "common"), str(ROOT / "gossip")]
 
-from peerdisco.status.facts import LOAD_KEY, NodeLoad  # noqa: E402
-from peerdisco.status.load import INTERVAL_S, gossiped_part  # noqa: E402
+from peerdisco.node.status.facts import LOAD_KEY, NodeLoad  # noqa: E402
+from peerdisco.node.status.load import INTERVAL_S, gossiped_part  # noqa: E402
 from peerdisco_common.codec import encode  # noqa: E402 - needs the path above
 from peerdisco_gossip.config import GossipConfig  # noqa: E402
 from peerdisco_gossip.limits import HEADER_BYTES, TAG_BYTES  # noqa: E402

@@ -24,7 +24,7 @@ from peerdisco.cli.start import peerdisco as root_command
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.schedules import Schedules
 from peerdisco.client.webhook import Webhook
-from peerdisco.daemon.settings import describe_settings
+from peerdisco.node.startup.settings import describe_settings
 from peerdisco.spec.job_options import OPTIONS, Option, Source
 from peerdisco.spec.running_task import TaskFacts
 

@@ -55,7 +55,7 @@ def chosen_overrides(ctx: click.Context, given: tuple[str, ...]) -> tuple[str, .
 
     Raises ConfigurationError, with the name of the file, if a file has an invalid setting.
     """
-    from peerdisco.daemon.settings import known_settings, parse_setting
+    from peerdisco.node.startup.settings import known_settings, parse_setting
 
     entries: Mapping[str, FileSetting] = ctx.meta[ENTRIES]
     in_files = []

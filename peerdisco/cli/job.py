@@ -177,7 +177,7 @@ def _resumed(cluster: Cluster, given: str, name: str, owner: str | None) -> str:
     """Resolve `--resume`. Functions are not compared, so `@` must not be an unrelated job."""
     from peerdisco.client.errors import BadJob
     from peerdisco.client.names import default_owner
-    from peerdisco.reuse.names import plain_name
+    from peerdisco.node.output_cache.names import plain_name
 
     if (found := resolve_job(cluster, given)) == given:
         return found

@@ -11,9 +11,9 @@ from click.core import ParameterSource
 
 from peerdisco.cli.configuration import ENTRIES, chosen_overrides, file_of, options_of
 from peerdisco.cli.output import Printer
-from peerdisco.daemon.settings import RENAMED, describe_settings, parse_settings
 from peerdisco.host.configuration import PEER, SET
 from peerdisco.machine import Setting
+from peerdisco.node.startup.settings import RENAMED, describe_settings, parse_settings
 from peerdisco_common.addresses import format_address
 
 PEER_MEANING = "The cluster that commands and programs use."

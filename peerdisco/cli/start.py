@@ -289,11 +289,11 @@ def peerdisco(ctx: click.Context, /, **options: Any) -> None:
     if ctx.invoked_subcommand is not None:
         _refuse_node_options(ctx)
         return
-    from peerdisco.daemon.platforms import require_node_platform
+    from peerdisco.node.startup.platforms import require_node_platform
 
     require_node_platform("a node")
     from peerdisco.cli.settings import started_with
-    from peerdisco.daemon.daemon import Options, run
+    from peerdisco.node.startup.daemon import Options, run
 
     if options["join"] is not None and options["join_file"] is not None:
         raise click.UsageError("use either --join or --join-file, not both")

@@ -202,8 +202,8 @@ def show_quotas(cluster: Cluster, output: Printer) -> None:
 def _bytes(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
     if text is None:
         return None
-    from peerdisco.daemon.settings import number
     from peerdisco.errors import ConfigurationError
+    from peerdisco.node.startup.settings import number
 
     try:
         return int(number("number of bytes", text, int))

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 
 from peerdisco.client.transport.forking import at_exit
-from peerdisco.daemon.platforms import require_node_platform
+from peerdisco.node.startup.platforms import require_node_platform
 from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.garbage import paused_collection
 
@@ -19,7 +19,7 @@ def start(*, is_asked_for: bool = False) -> Address:
     require_node_platform("an embedded node")
     # Importing the daemon loads the whole product; programs that use a cluster never do.
     with paused_collection():
-        from peerdisco.daemon.daemon import start_embedded
+        from peerdisco.node.startup.daemon import start_embedded
 
         node = start_embedded()
     at_exit(node.close)

@@ -25,7 +25,7 @@ from peerdisco.host.hardware.own_platform import own_platform
 from peerdisco.host.own_build import PACKAGES, own_build
 from peerdisco.jobpack import PYTHON
 
-IMPORTED = ("peerdisco.cli.start", "peerdisco.daemon.daemon", "peerdisco.worker.__main__")
+IMPORTED = ("peerdisco.cli.start", "peerdisco.node.startup.daemon", "peerdisco.worker.__main__")
 REST_CHARACTERS = 6
 
 _LOCAL = re.compile(r"\.pyc$|\.dist-info/(direct_url\.json|INSTALLER|REQUESTED)$")

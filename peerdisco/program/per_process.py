@@ -1,7 +1,7 @@
 """`per_process`: a function that is built in the process that calls it, once for a job's stage.
 
 What a process has built are its `Objects`. A process that has any stays for the stage's next tasks:
-see `worker/persistent.py` for its side, and `execution/persistent.py` for the node's.
+see `worker/persistent.py` for its side, and `runner/persistent.py` for the node's.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@
   only once the source's clock has moved on: until then the next change may get the same time.
 
 Specs and caches of earlier releases hold checksums, validators and versions, so their texts are
-fixed. Next: `execution/stamps.py`.
+fixed. Next: `runner/stamps.py`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """What a merged file contains, whether a mover writes it or its daemon. Pure.
 
 For each reader it has a table and then the bytes of the outputs, as they are sent. Its use is in
-`peerdisco/execution/shuffle/merging.py`.
+`peerdisco/node/runner/shuffle/merging.py`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """What tasks ask for (`Resources`) and what nodes have (`Capacity`). Pure.
 
-`daemon/capacity.py` finds what a node has, and `coordination/` reserves it.
+`startup/capacity.py` finds what a node has, and `coordination/` reserves it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The options `env` and `secrets`, which set the environment variables of a job's tasks.
 
 A job stores the values of `env`, but only the names of its secrets. Next: `access/secret_store.py`
-and `execution/job_variables.py`.
+and `runner/job_variables.py`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """`CheckTask`: the checks that a node needs from a worker before it restores stored outputs.
 
 It calls none of the job's functions. Files are opened here since one that hangs must not block the
-node, and fsspec is loaded only in workers. Next: `execution/restore_or_run.py`.
+node, and fsspec is loaded only in workers. Next: `runner/restore_or_run.py`.
 """
 
 from __future__ import annotations

@@ -338,7 +338,7 @@ class LocalRunner:
             return dict(read_records(file))
 
     def _staged(self, one: Input, copy_path: Path) -> LocalInput:
-        """Make an input readable for the task, as `execution/staging.py` does on a node."""
+        """Make an input readable for the task, as `runner/staging.py` does on a node."""
         url = one.urls[0]
         if url.startswith(RAW):
             return LocalInput(url, InputKind.TEXT, text=raw_text(url), origin=one.origin)

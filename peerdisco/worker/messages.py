@@ -111,7 +111,7 @@ IN_FOLDER = "folder "
 
 
 class Observed(Message, frozen=True, array_like=True):
-    """What a worker has seen a task depend on; see `execution/stamps.py`.
+    """What a worker has seen a task depend on; see `runner/stamps.py`.
 
     Attributes:
         versions: The versions of the inputs that the task has opened, by their URLs.

@@ -2,7 +2,7 @@
 
 A process becomes one with a task that has a batch, or that has built a `per_process` object. Its
 globals, threads, children and working directory stay, since the objects may need any of them. Next:
-`execution/persistent.py`, where the node decides for how long.
+`runner/persistent.py`, where the node decides for how long.
 """
 
 from __future__ import annotations

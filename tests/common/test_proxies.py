@@ -15,12 +15,12 @@ from aiohttp import web
 from yarl import URL
 
 from peerdisco.client.transport import web as client_web
-from peerdisco.execution import ExecutionConfig
-from peerdisco.execution.http import NoDocument, fetch_http
+from peerdisco.node.runner import ExecutionConfig
+from peerdisco.node.runner.http import NoDocument, fetch_http
 from peerdisco_common.proxies import proxy_for
 
 if TYPE_CHECKING:
-    from peerdisco.execution.spool import SpoolFile
+    from peerdisco.node.runner.spool import SpoolFile
 
 # The standard library leaves a connection whose tunnel was refused to the garbage collector.
 pytestmark = [

@@ -10,7 +10,7 @@ import threading
 import pytest
 
 import peerdisco
-from peerdisco.coordination.catalog.archive import Archive
+from peerdisco.node.coordination.catalog.archive import Archive
 from peerdisco_dht import StorageError
 from peerdisco_sim.run.daemon import PEER_PORT, ReadyNodes, daemon
 from peerdisco_sim.world.cluster import Cluster

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from peerdisco.daemon.platforms import require_node_platform
 from peerdisco.errors import ConfigurationError
+from peerdisco.node.startup.platforms import require_node_platform
 
 pytestmark = pytest.mark.quick
 

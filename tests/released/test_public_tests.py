@@ -8,7 +8,7 @@ pytestmark = pytest.mark.quick
 
 SOURCE = """
 from peerdisco import Job
-from peerdisco.coordination.state.transitions.job import RESTARTED
+from peerdisco.node.coordination.state.transitions.job import RESTARTED
 from peerdisco.demo.nodes import daemons
 
 def restarted(job):

@@ -15,8 +15,8 @@ import pytest
 
 from peerdisco import DDFS, Job, result_iterator
 from peerdisco.client.errors import Refused
-from peerdisco.coordination.state.transitions.job import RESTARTED
 from peerdisco.messages import WIRE
+from peerdisco.node.coordination.state.transitions.job import RESTARTED
 from tests.released.nodes import RELEASES, ROOT, Node, NoHistory, run_three, take_out
 
 TEXT = [f"w{number % 7} w{number % 11}" for number in range(16)]

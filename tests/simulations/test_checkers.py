@@ -17,17 +17,17 @@ from typing import Any
 import msgspec
 import pytest
 
-from peerdisco.api.jobs.jobs import JobsApi
-from peerdisco.api.storage.blobs import BlobsApi
-from peerdisco.api.storage.tags import TagsApi
 from peerdisco.config import NodeConfig
-from peerdisco.coordination.jobs import Jobs
-from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.coordination.state.messages import JobStatus
-from peerdisco.coordination.state.snapshots import JobSnapshot
-from peerdisco.coordination.state.tasks import input_task
-from peerdisco.execution.runner import Runner
-from peerdisco.node import Node
+from peerdisco.node.api.jobs.jobs import JobsApi
+from peerdisco.node.api.storage.blobs import BlobsApi
+from peerdisco.node.api.storage.tags import TagsApi
+from peerdisco.node.coordination.jobs import Jobs
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.coordination.state.messages import JobStatus
+from peerdisco.node.coordination.state.snapshots import JobSnapshot
+from peerdisco.node.coordination.state.tasks import input_task
+from peerdisco.node.node import Node
+from peerdisco.node.runner.runner import Runner
 from peerdisco.worker.tasks import Task
 from peerdisco_common.codec import decode, encode
 from peerdisco_common.rest.errors import StorageFull

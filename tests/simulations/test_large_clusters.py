@@ -2,7 +2,7 @@
 
 import pytest
 
-from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.rest.errors import Conflict
 from peerdisco_common.rest.messages import Level

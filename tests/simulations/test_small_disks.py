@@ -10,12 +10,12 @@ import pytest
 
 from peerdisco import Stage
 from peerdisco.client.jobs.planning import planned
-from peerdisco.coordination import JobPhase
-from peerdisco.coordination.state.history import forecasts_in
 from peerdisco.dataflow.records import read_records
 from peerdisco.functions import Task
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import WIRE, JobSpec
+from peerdisco.node.coordination import JobPhase
+from peerdisco.node.coordination.state.history import forecasts_in
 from peerdisco.spec.disk_space import reserve_of
 from peerdisco.worker.service import Service
 from peerdisco_common.urls import blob_id, raw_url

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.api.cluster import cluster
+from peerdisco.node.api.cluster import cluster
 from peerdisco_common.rest.messages import Lack
 from peerdisco_sim.campaign.execute import RunOutcome, execute
 from peerdisco_sim.campaign.result import result_of, untrusting

@@ -8,9 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from peerdisco import __version__
-from peerdisco.api.cluster.cluster import ClusterApi
 from peerdisco.host.own_build import own_build
 from peerdisco.machine import LogLine, NoLog
+from peerdisco.node.api.cluster.cluster import ClusterApi
 from peerdisco_common.rest.activity import Agreement, Disagreement, History, Point
 from peerdisco_common.rest.messages import MemberState, MemberView
 from peerdisco_webui import Access, by_token

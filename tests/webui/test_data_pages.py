@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from peerdisco.api.exports import ExportsApi
+from peerdisco.node.api.exports import ExportsApi
 from peerdisco_dht.capacity import tree
 from peerdisco_dht.capacity.usage import Usage
 from peerdisco_webui import tag_levels

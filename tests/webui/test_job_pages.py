@@ -6,8 +6,8 @@ import re
 import msgspec
 import pytest
 
-from peerdisco.api.jobs.jobs import JobsApi
-from peerdisco.api.jobs.tasks import TasksApi
+from peerdisco.node.api.jobs.jobs import JobsApi
+from peerdisco.node.api.jobs.tasks import TasksApi
 from peerdisco_common.display import skew
 from peerdisco_common.rest.jobs import EventView, JobState, JobView, StageView
 from peerdisco_common.rest.tasks import (

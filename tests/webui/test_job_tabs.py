@@ -12,10 +12,10 @@ import pytest
 
 import peerdisco
 from peerdisco import Job
-from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.client import Cluster
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
+from peerdisco.node.api.jobs.jobs import JobsApi
 from peerdisco_common.rest.errors import Unavailable
 from peerdisco_webui import Access
 from peerdisco_webui.assets import Assets

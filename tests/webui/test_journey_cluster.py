@@ -7,7 +7,7 @@ import pytest
 
 from peerdisco import Job
 from peerdisco.demo.nodes import daemons
-from peerdisco.status import history
+from peerdisco.node.status import history
 from tests.peerdisco.end_to_end.conftest import client
 from tests.whole_node import WholeNode
 

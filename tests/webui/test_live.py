@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.machine import LogLine, NoLog
+from peerdisco.node.api.jobs.jobs import JobsApi
 from peerdisco_common.rest.jobs import JobPage, JobState, JobSummary, StageView
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.pages import frame

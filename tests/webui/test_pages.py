@@ -11,9 +11,9 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
-from peerdisco.api.cluster.cluster import ClusterApi
-from peerdisco.api.jobs.jobs import JobsApi
-from peerdisco.api.storage.tags import TagsApi
+from peerdisco.node.api.cluster.cluster import ClusterApi
+from peerdisco.node.api.jobs.jobs import JobsApi
+from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco_common.rest.errors import NotFound
 from peerdisco_common.rest.jobs import (
     AttemptView,

@@ -3,8 +3,8 @@
 import re
 from unittest.mock import AsyncMock
 
-from peerdisco.api.cluster.cluster import ClusterApi
-from peerdisco.api.storage.upkeep import StorageApi
+from peerdisco.node.api.cluster.cluster import ClusterApi
+from peerdisco.node.api.storage.upkeep import StorageApi
 from peerdisco_common.rest.messages import MemberState, MemberView
 from peerdisco_common.rest.upkeep import (
     CollectionView,

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import pytest
 
-from peerdisco.api.storage import uploads
+from peerdisco.node.api.storage import uploads
 
 DATA = random.Random(1).randbytes(3_000_000)
 NAME = "a-name-of-an-upload"

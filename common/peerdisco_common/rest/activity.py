@@ -138,7 +138,7 @@ class ClusterEvent(View, frozen=True, kw_only=True):
 
     Attributes:
         number: Grows with each event of the responding node.
-        kind: The event's type, for programs; `peerdisco/api/README.md` lists the types.
+        kind: The event's type, for programs; `peerdisco/node/api/README.md` lists the types.
         text: The words to display after the name of the node, if there is one.
         node: The node's id; this and `name` are empty if the event is not about one node.
         level: The severity; None for a neutral event.

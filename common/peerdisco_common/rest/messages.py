@@ -24,7 +24,7 @@ OPERATION_HEADER = "X-Peerdisco-Operation"
 UPLOAD_HEADER = "X-Peerdisco-Upload"
 """The client's id for an upload, with which it resumes after a broken connection."""
 RELAY_HEADER = "X-Peerdisco-Relay"
-"""Says that the client begins TLS anew after a 101; see `peerdisco/api/storage/relays.py`."""
+"""Says that the client begins TLS anew after a 101; see `peerdisco/node/api/storage/relays.py`."""
 RELAY_PATH = "/api/v1/relay"
 
 

@@ -35,11 +35,11 @@ from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.session import Session
 from peerdisco.client.warnings import warn
-from peerdisco.coordination.state.grouping import InputGroup, TaskOutput, group, group_inputs
-from peerdisco.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import WHOLE, Grouping, Input, JobSpec
+from peerdisco.node.coordination.state.grouping import InputGroup, TaskOutput, group, group_inputs
+from peerdisco.node.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.spec.bad_records import TooManyBadRecords
 from peerdisco.spec.counters import visible
 from peerdisco.spec.file_groups import group_files

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from peerdisco.client.errors import BadJob
-from peerdisco.coordination.limits.gate import Gate
 from peerdisco.messages import JobSpec
+from peerdisco.node.coordination.limits.gate import Gate
 from peerdisco.program.per_process import Objects
 from peerdisco.spec.call_limits import CallCounts, CallGrant, CallRequest
 from peerdisco.spec.running_task import CallHost

@@ -27,6 +27,7 @@ from peerdisco.client.warnings import warn
 from peerdisco.functions.commands import ReduceCommand
 from peerdisco.host.own_build import own_build
 from peerdisco.messages import Cut, JobSpec, Need, Recipe, Reuse
+from peerdisco.node.output_cache.names import CUTS, cache_tag, labels_and_cuts
 from peerdisco.program.class_ids import is_sent, name_of
 from peerdisco.program.distributions import local_build
 from peerdisco.program.extras import STAGES
@@ -39,7 +40,6 @@ from peerdisco.program.modules import (
     own_modules_by_value,
     own_names,
 )
-from peerdisco.reuse.names import CUTS, cache_tag, labels_and_cuts
 from peerdisco.spec.job_options import DISCO_PACK, OPTIONS, Source, is_total
 from peerdisco.spec.stage_inputs import may_read, read_later
 from peerdisco_common.codec import BadMessage

@@ -1,7 +1,7 @@
 """Announces the appends of a scheduled run in its journal, before they can take effect.
 
 If the run fails, its schedule reads these markers to decide whether the next run would double rows.
-Next: `peerdisco/schedules/outcomes.py`.
+Next: `peerdisco/node/schedules/outcomes.py`.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The client names the upload. When the connection breaks, it asks the node how much has arrived and
 sends the rest. If the node is gone or has abandoned the upload, the session starts again at the
-next node. The other side is in `peerdisco.api.storage.uploads`.
+next node. The other side is in `peerdisco.node.api.storage.uploads`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Downloads `http(s)://` URLs in the client; nodes do the same in `execution/http.py`."""
+"""Downloads `http(s)://` URLs in the client; nodes do the same in `runner/http.py`."""
 
 from __future__ import annotations
 

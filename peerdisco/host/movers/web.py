@@ -1,7 +1,7 @@
 """A mover's request to a web server, which repeats one of its daemon's for another range.
 
 It follows no redirect and does not retry: anything unexpected is left to the daemon
-(`peerdisco/execution/http.py`).
+(`peerdisco/node/runner/http.py`).
 """
 
 from __future__ import annotations

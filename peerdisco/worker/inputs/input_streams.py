@@ -2,7 +2,7 @@
 
 `InputStreams` stands in for a task's `Files`, and opens such an input by its URL like any file. An
 output of another task is checked first, so no function sees a damaged one. The node's side is
-`execution/downloads.py`.
+`runner/downloads.py`.
 """
 
 from __future__ import annotations

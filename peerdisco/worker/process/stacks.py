@@ -3,7 +3,7 @@
 A signal would end a `sleep` or `poll` in C early, so an idle thread gets both signals. At ASK it
 takes the interpreter's lock and writes the stacks. If C code keeps that lock, the node sends
 INSIST, whose handler needs none; that is safe only because no frame can change then. A process that
-is not ready yet ignores both. The reader is `execution/stacks.py`.
+is not ready yet ignores both. The reader is `runner/stacks.py`.
 
 On Linux the node sends them to that very thread, whose id is the pipe's first line. Elsewhere the
 task's threads block them, at the price that the task's programs inherit this.

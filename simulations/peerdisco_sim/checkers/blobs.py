@@ -12,7 +12,7 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht import StorageConfig
 from peerdisco_dht.blobs.acknowledgement import Targets

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco_dht import Layout
 from peerdisco_dht.blobs.messages import Role
 from peerdisco_sim.checkers import taps

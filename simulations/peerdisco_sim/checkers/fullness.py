@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.client import ClientError, Refused
 from peerdisco_sim.run.stored import blob_rows, has_intact

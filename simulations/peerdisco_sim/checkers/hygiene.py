@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import re
 
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT

@@ -11,14 +11,23 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
-from peerdisco.coordination import JobPhase, NoSuchJob
-from peerdisco.coordination.catalog.job_records import PREFIX
-from peerdisco.coordination.catalog.listing import JobList
-from peerdisco.coordination.errors import JobUnreachable
-from peerdisco.coordination.leader.coordinator import FIRST_TERM
-from peerdisco.coordination.replica import JobReplica
-from peerdisco.coordination.state.contributions import decisions_of
-from peerdisco.coordination.state.log_events import (
+from peerdisco.messages import (
+    Assignment,
+    Failed,
+    Finished,
+    InputsLost,
+    JobSpec,
+    MoreInputs,
+    Outcome,
+)
+from peerdisco.node.coordination import JobPhase, NoSuchJob
+from peerdisco.node.coordination.catalog.job_records import PREFIX
+from peerdisco.node.coordination.catalog.listing import JobList
+from peerdisco.node.coordination.errors import JobUnreachable
+from peerdisco.node.coordination.leader.coordinator import FIRST_TERM
+from peerdisco.node.coordination.replica import JobReplica
+from peerdisco.node.coordination.state.contributions import decisions_of
+from peerdisco.node.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
     AttemptLost,
@@ -38,20 +47,11 @@ from peerdisco.coordination.state.log_events import (
     StageOpened,
     StageRepeated,
 )
-from peerdisco.coordination.state.messages import JobHandle, JobStatus
-from peerdisco.coordination.state.parts.items import may_be_of_item
-from peerdisco.coordination.state.state import JobState
-from peerdisco.execution.paths import SEGMENTS, SPOOL, job_of
-from peerdisco.messages import (
-    Assignment,
-    Failed,
-    Finished,
-    InputsLost,
-    JobSpec,
-    MoreInputs,
-    Outcome,
-)
-from peerdisco.node import Node
+from peerdisco.node.coordination.state.messages import JobHandle, JobStatus
+from peerdisco.node.coordination.state.parts.items import may_be_of_item
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.node import Node
+from peerdisco.node.runner.paths import SEGMENTS, SPOOL, job_of
 from peerdisco.worker.messages import RunTask
 from peerdisco_common.codec import decode
 from peerdisco_common.urls import BLOB, blob_id

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco_dht.kademlia.crawl import Crawl
 from peerdisco_dht.kademlia.messages import Contact
 from peerdisco_dht.kademlia.service import CHANNEL

@@ -11,7 +11,7 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco_gossip import MemberState
 from peerdisco_gossip.broadcast import Rumour, Rumours
 from peerdisco_gossip.config import GossipConfig

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import product
 
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco_common.urls import PINNED_INPUTS_TAG
 from peerdisco_dht.blobs.pins import owners_that_end
 from peerdisco_sim.checkers import taps

@@ -11,12 +11,12 @@ from dataclasses import dataclass
 
 import msgspec
 
-from peerdisco.coordination.catalog.job_records import PREFIX
-from peerdisco.coordination.state.snapshots import JobSnapshot
-from peerdisco.coordination.state.tasks import JobTask
 from peerdisco.messages import Input
-from peerdisco.node import Node
-from peerdisco.status.facts import LAYOUT_GROUP as LAYOUT
+from peerdisco.node.coordination.catalog.job_records import PREFIX
+from peerdisco.node.coordination.state.snapshots import JobSnapshot
+from peerdisco.node.coordination.state.tasks import JobTask
+from peerdisco.node.node import Node
+from peerdisco.node.status.facts import LAYOUT_GROUP as LAYOUT
 from peerdisco_common.codec import decode
 from peerdisco_dht.layout.layout import Layout
 from peerdisco_election import Group

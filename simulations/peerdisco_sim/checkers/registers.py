@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco_dht.registers.acceptor import BLANK
 from peerdisco_dht.registers.messages import (
     Accept,

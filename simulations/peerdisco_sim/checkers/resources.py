@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from peerdisco.messages import GPU
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco.worker.messages import Completed, RunTask, decode_request, decode_response
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.schedule import Place

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco_dht.blobs.messages import Copy, Keep, Offer, Stored
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.rules.traffic import CopyLimit, RateLimit

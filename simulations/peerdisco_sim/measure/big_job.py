@@ -15,13 +15,13 @@ from typing import TypeVar
 import msgspec
 
 from peerdisco.config import NodeConfig
-from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.coordination.state.messages import JobStatus
-from peerdisco.coordination.state.state import JobState
 from peerdisco.jobpack import PYTHON, build, classic_stages
-from peerdisco.joining.identity import save_secret
 from peerdisco.messages import Finished, JobSpec
-from peerdisco.node import Node, run_node
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.coordination.state.messages import JobStatus
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.joining.identity import save_secret
+from peerdisco.node.node import Node, run_node
 from peerdisco.worker.messages import Completed, encode
 from peerdisco_common.urls import raw_url
 from peerdisco_sim.measure.memory import bytes_held

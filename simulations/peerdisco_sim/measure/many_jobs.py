@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
-from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.node import Node
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.node import Node
 from peerdisco.worker.service import Service
 from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, started
 from peerdisco_sim.measure.meter import Meter

@@ -7,10 +7,10 @@ import sys
 from array import array
 from collections import deque
 
-from peerdisco.coordination.ports import Ports
+from peerdisco.node.coordination.ports import Ports
 
 PLAIN = (dict, list, tuple, set, frozenset, deque, str, bytes, bytearray, array, int, float)
-OWNERS = ("peerdisco.coordination", "peerdisco.messages", "peerdisco_election")
+OWNERS = ("peerdisco.node.coordination", "peerdisco.messages", "peerdisco_election")
 """The packages whose objects are counted, along with the plain data that they refer to."""
 
 

@@ -13,12 +13,12 @@ from contextlib import ExitStack, contextmanager
 from typing import Any
 from unittest.mock import patch
 
-from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import Grouping, JobSpec, StageSpec
-from peerdisco.peers.calls import Calls, OwnCalls
-from peerdisco.peers.links import Links
-from peerdisco.peers.service import Peers
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.peers.calls import Calls, OwnCalls
+from peerdisco.node.peers.links import Links
+from peerdisco.node.peers.service import Peers
 from peerdisco.worker.service import Service
 from peerdisco_common.urls import RAW
 from peerdisco_election import Group

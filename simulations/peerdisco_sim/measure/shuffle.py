@@ -11,10 +11,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Generator, Sequence
 
-from peerdisco.execution.shuffle.messages import Summed, SumRequest
-from peerdisco.execution.staging import UNKNOWN_BUNDLE, Staging, Unreadable
 from peerdisco.messages import Assignment, Finished, Input, Output
-from peerdisco.node import Node
+from peerdisco.node.node import Node
+from peerdisco.node.runner.shuffle.messages import Summed, SumRequest
+from peerdisco.node.runner.staging import UNKNOWN_BUNDLE, Staging, Unreadable
 from peerdisco.spec.bundle_messages import Bundle, Member, Sums
 from peerdisco.spec.output_index import digest_of
 from peerdisco.worker.messages import Completed, decode_request

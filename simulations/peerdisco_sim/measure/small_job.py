@@ -7,9 +7,9 @@ Callbacks cost nothing here.
 
 from __future__ import annotations
 
-from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import Grouping, JobSpec, StageSpec
+from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.worker.service import Service
 from peerdisco_common.urls import RAW
 from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, started

@@ -7,8 +7,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from peerdisco.coordination.limits.gate import Gate
 from peerdisco.messages import WIRE
+from peerdisco.node.coordination.limits.gate import Gate
 from peerdisco.spec.call_limits import CallCounts, CallGrant, CallLimits, CallRequest, Result
 from peerdisco.worker.calls import core
 from peerdisco.worker.calls.core import DispatcherCore, State

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from peerdisco.coordination.scheduling.batches import BatchCutter
-from peerdisco.coordination.scheduling.core import CoordinatorCore
-from peerdisco.coordination.state.messages import AddItems
 from peerdisco.messages import WIRE
+from peerdisco.node.coordination.scheduling.batches import BatchCutter
+from peerdisco.node.coordination.scheduling.core import CoordinatorCore
+from peerdisco.node.coordination.state.messages import AddItems
 from peerdisco_sim.planted.bug import DURATION_S, bug, focused, put
 from peerdisco_sim.run.schedule import Fault, Schedule
 

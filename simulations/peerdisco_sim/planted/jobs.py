@@ -7,18 +7,18 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from peerdisco.coordination.agent.headroom import Devices, Headroom
-from peerdisco.coordination.leader.coordinator import Coordinator
-from peerdisco.coordination.leader.finalizer import Finalizer
-from peerdisco.coordination.scheduling.turn import Turn
-from peerdisco.coordination.state import contributions, task_keys
-from peerdisco.coordination.state.grouping import InputGroup
-from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import Attempt, JobTask, TaskKey
-from peerdisco.coordination.state.transitions import attempts, revising
 from peerdisco.messages import GPU, WIRE, Finished
-from peerdisco.peers.service import Peers
+from peerdisco.node.coordination.agent.headroom import Devices, Headroom
+from peerdisco.node.coordination.leader.coordinator import Coordinator
+from peerdisco.node.coordination.leader.finalizer import Finalizer
+from peerdisco.node.coordination.scheduling.turn import Turn
+from peerdisco.node.coordination.state import contributions, task_keys
+from peerdisco.node.coordination.state.grouping import InputGroup
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.tasks import Attempt, JobTask, TaskKey
+from peerdisco.node.coordination.state.transitions import attempts, revising
+from peerdisco.node.peers.service import Peers
 from peerdisco.spec.merges import Merge
 from peerdisco.worker import service
 from peerdisco.worker.inputs.input_streams import InputStreams

@@ -7,10 +7,10 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from peerdisco.messages import WIRE
-from peerdisco.notifications.core import State
-from peerdisco.notifications.notifier import Notifier
-from peerdisco.notifications.posting import NotDelivered
-from peerdisco.notifications.sender import Sender
+from peerdisco.node.notifications.core import State
+from peerdisco.node.notifications.notifier import Notifier
+from peerdisco.node.notifications.posting import NotDelivered
+from peerdisco.node.notifications.sender import Sender
 from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put
 from peerdisco_sim.run.schedule import Fault, Schedule
 

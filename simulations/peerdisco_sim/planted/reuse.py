@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from peerdisco.coordination.scheduling.reuse import Reusable
-from peerdisco.coordination.state import task_keys
 from peerdisco.messages import WIRE, StoredTask
+from peerdisco.node.coordination.scheduling.reuse import Reusable
+from peerdisco.node.coordination.state import task_keys
 from peerdisco_sim.planted.bug import bug, focused, put
 from peerdisco_sim.run.schedule import Schedule
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from peerdisco.messages import WIRE
-from peerdisco.schedules import core, state
-from peerdisco.schedules.scheduler import Scheduler
-from peerdisco.schedules.undo import Undo
-from peerdisco.schedules.watched_tags import WatchedTags
+from peerdisco.node.schedules import core, state
+from peerdisco.node.schedules.scheduler import Scheduler
+from peerdisco.node.schedules.undo import Undo
+from peerdisco.node.schedules.watched_tags import WatchedTags
 from peerdisco_common.rest.schedules import RunState
 from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put
 from peerdisco_sim.run.schedule import Fault, Schedule

@@ -20,12 +20,12 @@ from typing import TypeVar
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from peerdisco.access.client_access import PURPOSE
 from peerdisco.client.cluster import Cluster as Rest
 from peerdisco.client.target import Target
 from peerdisco.client.transport.session import Session
 from peerdisco.errors import PeerdiscoError, TimedOut
-from peerdisco.joining.joining import join_token
+from peerdisco.node.access.client_access import PURPOSE
+from peerdisco.node.joining.joining import join_token
 from peerdisco.security.certificates import authority_certificate
 from peerdisco.security.names import fingerprint
 from peerdisco.security.secrets import SECRET_BYTES, ClusterSecret

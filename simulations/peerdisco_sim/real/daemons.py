@@ -24,11 +24,11 @@ from typing import TypeVar
 import msgspec
 
 from peerdisco.client.transport.connection import NETWORK_ERRORS, Connection
-from peerdisco.daemon.daemon import STOP_CUT_SHORT
-from peerdisco.daemon.startup import claimed
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
-from peerdisco.joining.identity import save_secret
+from peerdisco.node.joining.identity import save_secret
+from peerdisco.node.startup.daemon import STOP_CUT_SHORT
+from peerdisco.node.startup.startup import claimed
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT
 from peerdisco_common.addresses import Address, format_address

@@ -17,9 +17,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from peerdisco.coordination.scheduling.batching import AHEAD_MAX
-from peerdisco.coordination.scheduling.scheduler import SchedulerConfig
-from peerdisco.coordination.state.tasks import STARVED_MAX
+from peerdisco.node.coordination.scheduling.batching import AHEAD_MAX
+from peerdisco.node.coordination.scheduling.scheduler import SchedulerConfig
+from peerdisco.node.coordination.state.tasks import STARVED_MAX
 from peerdisco_sim.rules.raft import Fail
 
 COPIES_MAX = SchedulerConfig().copies_max

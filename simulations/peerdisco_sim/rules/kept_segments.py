@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from peerdisco.coordination.state.log_events import JobEnded, JobPhase, JobSubmitted, LogEvent
 from peerdisco.messages import JobSpec
+from peerdisco.node.coordination.state.log_events import JobEnded, JobPhase, JobSubmitted, LogEvent
 
 
 class KeptSegments:

@@ -12,7 +12,7 @@ import functools
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco_common.addresses import Address
 from peerdisco_sim.run.client import Client
 from peerdisco_sim.run.daemon import PEER_PORT, ReadyNodes, daemon

@@ -8,8 +8,8 @@ from functools import partial
 
 from peerdisco.config import NodeConfig, UdpLibrary
 from peerdisco.errors import PeerdiscoError
-from peerdisco.joining.identity import load_secret, save_secret
-from peerdisco.node import Node, run_node
+from peerdisco.node.joining.identity import load_secret, save_secret
+from peerdisco.node.node import Node, run_node
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.worker.service import Service
 from peerdisco_common.addresses import Address

@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.codec import decode
 from peerdisco_dht.collection.participant import BEGIN

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco_common.background import each
 from peerdisco_dht import PARTITIONS, StorageError
 from peerdisco_dht.registers import quorum

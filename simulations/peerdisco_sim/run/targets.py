@@ -24,14 +24,14 @@ import re
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
-from peerdisco.execution.paths import split_segment_url
+from peerdisco.node.runner.paths import split_segment_url
 from peerdisco_common.urls import SEGMENT
 from peerdisco_sim.run.schedule import BadSchedule
 from peerdisco_sim.streams import Stream
 
 if TYPE_CHECKING:
     from peerdisco.messages import Assignment
-    from peerdisco.node import Node
+    from peerdisco.node.node import Node
     from peerdisco_sim.run.arena import Arena
 
 JOB_PREFIX = "job/"

@@ -24,7 +24,7 @@ from peerdisco_sim.run.outage import check_outage
 from peerdisco_sim.run.stored import blob_rows, corrupt_copies, has_intact, last_copies
 
 if TYPE_CHECKING:
-    from peerdisco.node import Node
+    from peerdisco.node.node import Node
     from peerdisco_sim.run.injector import Injector
 
 LOOK_S = 0.5

@@ -31,7 +31,7 @@ from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.node import SimNode
 
 if TYPE_CHECKING:
-    from peerdisco.node import Node
+    from peerdisco.node.node import Node
     from peerdisco_sim.streams import Stream
 
 FAULT_PHASE_S = 2.0

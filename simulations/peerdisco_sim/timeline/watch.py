@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco_common import codec
 from peerdisco_election import messages as raft
 from peerdisco_gossip import messages as gossip

@@ -18,9 +18,9 @@ from dataclasses import dataclass
 
 import msgspec
 
-from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import RunInfo
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec import run_logs
 from peerdisco_common.rest.messages import RUN_HEADER, Append, TagView
 from peerdisco_common.rest.schedules import Decision, Resolution, ScheduleView

@@ -14,8 +14,8 @@ import aiohttp
 
 from peerdisco.config import NodeConfig
 from peerdisco.errors import PeerdiscoError
-from peerdisco.joining.identity import save_secret
-from peerdisco.node import run_node
+from peerdisco.node.joining.identity import save_secret
+from peerdisco.node.node import run_node
 from peerdisco.security.names import ANY_NODE
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.worker.service import Service

@@ -19,13 +19,13 @@ import msgspec
 
 from peerdisco.client.items.resumption import Resumption
 from peerdisco.client.names import input_tag
-from peerdisco.coordination.scheduling.batches import IDLE_S
 from peerdisco.dataflow.record_stream import item_results
 from peerdisco.dataflow.values.item_results import Failure
 from peerdisco.items.blocks import BlockMaker, CallMaker
 from peerdisco.items.parcels import Part
 from peerdisco.items.sharing import Sharer
 from peerdisco.messages import Block, RunOptions
+from peerdisco.node.coordination.scheduling.batches import IDLE_S
 from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.job_options import checked
 from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, JobState, JobView, NewBlock, NewItems

@@ -17,9 +17,9 @@ from contextlib import suppress
 import msgspec
 from aiohttp import web
 
-from peerdisco.coordination.state.giving_up import abandoned
-from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.coordination.state.state import JobState
+from peerdisco.node.coordination.state.giving_up import abandoned
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.coordination.state.state import JobState
 from peerdisco_common.rest.schedules import RunState, ScheduleView
 from peerdisco_common.rest.webhook import Event, NewWebhook, Notification, WebhookView
 from peerdisco_sim.run.client import Client, ClientError, Refused

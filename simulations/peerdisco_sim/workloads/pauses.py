@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 
-from peerdisco.node import Node
+from peerdisco.node.node import Node
 from peerdisco_sim.checkers.taps import before
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value

@@ -13,12 +13,12 @@ import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from peerdisco.coordination.replica import JobReplica
-from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.coordination.state.state import JobState
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import WIRE, Grouping, JobSpec, RunInfo, StageSpec
-from peerdisco.node import Node
+from peerdisco.node.coordination.replica import JobReplica
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.node import Node
 from peerdisco_common.rest.messages import Append
 from peerdisco_common.rest.schedules import NewSchedule
 from peerdisco_sim.checkers import taps

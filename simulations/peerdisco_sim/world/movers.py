@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 
 from blake3 import blake3
 
-from peerdisco.execution.spool import read_file
 from peerdisco.machine import Disk, FileWriter, NoMovers, PeerPort
+from peerdisco.node.runner.spool import read_file
 from peerdisco.spec.moves import PIECE_BYTES, FileRange, MoversConfig, check_served
 from peerdisco_common.codec import decode, encode
 

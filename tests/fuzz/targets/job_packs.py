@@ -13,10 +13,10 @@ from itertools import accumulate
 import cbor2
 
 from peerdisco import jobpack
-from peerdisco.api.disco.jobs import _runnable
-from peerdisco.api.jobs.submissions import Submissions
 from peerdisco.foreign import packs
 from peerdisco.messages import JobSpec, RunOptions
+from peerdisco.node.api.disco.jobs import _runnable
+from peerdisco.node.api.jobs.submissions import Submissions
 from peerdisco.spec.job_options import DISCO_PACK
 from peerdisco_common.codec import decode, encode
 from peerdisco_common.rest.errors import BadRequest

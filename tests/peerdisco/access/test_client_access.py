@@ -2,11 +2,16 @@
 
 import pytest
 
-from peerdisco.access.client_access import LOCAL_USERS_PATH, is_left_open, left_open, local_users
 from peerdisco.config import LocalUsers, NodeConfig
 from peerdisco.host.machine import host_machine
-from peerdisco.joining.identity import load_identity
-from peerdisco.status.facts import FACTS_KEY, NodeFacts
+from peerdisco.node.access.client_access import (
+    LOCAL_USERS_PATH,
+    is_left_open,
+    left_open,
+    local_users,
+)
+from peerdisco.node.joining.identity import load_identity
+from peerdisco.node.status.facts import FACTS_KEY, NodeFacts
 from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 

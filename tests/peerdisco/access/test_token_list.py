@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.access import token_list
-from peerdisco.access.token_list import PLAIN_MAX, ListFull, TokenEntry, TokenList, Unconfirmed
+from peerdisco.node.access import token_list
+from peerdisco.node.access.token_list import PLAIN_MAX, ListFull, TokenEntry, TokenList, Unconfirmed
 from peerdisco.security.tokens import BadToken, Grant
 from tests.dht_storage.conftest import in_cluster
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from peerdisco.api.storage import blobs
+from peerdisco.node.api.storage import blobs
 from peerdisco_webui import app
 from peerdisco_webui.http import wire
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.api.storage.tags import LineTooLong, chunks_of_lines
+from peerdisco.node.api.storage.tags import LineTooLong, chunks_of_lines
 
 pytestmark = pytest.mark.quick
 

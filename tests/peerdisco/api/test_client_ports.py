@@ -6,13 +6,13 @@ from dataclasses import replace
 import aiohttp
 import pytest
 
-from peerdisco.access.client_access import ClientAccess, open_to_network
-from peerdisco.api.client_ports import client_ports
 from peerdisco.config import DiscoClients, LocalUsers
-from peerdisco.daemon.daemon import Options, _configure
-from peerdisco.daemon.invitation import Invitation
 from peerdisco.host.free_ports import free_ports
-from peerdisco.status.facts import FACTS_KEY, NodeFacts
+from peerdisco.node.access.client_access import ClientAccess, open_to_network
+from peerdisco.node.api.client_ports import client_ports
+from peerdisco.node.startup.daemon import Options, _configure
+from peerdisco.node.startup.invitation import Invitation
+from peerdisco.node.status.facts import FACTS_KEY, NodeFacts
 from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 

@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
-from peerdisco.api.cluster.cluster import ClusterApi
 from peerdisco.config import NodeConfig
-from peerdisco.joining.identity import Identity
+from peerdisco.node.api.cluster.cluster import ClusterApi
+from peerdisco.node.joining.identity import Identity
+from peerdisco.node.status.facts import LOAD_KEY, NodeLoad, load_of
 from peerdisco.security.secrets import ClusterSecret
-from peerdisco.status.facts import LOAD_KEY, NodeLoad, load_of
 from peerdisco_common.codec import encode
 from peerdisco_common.fault_tolerance import judge
 from peerdisco_common.rest.errors import Unavailable
@@ -108,7 +108,9 @@ async def test_a_node_without_a_layout_says_why_it_is_not_ready():
 
 def test_outdated_reports_of_lost_majorities_are_no_danger_after_a_split(whole_node, monkeypatch):
     api = whole_node.node.api.cluster
-    monkeypatch.setattr("peerdisco.api.cluster.cluster.unavailable_groups", lambda *_: ("job/a",))
+    monkeypatch.setattr(
+        "peerdisco.node.api.cluster.cluster.unavailable_groups", lambda *_: ("job/a",)
+    )
     assert api.status().stuck == ("job/a",)
     monkeypatch.setattr(api, "_returned_at", float("inf"))
     assert api.status().stuck == ()

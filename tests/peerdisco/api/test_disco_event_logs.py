@@ -2,8 +2,8 @@
 
 import pytest
 
-from peerdisco.api.disco import event_logs
-from peerdisco.api.disco.event_logs import EventLogs
+from peerdisco.node.api.disco import event_logs
+from peerdisco.node.api.disco.event_logs import EventLogs
 from peerdisco_common.rest.jobs import EventView
 
 pytestmark = pytest.mark.quick

@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 from yarl import URL
 
-from peerdisco.coordination import JobUnreachable
+from peerdisco.node.coordination import JobUnreachable
 from peerdisco_common.rest.jobs import JobPage, JobState, JobSummary
 from tests.peerdisco.foreign.packs import MAPREDUCE, PIPELINE, disco_pack
 from tests.whole_node import two_nodes

@@ -10,7 +10,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from peerdisco import DDFS
-from peerdisco.api.storage import files
+from peerdisco.node.api.storage import files
 from peerdisco_dht import Storage, StorageFull
 
 pytestmark = pytest.mark.quick

@@ -58,7 +58,7 @@ async def test_jobs_and_the_values_beside_jobs_are_told_apart(web, whole_node, c
 
 
 def test_lists_of_all_jobs_go_on_after_the_first_page(cluster, monkeypatch):
-    monkeypatch.setattr("peerdisco.api.jobs.jobs.LIST_MAX", 2)
+    monkeypatch.setattr("peerdisco.node.api.jobs.jobs.LIST_MAX", 2)
     monkeypatch.setattr("peerdisco.client.cluster.PAGE_SIZE", 2)
     names = [ended(cluster) for _ in range(5)][::-1]
     assert names == [name for _, _, name in Disco(cluster).joblist()]

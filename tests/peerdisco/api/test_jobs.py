@@ -7,12 +7,12 @@ import time
 import pytest
 
 from peerdisco import jobpack
-from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.client.names import unique_job_name
-from peerdisco.coordination import JobPhase, JobStatus, ListedJob
-from peerdisco.coordination.catalog.listing import JobList
-from peerdisco.coordination.state.messages import Event
 from peerdisco.messages import Grouping, JobSpec, StageSpec
+from peerdisco.node.api.jobs.jobs import JobsApi
+from peerdisco.node.coordination import JobPhase, JobStatus, ListedJob
+from peerdisco.node.coordination.catalog.listing import JobList
+from peerdisco.node.coordination.state.messages import Event
 
 pytestmark = pytest.mark.quick
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from peerdisco.api.masking import masked
+from peerdisco.node.api.masking import masked
 
 pytestmark = pytest.mark.quick
 

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from peerdisco.api.cluster.cluster import ClusterApi
+from peerdisco.node.api.cluster.cluster import ClusterApi
 
 MANUAL = Path(__file__).parents[3] / "docs" / "reference" / "metrics.md"
 

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from peerdisco.api.cluster.raft import RaftApi
+from peerdisco.node.api.cluster.raft import RaftApi
 from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
 from peerdisco_common.rest.raft import GroupState
 from peerdisco_election import Group, Inspector, is_damaged

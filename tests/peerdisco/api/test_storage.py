@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from peerdisco.api.storage.upkeep import StorageApi
+from peerdisco.node.api.storage.upkeep import StorageApi
 from peerdisco_common.codec import encode
 from peerdisco_common.rest.errors import Conflict
 from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest

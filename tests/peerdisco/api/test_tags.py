@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from peerdisco.api.storage.blobs import BlobsApi
-from peerdisco.api.storage.tags import TagsApi
+from peerdisco.node.api.storage.blobs import BlobsApi
+from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.messages import Append, Replace, TagView
 from peerdisco_dht import Caller, Quota, QuotaKind, Tag, TagPage, Unavailable

@@ -15,10 +15,10 @@ import pytest
 import peerdisco
 from peerdisco import DDFS, Job, Refused, connect, jobpack, result_iterator
 from peerdisco.client.errors import NotFound
-from peerdisco.daemon import client_file
 from peerdisco.errors import JoinRefused
 from peerdisco.host.own_client import CLIENT_PATH
-from peerdisco.joining.joining import redeem_token
+from peerdisco.node.joining.joining import redeem_token
+from peerdisco.node.startup import client_file
 from peerdisco.security.tokens import JOIN_PREFIX, check_grant, grant_in, parse_token
 from peerdisco_common.rest.messages import ClientString
 from peerdisco_common.units import parse_duration

@@ -18,11 +18,11 @@ from click.testing import CliRunner, Result
 
 import peerdisco as package
 from peerdisco import __version__
-from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.cli.lazy import LazyGroup
 from peerdisco.cli.output import Printer
 from peerdisco.cli.start import COMMANDS, peerdisco
 from peerdisco.foreign.packs import build_disco
+from peerdisco.node.api.jobs.jobs import JobsApi
 from peerdisco_common.rest.jobs import EventView
 
 Run = Callable[..., Result]

@@ -10,10 +10,10 @@ import sys
 import pytest
 from click.testing import CliRunner
 
-import peerdisco.daemon.daemon
+import peerdisco.node.startup.daemon
 from peerdisco.cli.start import peerdisco as command
-from peerdisco.daemon.settings import parse_settings
 from peerdisco.host import configuration
+from peerdisco.node.startup.settings import parse_settings
 
 
 class Files:
@@ -47,13 +47,13 @@ def shown():
 @pytest.fixture
 def started(monkeypatch):
     """The options with which nodes would have started."""
-    seen: list[peerdisco.daemon.daemon.Options] = []
+    seen: list[peerdisco.node.startup.daemon.Options] = []
 
     def note(options):
         seen.append(options)
         return 0
 
-    monkeypatch.setattr(peerdisco.daemon.daemon, "run", note)
+    monkeypatch.setattr(peerdisco.node.startup.daemon, "run", note)
     return seen
 
 

@@ -17,8 +17,8 @@ import msgspec
 import pytest
 from click.testing import Result
 
-from peerdisco.api.storage.tags import TagsApi
 from peerdisco.cli.ddfs import ddfs
+from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco_common.rest.messages import TagView
 
 Run = Callable[..., Result]

@@ -14,17 +14,17 @@ import msgspec
 import pytest
 
 from peerdisco import DDFS, Job, JobError, connect, result_iterator
-from peerdisco.api.jobs.jobs import JobsApi
-from peerdisco.coordination import JobPhase, ListedJob
-from peerdisco.coordination.catalog.archive import Archive
-from peerdisco.coordination.catalog.job_records import JobRecords
-from peerdisco.coordination.catalog.listing import Listing
-from peerdisco.coordination.retention import Limits, expired
-from peerdisco.coordination.state.messages import JobSummaries
-from peerdisco.coordination.stray_uploads import StrayUploads
 from peerdisco.errors import PeerdiscoError
-from peerdisco.status.facts import CLOCK_KEY, NodeClock
-from peerdisco.status.hoard import Hoard
+from peerdisco.node.api.jobs.jobs import JobsApi
+from peerdisco.node.coordination import JobPhase, ListedJob
+from peerdisco.node.coordination.catalog.archive import Archive
+from peerdisco.node.coordination.catalog.job_records import JobRecords
+from peerdisco.node.coordination.catalog.listing import Listing
+from peerdisco.node.coordination.retention import Limits, expired
+from peerdisco.node.coordination.state.messages import JobSummaries
+from peerdisco.node.coordination.stray_uploads import StrayUploads
+from peerdisco.node.status.facts import CLOCK_KEY, NodeClock
+from peerdisco.node.status.hoard import Hoard
 from peerdisco_common.codec import encode
 from peerdisco_dht import AddNodes, StorageNode
 from peerdisco_webui import make_app
@@ -462,7 +462,7 @@ def test_a_purged_name_is_refused_until_it_is_forgotten_and_then_is_a_new_job(mo
         forget()
         assert [[("second", 1)]] * 2 == result("second", nodes[0])
         layout_group, again = nodes[0].node.layout_group, AddNodes((StorageNode("a" * 32),))
-        monkeypatch.setattr("peerdisco.joining.layout_group.lacks_forgetting", lambda _: True)
+        monkeypatch.setattr("peerdisco.node.joining.layout_group.lacks_forgetting", lambda _: True)
         assert not nodes[0].do(layout_group.can_forget)
         assert "upgrade these nodes" in nodes[0].do(layout_group.change, again)
 

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 from peerdisco import __version__
 from peerdisco.cli.cluster import version
 from peerdisco.cli.output import Printer
-from peerdisco.status.facts import NodeUse
+from peerdisco.node.status.facts import NodeUse
 from tests.whole_node import two_nodes
 
 

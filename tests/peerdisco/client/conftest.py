@@ -9,9 +9,9 @@ from peerdisco.client import DDFS, Cluster
 from peerdisco.client.filesystem import DDFSFileSystem
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
-from peerdisco.coordination.jobs import Jobs
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import parse
+from peerdisco.node.coordination.jobs import Jobs
 from peerdisco_dht.tags.tags import Tags
 from tests.whole_node import Listeners
 

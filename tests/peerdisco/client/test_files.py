@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.api.storage import blobs
 from peerdisco.client import DDFS, BadInput, NotFound, result_iterator
 from peerdisco.client.storage.chunks import cut, size_for, whole
+from peerdisco.node.api.storage import blobs
 
 
 def test_files_are_pushed_and_pulled_unchanged(ddfs, tmp_path):

@@ -14,10 +14,10 @@ import fsspec
 import pytest
 from fsspec.core import OpenFile
 
-from peerdisco.api.storage.blobs import BlobsApi
 from peerdisco.client import BadInput, Refused, TokenNeeded
 from peerdisco.client.filesystem import DDFSFileSystem, tag_of
 from peerdisco.client.storage import parts
+from peerdisco.node.api.storage.blobs import BlobsApi
 
 pytestmark = pytest.mark.quick
 

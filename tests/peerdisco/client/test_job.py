@@ -21,9 +21,6 @@ import msgspec
 import pytest
 
 from peerdisco import jobpack
-from peerdisco.api.cluster.cluster import ClusterApi
-from peerdisco.api.jobs.jobs import JobsApi
-from peerdisco.api.storage.tags import TagsApi
 from peerdisco.client import (
     BadInput,
     BadJob,
@@ -39,10 +36,13 @@ from peerdisco.client.jobs import future, packing
 from peerdisco.client.jobs.planning import planned
 from peerdisco.client.names import unique_job_name
 from peerdisco.client.results import ResultUrls
-from peerdisco.coordination import JobRefused
-from peerdisco.coordination.jobs import Jobs
 from peerdisco.dataflow import UnsafeRecord
 from peerdisco.errors import PeerdiscoError
+from peerdisco.node.api.cluster.cluster import ClusterApi
+from peerdisco.node.api.jobs.jobs import JobsApi
+from peerdisco.node.api.storage.tags import TagsApi
+from peerdisco.node.coordination import JobRefused
+from peerdisco.node.coordination.jobs import Jobs
 from peerdisco_common.codec import encode
 from peerdisco_common.rest.jobs import JobState, JobView, StageView
 

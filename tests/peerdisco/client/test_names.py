@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.api.storage.tags import TagsApi
 from peerdisco.client import BadInput, Job
 from peerdisco.jobpack import parse
+from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco_common.rest.disco_urls import disco_blob_url
 from peerdisco_common.rest.messages import Append
 

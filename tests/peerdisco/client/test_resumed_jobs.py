@@ -21,11 +21,11 @@ from peerdisco.cli.start import peerdisco as main
 from peerdisco.client import Cluster
 from peerdisco.client.jobs import packing, splitting
 from peerdisco.client.jobs.planning import planned
-from peerdisco.coordination.finished_work import FinishedWork
 from peerdisco.functions import parquet_reader, sum_combiner, sum_reduce
 from peerdisco.jobpack import parse
 from peerdisco.messages import WIRE
-from peerdisco.reuse.names import cache_tag, resume_tag
+from peerdisco.node.coordination.finished_work import FinishedWork
+from peerdisco.node.output_cache.names import cache_tag, resume_tag
 from peerdisco.spec.wire_versions import Feature
 
 LINES = ["a b", "b c", "c d a", "d e", "e a f", "f g"]

@@ -10,13 +10,13 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import msgspec
 import pytest
 
-from peerdisco.api.cluster.cluster import ClusterApi
-from peerdisco.api.storage.tags import TagsApi
 from peerdisco.client import Cluster, NoCluster, NotFound, Refused, Unavailable
 from peerdisco.client.errors import WrongCluster
 from peerdisco.client.resolve import connect
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import PEERS_MAX, Session
+from peerdisco.node.api.cluster.cluster import ClusterApi
+from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco_common.rest.messages import OPERATION_HEADER, MemberList
 from tests.whole_node import Listeners
 

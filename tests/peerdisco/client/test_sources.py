@@ -16,11 +16,11 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from peerdisco.api.storage.tags import TagsApi
 from peerdisco.client import DDFS, BadInput, result_iterator
 from peerdisco.client.jobs.inputs import find_inputs, push_inputs
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.sources import source_of
+from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco_common.rest.messages import TagView
 
 LINES = b"line\n" * 8000

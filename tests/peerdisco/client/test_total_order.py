@@ -319,7 +319,7 @@ def test_a_cluster_samples_some_of_many_inputs_and_shows_nothing_of_that(cluster
 
 @pytest.mark.parametrize("as_tables", [False, True])
 def test_automatic_partitions_are_ranges_too(cluster, monkeypatch, as_tables):
-    monkeypatch.setattr("peerdisco.coordination.state.partitions.TASK_RECORDS", 500)
+    monkeypatch.setattr("peerdisco.node.coordination.state.partitions.TASK_RECORDS", 500)
     yielded = pieces = cut(random.Random(1).choices(range(1000), k=3000))
     if as_tables:
         pa = pytest.importorskip("pyarrow")

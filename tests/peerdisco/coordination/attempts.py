@@ -6,9 +6,6 @@ from collections import Counter
 
 import msgspec
 
-from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.memory import MemoryWatch
-from peerdisco.execution.shuffle.messages import Summed
 from peerdisco.messages import (
     YIELDED,
     Assignment,
@@ -21,6 +18,9 @@ from peerdisco.messages import (
     Output,
     TaskError,
 )
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.memory import MemoryWatch
+from peerdisco.node.runner.shuffle.messages import Summed
 from peerdisco.spec.bundle_messages import Bundle, Sums
 from peerdisco_common.codec import decode, encode
 from peerdisco_dht import StorageError

@@ -6,10 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.coordination import JobPhase, JobRefused, NoSuchJob
-from peerdisco.coordination.leader import coordinator
-from peerdisco.coordination.state.log_events import Assigned, CoordinatorElected
-from peerdisco.coordination.state.messages import (
+from peerdisco.messages import ErrorKind, Grouping, RunOptions, StageSpec
+from peerdisco.node.coordination import JobPhase, JobRefused, NoSuchJob
+from peerdisco.node.coordination.leader import coordinator
+from peerdisco.node.coordination.state.log_events import Assigned, CoordinatorElected
+from peerdisco.node.coordination.state.messages import (
     Form,
     JobRecord,
     JobRequest,
@@ -18,7 +19,6 @@ from peerdisco.coordination.state.messages import (
     ResponseCode,
     StatusRequest,
 )
-from peerdisco.messages import ErrorKind, Grouping, RunOptions, StageSpec
 from peerdisco_common.codec import decode, encode
 from peerdisco_dht import Blobs, Registers
 from peerdisco_election.messages import Envelope, Frame, Heartbeat

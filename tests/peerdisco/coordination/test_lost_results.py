@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from peerdisco.coordination.limits.results import RememberedResults
 from peerdisco.host.storage.folder_shelf import FolderShelf
+from peerdisco.node.coordination.limits.results import RememberedResults
 from peerdisco.spec.call_limits import CallLimits, CallRequest, Claim, Result
 from peerdisco.spec.remembered import KEY_BYTES
 

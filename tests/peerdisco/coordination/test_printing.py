@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.coordination.state.history import PRINTED_MAX
+from peerdisco.node.coordination.state.history import PRINTED_MAX
 
 pytestmark = pytest.mark.quick
 

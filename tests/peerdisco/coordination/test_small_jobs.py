@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.coordination import JobPhase, JobUnreachable, NoSuchJob
-from peerdisco.coordination.scheduling.batching import AHEAD_MAX
 from peerdisco.messages import Finished, Output, SideResults
+from peerdisco.node.coordination import JobPhase, JobUnreachable, NoSuchJob
+from peerdisco.node.coordination.scheduling.batching import AHEAD_MAX
 from tests.peerdisco.coordination.world import RAFT, STORAGE
 
 NODES = ("n0", "n1", "n2")
@@ -168,7 +168,7 @@ async def test_results_that_were_withheld_get_their_tag(world, pack):
 async def test_a_job_is_not_ready_while_a_commit_may_still_withhold_its_results(
     world, pack, caplog
 ):
-    caplog.set_level("INFO", "peerdisco.coordination")
+    caplog.set_level("INFO", "peerdisco.node.coordination")
     world.config = replace(world.config, commit_timeout_s=0.05)
     await world.start_storage()
     await world.start(*NODES)

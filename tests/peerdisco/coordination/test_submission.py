@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.coordination import JobUnreachable
-from peerdisco.coordination.leader.coordinator import Coordinator
-from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, ResponseCode
+from peerdisco.node.coordination import JobUnreachable
+from peerdisco.node.coordination.leader.coordinator import Coordinator
+from peerdisco.node.coordination.state.messages import Form, JobRecord, RecordState, ResponseCode
 from peerdisco_common.codec import encode
 
 pytestmark = pytest.mark.quick

@@ -7,10 +7,10 @@ from dataclasses import replace
 import cbor2
 import pytest
 
-from peerdisco.coordination.replica import JobReplica, command
-from peerdisco.coordination.state.log_events import JobPhase, NodeLost
-from peerdisco.coordination.state.transitions.job import ALL_PAUSED, RESTARTED
 from peerdisco.messages import WIRE
+from peerdisco.node.coordination.replica import JobReplica, command
+from peerdisco.node.coordination.state.log_events import JobPhase, NodeLost
+from peerdisco.node.coordination.state.transitions.job import ALL_PAUSED, RESTARTED
 
 TASKS = 6
 INPUTS = ["raw://word"] * TASKS

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.coordination import JobPhase, JobUnreachable, NoSuchJob
-from peerdisco.coordination.errors import JobLost
-from peerdisco.coordination.state.messages import RecordState
+from peerdisco.node.coordination import JobPhase, JobUnreachable, NoSuchJob
+from peerdisco.node.coordination.errors import JobLost
+from peerdisco.node.coordination.state.messages import RecordState
 
 VOTERS = ("a", "b", "c")
 JOB = "job@1"

@@ -8,14 +8,14 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.coordination.replica import JobReplica, command
-from peerdisco.coordination.state.log_events import CoordinatorElected
-from peerdisco.coordination.state.messages import (
+from peerdisco.node.coordination.replica import JobReplica, command
+from peerdisco.node.coordination.state.log_events import CoordinatorElected
+from peerdisco.node.coordination.state.messages import (
     Form,
     JobRecord,
     RecordState,
 )
-from peerdisco.coordination.voters import VoterUpkeep, choose_voters, plan_voters
+from peerdisco.node.coordination.voters import VoterUpkeep, choose_voters, plan_voters
 from peerdisco_common.codec import decode, encode
 from tests.peerdisco.coordination.world import RAFT
 

@@ -17,13 +17,13 @@ from dataclasses import dataclass, replace
 
 from aiohttp import web
 
-from peerdisco.coordination import Coordination, CoordinationConfig, Ports
-from peerdisco.coordination.catalog.job_records import PREFIX, JobRecords, owner_of
-from peerdisco.coordination.scheduling.scheduler import SchedulerConfig
-from peerdisco.coordination.state.log_events import EventBatch
 from peerdisco.messages import WIRE, JobSpec
-from peerdisco.peers import Peers
-from peerdisco.reuse.entries import EntryTags
+from peerdisco.node.coordination import Coordination, CoordinationConfig, Ports
+from peerdisco.node.coordination.catalog.job_records import PREFIX, JobRecords, owner_of
+from peerdisco.node.coordination.scheduling.scheduler import SchedulerConfig
+from peerdisco.node.coordination.state.log_events import EventBatch
+from peerdisco.node.output_cache.entries import EntryTags
+from peerdisco.node.peers import Peers
 from peerdisco_common.codec import decode, encode
 from peerdisco_dht import (
     AddNodes,
@@ -371,7 +371,7 @@ class Loss:
 
 
 class Node:
-    """One start of a node, wired as in `peerdisco/node.py`.
+    """One start of a node, wired as in `peerdisco/node/node.py`.
 
     The test can await the methods of `jobs`, `listing`, `outputs` and `details`; see `remote`.
     """

@@ -11,12 +11,12 @@ from click.testing import CliRunner
 from peerdisco import __version__
 from peerdisco.cli.start import peerdisco
 from peerdisco.config import NodeConfig
-from peerdisco.daemon import capacity
-from peerdisco.daemon.capacity import embedded_options, with_capacity
 from peerdisco.errors import ConfigurationError
 from peerdisco.host.hardware.gpus import allowed_gpus
 from peerdisco.messages import Capacity
-from peerdisco.status.facts import NodeFacts, facts_of
+from peerdisco.node.startup import capacity
+from peerdisco.node.startup.capacity import embedded_options, with_capacity
+from peerdisco.node.status.facts import NodeFacts, facts_of
 from peerdisco_common.codec import encode
 from peerdisco_gossip.limits import METADATA_VALUE_BYTES_MAX
 

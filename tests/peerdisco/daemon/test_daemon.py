@@ -8,14 +8,14 @@ import sys
 import pytest
 
 from peerdisco.config import LOOPBACK, NodeConfig
-from peerdisco.daemon.daemon import Options, _network
-from peerdisco.daemon.invitation import Invitation
 from peerdisco.errors import ConfigurationError
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.hardware import own_address
 from peerdisco.host.machine import host_machine
-from peerdisco.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
-from peerdisco.node import run_node
+from peerdisco.node.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
+from peerdisco.node.node import run_node
+from peerdisco.node.startup.daemon import Options, _network
+from peerdisco.node.startup.invitation import Invitation
 from peerdisco_common.codec import encode
 from peerdisco_common.codec import encode as encode_gossip
 from peerdisco_gossip.messages import Roster, Row
@@ -80,7 +80,7 @@ def test_a_stop_has_a_time_limit_and_exits_with_0():
     """Service managers treat any other status as a failure."""
     program = """
 import asyncio, os, signal
-from peerdisco.daemon import daemon
+from peerdisco.node.startup import daemon
 daemon.set_up_logging("info")
 daemon.STOP_TIMEOUT_S = 0.1
 
@@ -95,4 +95,4 @@ asyncio.run(hang())
         [sys.executable, "-c", program], capture_output=True, timeout=30, check=False
     )
     assert 0 == done.returncode
-    assert b"ERROR   - peerdisco.daemon.daemon stop_cut_short" in done.stderr
+    assert b"ERROR   - peerdisco.node.startup.daemon stop_cut_short" in done.stderr

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.daemon import startup
-from peerdisco.daemon.formats import FORMAT, OLDEST, STEPS
-from peerdisco.daemon.startup import claimed
 from peerdisco.errors import ConfigurationError
+from peerdisco.node.startup import startup
+from peerdisco.node.startup.formats import FORMAT, OLDEST, STEPS
+from peerdisco.node.startup.startup import claimed
 
 pytestmark = pytest.mark.quick
 

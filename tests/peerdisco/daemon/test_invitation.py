@@ -3,10 +3,10 @@
 import pytest
 
 from peerdisco.config import NodeConfig
-from peerdisco.daemon.invitation import accept, read_invitation
 from peerdisco.errors import ConfigurationError
 from peerdisco.host.machine import host_machine
-from peerdisco.joining.identity import load_secret
+from peerdisco.node.joining.identity import load_secret
+from peerdisco.node.startup.invitation import accept, read_invitation
 
 pytestmark = pytest.mark.quick
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from peerdisco.daemon.settings import known_settings, parse_settings, setting_lookup
 from peerdisco.errors import ConfigurationError
 from peerdisco.machine import with_overrides
+from peerdisco.node.startup.settings import known_settings, parse_settings, setting_lookup
 from peerdisco.spec.job_options import checked
 from peerdisco_dht import StorageConfig
 

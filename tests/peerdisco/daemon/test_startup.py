@@ -12,20 +12,20 @@ from pathlib import Path
 import pytest
 from aiohttp.http_exceptions import BadHttpMessage
 
-from peerdisco.daemon.daemon import Options, _configure
-from peerdisco.daemon.invitation import Invitation
-from peerdisco.daemon.startup import (
+from peerdisco.errors import ConfigurationError
+from peerdisco.host.data_directory import data_directory
+from peerdisco.host.free_ports import free_ports
+from peerdisco.host.logs import _is_not_a_second_close, _is_worth_logging
+from peerdisco.host.tls import MutualTls
+from peerdisco.node.startup.daemon import Options, _configure
+from peerdisco.node.startup.invitation import Invitation
+from peerdisco.node.startup.startup import (
     busy_port,
     check_names,
     choose_ports,
     claimed,
     node_name,
 )
-from peerdisco.errors import ConfigurationError
-from peerdisco.host.data_directory import data_directory
-from peerdisco.host.free_ports import free_ports
-from peerdisco.host.logs import _is_not_a_second_close, _is_worth_logging
-from peerdisco.host.tls import MutualTls
 
 pytestmark = pytest.mark.quick
 

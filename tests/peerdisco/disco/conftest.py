@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.coordination.scheduling import scheduler
+from peerdisco.node.coordination.scheduling import scheduler
 
 PROGRAMS = Path(__file__).parent / "programs"
 DATA = {

@@ -19,9 +19,9 @@ from peerdisco.client.errors import Refused
 from peerdisco.client.resolve import is_node
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
-from peerdisco.daemon.daemon import start_embedded
 from peerdisco.demo.nodes import DaemonProcess, join_token_of
 from peerdisco.errors import PeerdiscoError
+from peerdisco.node.startup.daemon import start_embedded
 from peerdisco_common.addresses import Address
 from tests.peerdisco.end_to_end.conftest import ForkedDaemon, forked_daemons
 from tests.peerdisco.users import NOBODY, connecting_as, needs_root

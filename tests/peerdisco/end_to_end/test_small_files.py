@@ -10,8 +10,8 @@ import pyarrow as pa
 from pyarrow import parquet
 
 from peerdisco import BadQuery, JobError, from_items, read
-from peerdisco.coordination.state.input_list import PIECE_INPUTS
 from peerdisco.dataset.sources.files import File
+from peerdisco.node.coordination.state.input_list import PIECE_INPUTS
 from tests.peerdisco.end_to_end.conftest import forked_daemons
 
 

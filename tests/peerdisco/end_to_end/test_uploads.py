@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from functools import partial
 
-from peerdisco.api.storage.uploads import SUSPENDED_MAX
+from peerdisco.node.api.storage.uploads import SUSPENDED_MAX
 
 SIZE = 40 << 20
 

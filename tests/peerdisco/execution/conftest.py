@@ -16,9 +16,9 @@ from aiohttp import web
 
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
-from peerdisco.execution import ExecutionConfig, JobServices, Runner
 from peerdisco.messages import Assignment, Finished, Grouping, JobSpec, StageSpec
-from peerdisco.peers import Peers
+from peerdisco.node.peers import Peers
+from peerdisco.node.runner import ExecutionConfig, JobServices, Runner
 from peerdisco.spec.moves import MoversConfig
 from peerdisco.worker.service import Service
 from peerdisco_common.codec import encode

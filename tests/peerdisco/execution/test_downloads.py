@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.downloads import Downloads, SourceFailed
-from peerdisco.execution.spool import Spool
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.downloads import Downloads, SourceFailed
+from peerdisco.node.runner.spool import Spool
 from peerdisco.worker.messages import ExtentWanted
 from peerdisco_common.background import background
 

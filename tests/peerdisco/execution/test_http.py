@@ -6,9 +6,9 @@ import zlib
 
 import pytest
 
-from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.http import NoDocument, fetch_http
-from peerdisco.execution.spool import SpoolFile
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.http import NoDocument, fetch_http
+from peerdisco.node.runner.spool import SpoolFile
 
 pytestmark = pytest.mark.quick
 

@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from peerdisco.execution import ExecutionConfig
-from peerdisco.execution.job_blobs import JobBlobs
+from peerdisco.node.runner import ExecutionConfig
+from peerdisco.node.runner.job_blobs import JobBlobs
 from peerdisco_common.urls import blob_id, blob_url
 from peerdisco_dht.blobs.identity import chunk_list_of
 from tests.peerdisco.execution.conftest import (

@@ -7,10 +7,10 @@ import pytest
 from msgspec.structs import replace
 
 from peerdisco import per_process
-from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.persistent import Hold
-from peerdisco.execution.pool import WorkerPool
 from peerdisco.messages import GPU, Failed, Resources
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.persistent import Hold
+from peerdisco.node.runner.pool import WorkerPool
 from tests.peerdisco.execution.conftest import (
     alive,
     nothing,

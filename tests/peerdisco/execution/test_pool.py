@@ -8,9 +8,9 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.pool import STARTS_MAX, NoSlot, WorkerLost, WorkerPool
 from peerdisco.messages import Assignment, Finished
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.pool import STARTS_MAX, NoSlot, WorkerLost, WorkerPool
 from peerdisco.worker.messages import (
     InputKind,
     InputsArrived,

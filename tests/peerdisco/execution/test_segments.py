@@ -7,9 +7,9 @@ from contextlib import nullcontext
 
 import pytest
 
-from peerdisco.execution import segments
-from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.paths import (
+from peerdisco.node.runner import segments
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.paths import (
     attempt_directory,
     is_segment_path,
     job_directory,
@@ -17,7 +17,7 @@ from peerdisco.execution.paths import (
     segment_url,
     split_segment_url,
 )
-from peerdisco.execution.segments import (
+from peerdisco.node.runner.segments import (
     METHOD,
     MISSING,
     SIZE_BYTES,
@@ -25,7 +25,7 @@ from peerdisco.execution.segments import (
     SegmentMissing,
     SegmentRead,
 )
-from peerdisco.execution.spool import PIECE_BYTES, Spool
+from peerdisco.node.runner.spool import PIECE_BYTES, Spool
 from peerdisco.spec.output_index import ENTRY, checksum_of, count_of, digest_of, encode_index
 from peerdisco_common.codec import encode
 

@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.execution.shuffle import merging
-from peerdisco.execution.shuffle.client import decode_summed
-from peerdisco.execution.shuffle.messages import READ_METHOD, OutputSelection
 from peerdisco.messages import Finished, Input, InputsLost
+from peerdisco.node.runner.shuffle import merging
+from peerdisco.node.runner.shuffle.client import decode_summed
+from peerdisco.node.runner.shuffle.messages import READ_METHOD, OutputSelection
 from peerdisco.spec import merges
 from peerdisco.spec.bundle_messages import Bundle, BundleContents, Bundled, Member
 from peerdisco.worker.inputs import input_streams

@@ -5,12 +5,12 @@ import asyncio
 import pytest
 from aiohttp import web
 
-from peerdisco.execution import staging as module
-from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.downloads import Downloads
-from peerdisco.execution.spool import Spool, SpoolFull
-from peerdisco.execution.staging import Stager, Unreadable
 from peerdisco.messages import Input
+from peerdisco.node.runner import staging as module
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.downloads import Downloads
+from peerdisco.node.runner.spool import Spool, SpoolFull
+from peerdisco.node.runner.staging import Stager, Unreadable
 from peerdisco.worker.messages import InputKind, LocalInput
 from tests.peerdisco.execution.conftest import (
     WatchedPeers,

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.daemon.startup import claimed
 from peerdisco.host.storage.disk import HostDisk, sync_directory
+from peerdisco.node.startup.startup import claimed
 
 pytestmark = pytest.mark.quick
 

@@ -8,8 +8,8 @@ from peerdisco.client import Cluster
 from peerdisco.client.errors import Refused
 from peerdisco.client.target import Target
 from peerdisco.client.transport.session import Session
-from peerdisco.daemon.daemon import start_embedded
 from peerdisco.host.local_tokens import published_token, token_for
+from peerdisco.node.startup.daemon import start_embedded
 from peerdisco.security.socket_owner import SocketOwners
 
 NODE = ("127.0.0.1", 8989)

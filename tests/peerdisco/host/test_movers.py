@@ -19,16 +19,16 @@ from aiohttp.test_utils import TestServer
 from blake3 import blake3
 from yarl import URL
 
-from peerdisco.execution import ExecutionConfig, http, paths
-from peerdisco.execution.shuffle.merging import merge_outputs
-from peerdisco.execution.spool import Spool
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.hardware.meter import ProcessTree
 from peerdisco.host.movers import pool
 from peerdisco.host.storage.disk import HostDisk
 from peerdisco.host.tls import MutualTls
 from peerdisco.machine import NoMovers
-from peerdisco.peers import Peers
+from peerdisco.node.peers import Peers
+from peerdisco.node.runner import ExecutionConfig, http, paths
+from peerdisco.node.runner.shuffle.merging import merge_outputs
+from peerdisco.node.runner.spool import Spool
 from peerdisco.security.secrets import node_id_of_private
 from peerdisco.spec.bundle_messages import Member
 from peerdisco.spec.moves import MoversConfig, check_served

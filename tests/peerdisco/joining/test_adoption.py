@@ -6,7 +6,7 @@ import pytest
 
 from peerdisco.errors import ConfigurationError, JoinRefused
 from peerdisco.host.machine import host_machine
-from peerdisco.joining.adoption import (
+from peerdisco.node.joining.adoption import (
     INTENT_PATH,
     STORES,
     Intent,
@@ -14,8 +14,8 @@ from peerdisco.joining.adoption import (
     finish_adoption,
     holds_data,
 )
-from peerdisco.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
-from peerdisco.joining.identity import KEY_PATH, load_identity, load_secret, save_secret
+from peerdisco.node.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
+from peerdisco.node.joining.identity import KEY_PATH, load_identity, load_secret, save_secret
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco_common.codec import decode, encode
 

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from peerdisco.joining.clocks import INTERVAL_S, median_difference
+from peerdisco.node.joining.clocks import INTERVAL_S, median_difference
 from peerdisco_sim.run.daemon import PEER_PORT, ReadyNodes, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.world import World

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from peerdisco.messages import RunOptions
-from peerdisco.node import run_node
+from peerdisco.node.node import run_node
 from peerdisco_common.rest.messages import Level
 from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 from peerdisco_dht import Durability

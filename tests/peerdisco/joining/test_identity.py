@@ -6,7 +6,7 @@ import pytest
 
 from peerdisco.errors import ConfigurationError
 from peerdisco.host.storage.disk import HostDisk
-from peerdisco.joining.identity import GENERATION_PATH, KEY_PATH, load_identity, load_secret
+from peerdisco.node.joining.identity import GENERATION_PATH, KEY_PATH, load_identity, load_secret
 
 pytestmark = pytest.mark.quick
 

@@ -13,8 +13,8 @@ from aiohttp.typedefs import Handler
 
 from peerdisco.errors import JoinFailed, JoinRefused
 from peerdisco.host.tls import MutualTls
-from peerdisco.joining.joining import is_for, join_routes, join_token, redeem_token
-from peerdisco.peers import Peers
+from peerdisco.node.joining.joining import is_for, join_routes, join_token, redeem_token
+from peerdisco.node.peers import Peers
 from peerdisco.security.secrets import ClusterSecret, node_id_of_private
 from peerdisco.security.tokens import parse_token
 from peerdisco_common.addresses import format_address
@@ -138,7 +138,7 @@ async def test_a_seed_that_is_only_slow_is_waited_for(monkeypatch):
             theirs, ours = await asyncio.open_connection(*address)
             await asyncio.gather(pipe(reader, ours), pipe(theirs, writer))
 
-    monkeypatch.setattr("peerdisco.joining.joining.TCP_TIMEOUT_S", 0.3)
+    monkeypatch.setattr("peerdisco.node.joining.joining.TCP_TIMEOUT_S", 0.3)
     monkeypatch.setattr("peerdisco.slow_seeds.PROMPT_S", 0.02)
     async with cluster() as address, await asyncio.start_server(late, "127.0.0.1") as slow:
         token = parse_token(token_for(slow.sockets[0].getsockname()), "pd1")

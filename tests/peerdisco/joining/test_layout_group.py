@@ -5,8 +5,8 @@ from collections.abc import Callable, Coroutine
 
 import pytest
 
-from peerdisco.joining.layout_group import Join
-from peerdisco.status.facts import FACTS_KEY, LAYOUT_KEY, NodeFacts
+from peerdisco.node.joining.layout_group import Join
+from peerdisco.node.status.facts import FACTS_KEY, LAYOUT_KEY, NodeFacts
 from peerdisco_common.codec import encode
 from peerdisco_common.rest.errors import NotFound
 from peerdisco_dht import NodeState, SetState

@@ -13,9 +13,9 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.joining import entrance as subject
-from peerdisco.joining.entrance import ClusterMembers
-from peerdisco.status.facts import FACTS_KEY, NodeFacts
+from peerdisco.node.joining import entrance as subject
+from peerdisco.node.joining.entrance import ClusterMembers
+from peerdisco.node.status.facts import FACTS_KEY, NodeFacts
 from peerdisco_common.codec import encode
 from peerdisco_common.codec import encode as encode_own
 from peerdisco_dht import Layout, NodeState, StorageNode

@@ -5,7 +5,7 @@ from __future__ import annotations
 import aiohttp
 import pytest
 
-from peerdisco.joining.identity import GENERATION_PATH, KEY_PATH
+from peerdisco.node.joining.identity import GENERATION_PATH, KEY_PATH
 from peerdisco_gossip import MemberState
 from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT, ReadyNodes, daemon
 from peerdisco_sim.world.cluster import Cluster

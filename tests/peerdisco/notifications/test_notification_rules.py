@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.notifications import core, outbox
-from peerdisco.notifications.outbox import Outbox, Report
-from peerdisco.notifications.wording import build_notification
-from peerdisco.schedules.core import Now, describe
-from peerdisco.schedules.state import Definition, Schedule
-from peerdisco.schedules.store import SCHEDULES_MAX
+from peerdisco.node.notifications import core, outbox
+from peerdisco.node.notifications.outbox import Outbox, Report
+from peerdisco.node.notifications.wording import build_notification
+from peerdisco.node.schedules.core import Now, describe
+from peerdisco.node.schedules.state import Definition, Schedule
+from peerdisco.node.schedules.store import SCHEDULES_MAX
 from peerdisco_common.codec import decode, encode
 from peerdisco_common.rest.schedules import Cause, RunState, ScheduledRunView
 from peerdisco_common.rest.webhook import Event

@@ -18,12 +18,12 @@ from aiohttp.test_utils import TestServer
 
 from peerdisco.host.tls import MutualTls
 from peerdisco.machine import NoMovers, TransportSecurity
-from peerdisco.peers import Peers
-from peerdisco.peers import calls as calls_module
-from peerdisco.peers.handlers import Handlers
-from peerdisco.peers.links import CONNECT_TIMEOUT_S
-from peerdisco.peers.server import peer_app
-from peerdisco.peers.service import FETCHES_PER_PEER_MAX, STREAMED_BODY_BYTES_MAX
+from peerdisco.node.peers import Peers
+from peerdisco.node.peers import calls as calls_module
+from peerdisco.node.peers.handlers import Handlers
+from peerdisco.node.peers.links import CONNECT_TIMEOUT_S
+from peerdisco.node.peers.server import peer_app
+from peerdisco.node.peers.service import FETCHES_PER_PEER_MAX, STREAMED_BODY_BYTES_MAX
 from peerdisco.security.secrets import node_id_of_private
 
 SECRET = bytes(range(32))

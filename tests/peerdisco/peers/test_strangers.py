@@ -12,7 +12,7 @@ from asyncio.sslproto import SSLProtocol
 from aiohttp import web
 
 from peerdisco.host.tls import MutualTls
-from peerdisco.peers import Peers
+from peerdisco.node.peers import Peers
 from peerdisco.security.secrets import node_id_of_private
 from peerdisco_webui.http.listener import UNAUTHENTICATED_MAX
 

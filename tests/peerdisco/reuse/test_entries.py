@@ -19,10 +19,10 @@ from peerdisco.messages import (
     StageSpec,
     StoredTask,
 )
-from peerdisco.reuse import entries as module
-from peerdisco.reuse.entries import EntryTags, NotCached
-from peerdisco.reuse.names import cache_tag, resume_tag
-from peerdisco.reuse.sweeper import ReuseConfig, Sweeper
+from peerdisco.node.output_cache import entries as module
+from peerdisco.node.output_cache.entries import EntryTags, NotCached
+from peerdisco.node.output_cache.names import cache_tag, resume_tag
+from peerdisco.node.output_cache.sweeper import ReuseConfig, Sweeper
 from peerdisco_common.urls import blob_id, blob_url
 from peerdisco_dht import Denied, Quota, QuotaKind, TokenKind
 from tests.dht_storage.conftest import in_cluster

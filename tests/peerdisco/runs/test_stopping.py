@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 import peerdisco
-from peerdisco.execution import pool
+from peerdisco.node.runner import pool
 from tests.peerdisco.end_to_end.conftest import wait_until
 
 CLEANS_UP = """

@@ -5,7 +5,7 @@ import urllib.request
 import pytest
 
 import peerdisco
-from peerdisco.schedules import scheduler
+from peerdisco.node.schedules import scheduler
 from peerdisco_common.urls import SCHEDULE_TAG
 from tests.peerdisco.end_to_end.conftest import wait_until
 

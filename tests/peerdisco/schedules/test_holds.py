@@ -6,7 +6,7 @@ import pytest
 
 import peerdisco
 from peerdisco.client.errors import BadInput, PeerdiscoError, Refused
-from peerdisco.schedules import scheduler
+from peerdisco.node.schedules import scheduler
 from tests.peerdisco.end_to_end.conftest import wait_until
 from tests.peerdisco.schedules.conftest import fetch
 

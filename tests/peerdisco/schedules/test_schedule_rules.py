@@ -6,12 +6,12 @@ from zoneinfo import ZoneInfo
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.schedules import core, requests
-from peerdisco.schedules.core import Authors, Now, Outcome
-from peerdisco.schedules.cron import latest_due, next_due
-from peerdisco.schedules.state import Contents, Definition, Interval, Policy, Schedule
-from peerdisco.schedules.store import KEPT_RUNS_MAX, SCHEDULES_MAX
-from peerdisco.status.schedule_alerts import encode_alerts
+from peerdisco.node.schedules import core, requests
+from peerdisco.node.schedules.core import Authors, Now, Outcome
+from peerdisco.node.schedules.cron import latest_due, next_due
+from peerdisco.node.schedules.state import Contents, Definition, Interval, Policy, Schedule
+from peerdisco.node.schedules.store import KEPT_RUNS_MAX, SCHEDULES_MAX
+from peerdisco.node.status.schedule_alerts import encode_alerts
 from peerdisco_common.codec import encode
 from peerdisco_common.rest.errors import Conflict
 from peerdisco_common.rest.schedules import Decision, RunState

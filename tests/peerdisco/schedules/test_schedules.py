@@ -7,7 +7,7 @@ import pytest
 
 import peerdisco
 from peerdisco.client.errors import BadInput, BadJob, NotFound, PeerdiscoError, Refused
-from peerdisco.schedules import core
+from peerdisco.node.schedules import core
 from peerdisco_common.urls import SCHEDULE_TAG, blob_id
 from tests.peerdisco.end_to_end.conftest import wait_until
 from tests.peerdisco.schedules.conftest import RARELY, ROUND_S, fetch

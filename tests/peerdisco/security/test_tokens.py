@@ -2,7 +2,7 @@
 
 import pytest
 
-from peerdisco.joining.joining import join_token
+from peerdisco.node.joining.joining import join_token
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import BadToken, check_grant, make_grant, parse_address, parse_token
 from peerdisco_common.addresses import format_address

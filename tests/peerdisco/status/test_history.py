@@ -5,14 +5,21 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.peers import NotServed
-from peerdisco.status import agreement, feed
-from peerdisco.status.facts import FACTS_KEY, LOAD_KEY, NodeFacts, NodeLoad
-from peerdisco.status.history import STEP_S, STEPS_MAX, Sampler, SamplesWanted, Sum, UsageSample
-from peerdisco.status.lookout import OLDER, Lookout
-from peerdisco.status.pauses import PAUSE_KEY, Pause
-from peerdisco.status.reports import Outlook
-from peerdisco.status.usage import Usage
+from peerdisco.node.peers import NotServed
+from peerdisco.node.status import agreement, feed
+from peerdisco.node.status.facts import FACTS_KEY, LOAD_KEY, NodeFacts, NodeLoad
+from peerdisco.node.status.history import (
+    STEP_S,
+    STEPS_MAX,
+    Sampler,
+    SamplesWanted,
+    Sum,
+    UsageSample,
+)
+from peerdisco.node.status.lookout import OLDER, Lookout
+from peerdisco.node.status.pauses import PAUSE_KEY, Pause
+from peerdisco.node.status.reports import Outlook
+from peerdisco.node.status.usage import Usage
 from peerdisco_common.background import background
 from peerdisco_common.codec import decode, encode
 from peerdisco_common.rest.activity import Disagreement

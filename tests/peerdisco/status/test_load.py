@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from peerdisco.node.status.facts import LOAD_KEY, NodeLoad
+from peerdisco.node.status.load import CHANNEL, Loads
 from peerdisco.spec.resources import Reserved
-from peerdisco.status.facts import LOAD_KEY, NodeLoad
-from peerdisco.status.load import CHANNEL, Loads
 from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 
@@ -83,7 +83,7 @@ async def test_what_a_node_announces_after_its_last_answer_is_shown(loads, membe
 
 
 async def test_however_many_look_a_node_is_asked_once_in_a_while(loads, network, monkeypatch):
-    monkeypatch.setattr("peerdisco.status.load.POLLED_NODES_PER_S", 1)
+    monkeypatch.setattr("peerdisco.node.status.load.POLLED_NODES_PER_S", 1)
     await loads["ada"].refresh()
     sent = network.sent
     await loads["ada"].refresh()

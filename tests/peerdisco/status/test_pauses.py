@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from peerdisco.status import pauses as subject
-from peerdisco.status.facts import FACTS_KEY, NodeFacts
-from peerdisco.status.pauses import FAULT_METHOD, FAULTY_JOBS, Fault, Pauses, paused
-from peerdisco.status.slots import Slots
+from peerdisco.node.status import pauses as subject
+from peerdisco.node.status.facts import FACTS_KEY, NodeFacts
+from peerdisco.node.status.pauses import FAULT_METHOD, FAULTY_JOBS, Fault, Pauses, paused
+from peerdisco.node.status.slots import Slots
 from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 

@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from peerdisco.status.facts import FACTS_KEY, LOAD_KEY, NodeFacts, NodeLoad
-from peerdisco.status.load import load_now
-from peerdisco.status.safety import (
+from peerdisco.node.status.facts import FACTS_KEY, LOAD_KEY, NodeFacts, NodeLoad
+from peerdisco.node.status.load import load_now
+from peerdisco.node.status.safety import (
     SETTLE_S,
     are_all_living,
     fewest_copies,

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco.coordination.limits.gate import Gate
 from peerdisco.dataflow.remembered import Pickled
+from peerdisco.node.coordination.limits.gate import Gate
 from peerdisco.spec.call_limits import CallCounts, CallGrant, CallLimits, Claim
 from peerdisco.worker.calls.call import Call
 from peerdisco.worker.calls.classification import Cause, Diagnosis, classify

@@ -8,17 +8,6 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from peerdisco.coordination.agent.agent import Agent
-from peerdisco.coordination.scheduling.config import Policy
-from peerdisco.coordination.state.messages import (
-    Heartbeat,
-    HeartbeatResponse,
-    JobRecord,
-    Offer,
-    RecordState,
-    Response,
-    ResponseCode,
-)
 from peerdisco.messages import (
     RETURNED,
     WIRE,
@@ -29,6 +18,17 @@ from peerdisco.messages import (
     Finished,
     Input,
     ItemBatch,
+)
+from peerdisco.node.coordination.agent.agent import Agent
+from peerdisco.node.coordination.scheduling.config import Policy
+from peerdisco.node.coordination.state.messages import (
+    Heartbeat,
+    HeartbeatResponse,
+    JobRecord,
+    Offer,
+    RecordState,
+    Response,
+    ResponseCode,
 )
 from peerdisco_common.codec import decode, encode
 
@@ -361,7 +361,7 @@ async def test_the_end_of_a_task_is_no_business_of_all_jobs_that_wait(world, mon
 
 async def test_jobs_that_are_kept_for_others_take_no_room_from_new_ones(world, monkeypatch):
     """A thousand temporary results, or jobs that died within an hour, stopped the cluster."""
-    monkeypatch.setattr("peerdisco.coordination.agent.agent.JOBS_MAX", 3)
+    monkeypatch.setattr("peerdisco.node.coordination.agent.agent.JOBS_MAX", 3)
     await world.start("n0", slots=1)
     boss = await play(world)
     async with asyncio.timeout(20):

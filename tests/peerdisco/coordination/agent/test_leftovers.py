@@ -6,7 +6,7 @@ import os
 
 from peerdisco.dataflow import read_records
 from peerdisco.messages import Reuse, RunOptions
-from peerdisco.reuse.names import resume_tag
+from peerdisco.node.output_cache.names import resume_tag
 from peerdisco_common.urls import blob_id
 from peerdisco_sim.run.schedule import Place
 from peerdisco_sim.workloads.programs import add_up

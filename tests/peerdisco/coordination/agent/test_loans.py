@@ -7,11 +7,11 @@ from contextlib import AsyncExitStack
 import pytest
 
 from peerdisco.client.jobs.progress import show_new
-from peerdisco.coordination.agent.slots import SlotClaim, SlotQueue
-from peerdisco.coordination.scheduling.config import Policy
-from peerdisco.coordination.state.history import urgent_in
-from peerdisco.coordination.state.messages import Event
 from peerdisco.messages import GPU, Capacity
+from peerdisco.node.coordination.agent.slots import SlotClaim, SlotQueue
+from peerdisco.node.coordination.scheduling.config import Policy
+from peerdisco.node.coordination.state.history import urgent_in
+from peerdisco.node.coordination.state.messages import Event
 from tests.peerdisco.coordination.scheduling.test_placement import GB, Site
 
 

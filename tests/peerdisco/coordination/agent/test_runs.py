@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from peerdisco.coordination import CoordinationConfig, NoNodeFits
 from peerdisco.messages import GPU, WIRE, Grouping, RunInfo, RunOptions, StageSpec
+from peerdisco.node.coordination import CoordinationConfig, NoNodeFits
 from tests.peerdisco.coordination.scheduling.test_placement import GB, Site
 
 pytestmark = pytest.mark.quick

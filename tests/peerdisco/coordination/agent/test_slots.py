@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.coordination.agent.slots import Shares, SlotClaim
-from peerdisco.coordination.scheduling.config import Policy
 from peerdisco.messages import Capacity
+from peerdisco.node.coordination.agent.slots import Shares, SlotClaim
+from peerdisco.node.coordination.scheduling.config import Policy
 
 pytestmark = pytest.mark.quick
 

@@ -5,11 +5,11 @@ from itertools import groupby
 
 import pytest
 
-from peerdisco.coordination import CoordinationConfig
-from peerdisco.coordination.agent.throttled import THROTTLED_PER_SLOT
-from peerdisco.coordination.leader_client import LeaderClient
-from peerdisco.coordination.state.messages import CallsAsked
 from peerdisco.messages import GPU, Grouping, StageSpec
+from peerdisco.node.coordination import CoordinationConfig
+from peerdisco.node.coordination.agent.throttled import THROTTLED_PER_SLOT
+from peerdisco.node.coordination.leader_client import LeaderClient
+from peerdisco.node.coordination.state.messages import CallsAsked
 from peerdisco.spec.call_limits import CallGrant, CallRequest, CallResponse
 from tests.peerdisco.coordination.scheduling.test_placement import GB, Site
 

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.coordination import JobPhase, JobStatus
-from peerdisco.coordination.catalog.archive import NAMES_PER_PAGE, Archive, newest_first
-from peerdisco.coordination.state.messages import ArchivedJob
+from peerdisco.node.coordination import JobPhase, JobStatus
+from peerdisco.node.coordination.catalog.archive import NAMES_PER_PAGE, Archive, newest_first
+from peerdisco.node.coordination.state.messages import ArchivedJob
 from peerdisco_common.background import AT_ONCE_MAX, each
 from peerdisco_common.urls import JOB_TAG
 from peerdisco_dht import Unavailable

@@ -2,8 +2,8 @@
 
 import pytest
 
-from peerdisco.coordination.catalog.job_records import JobRecords
-from peerdisco.coordination.state.messages import JobRecord, RecordState
+from peerdisco.node.coordination.catalog.job_records import JobRecords
+from peerdisco.node.coordination.state.messages import JobRecord, RecordState
 
 pytestmark = pytest.mark.quick
 

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.coordination import calls
-from peerdisco.coordination.catalog import known_names, listing
-from peerdisco.coordination.state.messages import JobSummaries
+from peerdisco.node.coordination import calls
+from peerdisco.node.coordination.catalog import known_names, listing
+from peerdisco.node.coordination.state.messages import JobSummaries
 from peerdisco_common.background import each
 from tests.peerdisco.coordination.world import RAFT
 

@@ -6,34 +6,6 @@ from collections import Counter
 
 import pytest
 
-from peerdisco.coordination import NoSuchJob
-from peerdisco.coordination.catalog.archive import TASKS_BYTES_MAX
-from peerdisco.coordination.details.live import LiveDetails, _in_steps, archived_tasks
-from peerdisco.coordination.details.messages import (
-    SlowTask,
-    Span,
-    TaskArchive,
-    TaskFilter,
-    TasksRequest,
-    TaskState,
-)
-from peerdisco.coordination.details.survey import Surveyor
-from peerdisco.coordination.state.log_events import (
-    Assigned,
-    AttemptEnded,
-    AttemptLost,
-    CoordinatorElected,
-    InputsResolved,
-    JobEnded,
-    JobPhase,
-    JobSubmitted,
-    NodeLost,
-    StageOpened,
-)
-from peerdisco.coordination.state.messages import AttemptState
-from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.transitions.apply import apply
-from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import (
     ErrorKind,
     Failed,
@@ -45,6 +17,34 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
+from peerdisco.node.coordination import NoSuchJob
+from peerdisco.node.coordination.catalog.archive import TASKS_BYTES_MAX
+from peerdisco.node.coordination.details.live import LiveDetails, _in_steps, archived_tasks
+from peerdisco.node.coordination.details.messages import (
+    SlowTask,
+    Span,
+    TaskArchive,
+    TaskFilter,
+    TasksRequest,
+    TaskState,
+)
+from peerdisco.node.coordination.details.survey import Surveyor
+from peerdisco.node.coordination.state.log_events import (
+    Assigned,
+    AttemptEnded,
+    AttemptLost,
+    CoordinatorElected,
+    InputsResolved,
+    JobEnded,
+    JobPhase,
+    JobSubmitted,
+    NodeLost,
+    StageOpened,
+)
+from peerdisco.node.coordination.state.messages import AttemptState
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.transitions.apply import apply
+from peerdisco.node.coordination.state.view import job_status
 from peerdisco_common.codec import decode
 
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
@@ -242,7 +242,7 @@ async def test_a_second_survey_looks_only_at_what_has_changed():
 
 @pytest.mark.quick
 async def test_what_is_too_much_to_see_is_joined_but_no_failure_is_lost(monkeypatch):
-    monkeypatch.setattr("peerdisco.coordination.details.lanes.SPANS_MAX", 100)
+    monkeypatch.setattr("peerdisco.node.coordination.details.lanes.SPANS_MAX", 100)
     job = Job(400)
     for task in range(400):
         attempt = job.begin(task, f"n{task % 2}", float(task))
@@ -286,7 +286,7 @@ async def test_the_archive_has_the_same_tasks():
 
 @pytest.mark.quick
 async def test_the_archive_lacks_tasks_that_would_make_it_unreadable(monkeypatch):
-    monkeypatch.setattr("peerdisco.coordination.details.live.ARCHIVED_BYTES_MAX", 1000)
+    monkeypatch.setattr("peerdisco.node.coordination.details.live.ARCHIVED_BYTES_MAX", 1000)
     archive = decode(await archived_tasks(Job(250).state), TaskArchive)
     assert 250 == archive.survey.stages[0].tasks
     assert not archive.blocks

@@ -5,14 +5,14 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.coordination.details.diagnosis import diagnose, waiting
-from peerdisco.coordination.details.watch import Watch
-from peerdisco.coordination.scheduling.fitness import ALL_FIT
-from peerdisco.coordination.state.log_events import AttemptEnded, NodeChecked, StageOpened
-from peerdisco.coordination.state.messages import Heartbeat, LiveAttempt
-from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import Capacity, Finished, Output, RunOptions
+from peerdisco.node.coordination.details.diagnosis import diagnose, waiting
+from peerdisco.node.coordination.details.watch import Watch
+from peerdisco.node.coordination.scheduling.fitness import ALL_FIT
+from peerdisco.node.coordination.state.log_events import AttemptEnded, NodeChecked, StageOpened
+from peerdisco.node.coordination.state.messages import Heartbeat, LiveAttempt
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.view import job_status
 from peerdisco.spec.library_notes import PREPARING
 from peerdisco.spec.timing import MICROSECONDS, Timing
 from tests.peerdisco.coordination.details.test_details import Job

@@ -6,8 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco.coordination.inputs import resolving as subject
-from peerdisco.coordination.inputs.resolving import (
+from peerdisco.messages import Input
+from peerdisco.node.coordination.inputs import resolving as subject
+from peerdisco.node.coordination.inputs.resolving import (
     Unresolvable,
     check_limits,
     in_one_entry,
@@ -15,7 +16,6 @@ from peerdisco.coordination.inputs.resolving import (
     places,
     resolve,
 )
-from peerdisco.messages import Input
 from peerdisco_common.rest.file_names import Part, chunk_url, file_url
 from peerdisco_dht import Unavailable
 

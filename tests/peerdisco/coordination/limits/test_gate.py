@@ -5,8 +5,8 @@ import random
 
 import pytest
 
-from peerdisco.coordination.limits.gate import Gate
-from peerdisco.coordination.limits.throttle import HOPELESS_S, Throttle
+from peerdisco.node.coordination.limits.gate import Gate
+from peerdisco.node.coordination.limits.throttle import HOPELESS_S, Throttle
 from peerdisco.spec.call_limits import ASK_S, CallCounts, CallLimits, CallRequest, Tally
 from peerdisco.worker.calls.permits import Permits
 from tests.provider import most_within

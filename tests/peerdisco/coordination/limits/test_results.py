@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from peerdisco.coordination.limits import results as module
-from peerdisco.coordination.limits.results import RememberedResults, Unusable
 from peerdisco.host.storage.folder_shelf import FolderShelf
+from peerdisco.node.coordination.limits import results as module
+from peerdisco.node.coordination.limits.results import RememberedResults, Unusable
 from peerdisco.spec.call_limits import CallLimits, CallRequest, Claim, Result
 
 pytestmark = pytest.mark.quick

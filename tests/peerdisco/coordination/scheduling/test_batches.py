@@ -8,14 +8,6 @@ from itertools import count
 
 import pytest
 
-from peerdisco.coordination.scheduling import batches
-from peerdisco.coordination.scheduling.config import CoordinationConfig
-from peerdisco.coordination.scheduling.core import CoordinatorCore
-from peerdisco.coordination.state.log_events import EventBatch, JobPhase
-from peerdisco.coordination.state.messages import AddItems, Heartbeat, TaskReport
-from peerdisco.coordination.state.parts import items
-from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import (
     WIRE,
     Block,
@@ -29,6 +21,14 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
+from peerdisco.node.coordination.scheduling import batches
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.scheduling.core import CoordinatorCore
+from peerdisco.node.coordination.state.log_events import EventBatch, JobPhase
+from peerdisco.node.coordination.state.messages import AddItems, Heartbeat, TaskReport
+from peerdisco.node.coordination.state.parts import items
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco_common.codec import decode, encode
 
 NODES = ["n0", "n1", "n2"]

@@ -9,29 +9,6 @@ from types import MappingProxyType
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.coordination.scheduling.config import CoordinationConfig
-from peerdisco.coordination.scheduling.core import CoordinatorCore
-from peerdisco.coordination.scheduling.fitness import Fitness
-from peerdisco.coordination.state.log_events import (
-    Assigned,
-    AttemptEnded,
-    AttemptLost,
-    EventBatch,
-    InputsResolved,
-    JobEnded,
-    JobPhase,
-    JobSubmitted,
-    NodeLost,
-    StageOpened,
-)
-from peerdisco.coordination.state.messages import (
-    Heartbeat,
-    HeartbeatResponse,
-    LiveAttempt,
-    TaskReport,
-)
-from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import (
     ErrorKind,
     Failed,
@@ -45,6 +22,29 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.scheduling.core import CoordinatorCore
+from peerdisco.node.coordination.scheduling.fitness import Fitness
+from peerdisco.node.coordination.state.log_events import (
+    Assigned,
+    AttemptEnded,
+    AttemptLost,
+    EventBatch,
+    InputsResolved,
+    JobEnded,
+    JobPhase,
+    JobSubmitted,
+    NodeLost,
+    StageOpened,
+)
+from peerdisco.node.coordination.state.messages import (
+    Heartbeat,
+    HeartbeatResponse,
+    LiveAttempt,
+    TaskReport,
+)
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco_common.codec import decode, encode
 
 pytestmark = pytest.mark.quick

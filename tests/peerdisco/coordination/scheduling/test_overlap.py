@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.messages import Grouping, RunOptions, StageSpec
+from peerdisco.node.coordination.state.log_events import JobPhase
 
 INPUTS = [f"raw://w{number} w" for number in range(6)]
 ANSWER = {"w": 6} | {f"w{number}": 1 for number in range(6)}

@@ -10,8 +10,6 @@ from dataclasses import dataclass, field, replace
 import msgspec
 import pytest
 
-from peerdisco.coordination import JobPhase, NoNodeFits
-from peerdisco.coordination.scheduling.config import JobDefaults
 from peerdisco.messages import (
     GPU,
     Assignment,
@@ -22,6 +20,8 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
+from peerdisco.node.coordination import JobPhase, NoNodeFits
+from peerdisco.node.coordination.scheduling.config import JobDefaults
 
 GB = 1 << 30
 

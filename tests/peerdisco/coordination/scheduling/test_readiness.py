@@ -7,7 +7,6 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.coordination import JobPhase
 from peerdisco.machine import NoEnvironment, Prepared
 from peerdisco.messages import (
     GPU,
@@ -20,6 +19,7 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
+from peerdisco.node.coordination import JobPhase
 
 INSTALLERS = {
     "n1": "peerdisco deploy --upgrade ada@n1",
@@ -193,7 +193,7 @@ async def test_a_job_that_loses_its_only_node_and_coordinator_waits(site, help_c
 
 
 async def test_a_job_that_has_begun_fails_if_no_ready_node_can_return(site, monkeypatch):
-    monkeypatch.setattr("peerdisco.coordination.scheduling.readiness.GONE_WAIT_S", 3.0)
+    monkeypatch.setattr("peerdisco.node.coordination.scheduling.readiness.GONE_WAIT_S", 3.0)
     await site.start(n0="1.5", n1="", n2="")
     await site.submit(tasks=100)
     await asyncio.sleep(0.5)

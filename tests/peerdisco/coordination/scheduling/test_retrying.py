@@ -4,20 +4,6 @@ from itertools import pairwise
 
 import pytest
 
-from peerdisco.coordination.scheduling.config import CoordinationConfig, JobDefaults
-from peerdisco.coordination.scheduling.core import CoordinatorCore
-from peerdisco.coordination.scheduling.scheduler import Scheduler, SchedulerConfig
-from peerdisco.coordination.state.log_events import (
-    Assigned,
-    AttemptEnded,
-    AttemptLost,
-    InputsListed,
-    JobSubmitted,
-    StageOpened,
-)
-from peerdisco.coordination.state.messages import Heartbeat, TaskReport
-from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import (
     ErrorKind,
     Failed,
@@ -30,6 +16,20 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig, JobDefaults
+from peerdisco.node.coordination.scheduling.core import CoordinatorCore
+from peerdisco.node.coordination.scheduling.scheduler import Scheduler, SchedulerConfig
+from peerdisco.node.coordination.state.log_events import (
+    Assigned,
+    AttemptEnded,
+    AttemptLost,
+    InputsListed,
+    JobSubmitted,
+    StageOpened,
+)
+from peerdisco.node.coordination.state.messages import Heartbeat, TaskReport
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco_common.codec import encode
 
 pytestmark = pytest.mark.quick

@@ -5,13 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.coordination.scheduling.config import CoordinationConfig
-from peerdisco.coordination.scheduling.core import CoordinatorCore
-from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.coordination.state.messages import Heartbeat, TaskReport
-from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.task_keys import finished_tasks
-from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import (
     WIRE,
     ErrorKind,
@@ -30,6 +23,13 @@ from peerdisco.messages import (
     StoredTask,
     TaskError,
 )
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.scheduling.core import CoordinatorCore
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.coordination.state.messages import Heartbeat, TaskReport
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.task_keys import finished_tasks
+from peerdisco.node.coordination.state.transitions.apply import apply
 
 pytestmark = pytest.mark.quick
 

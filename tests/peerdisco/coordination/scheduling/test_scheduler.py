@@ -7,18 +7,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from peerdisco.coordination.scheduling.scheduler import Choice, Scheduler, SchedulerConfig
-from peerdisco.coordination.state.log_events import (
-    Assigned,
-    AttemptEnded,
-    AttemptLost,
-    InputsResolved,
-    JobSubmitted,
-    NodeLost,
-    StageOpened,
-)
-from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import (
     RECOMPUTING,
     ErrorKind,
@@ -31,6 +19,18 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
+from peerdisco.node.coordination.scheduling.scheduler import Choice, Scheduler, SchedulerConfig
+from peerdisco.node.coordination.state.log_events import (
+    Assigned,
+    AttemptEnded,
+    AttemptLost,
+    InputsResolved,
+    JobSubmitted,
+    NodeLost,
+    StageOpened,
+)
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.transitions.apply import apply
 
 pytestmark = pytest.mark.quick
 

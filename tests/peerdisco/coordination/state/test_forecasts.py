@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from peerdisco.coordination.state.history import forecasts_in
 from peerdisco.messages import Finished, Grouping, Output, StageSpec
+from peerdisco.node.coordination.state.history import forecasts_in
 from tests.peerdisco.coordination.world import STORAGE
 
 SINGLE = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_ALL))

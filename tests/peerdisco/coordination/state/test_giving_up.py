@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from peerdisco.coordination import CoordinationConfig
 from peerdisco.messages import ErrorKind, Failed, RunOptions, TaskError
+from peerdisco.node.coordination import CoordinationConfig
 
 NODES = ("n0", "n1", "n2")
 MANY = 5000

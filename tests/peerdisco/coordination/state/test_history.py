@@ -2,8 +2,8 @@
 
 import pytest
 
-from peerdisco.coordination import JobPhase, JobStatus
-from peerdisco.coordination.state.history import (
+from peerdisco.node.coordination import JobPhase, JobStatus
+from peerdisco.node.coordination.state.history import (
     EVENTS_MAX,
     MORE_WARNINGS,
     PRINTED_MAX,
@@ -11,7 +11,7 @@ from peerdisco.coordination.state.history import (
     JobHistory,
     numbered,
 )
-from peerdisco.coordination.state.messages import Event
+from peerdisco.node.coordination.state.messages import Event
 from peerdisco.spec.column_orders import order_of
 
 pytestmark = pytest.mark.quick

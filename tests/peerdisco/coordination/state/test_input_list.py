@@ -2,13 +2,13 @@
 
 import pytest
 
-from peerdisco.coordination.replica import JobReplica, command
-from peerdisco.coordination.scheduling.config import CoordinationConfig
-from peerdisco.coordination.scheduling.core import CoordinatorCore
-from peerdisco.coordination.state.input_list import InputList
-from peerdisco.coordination.state.messages import Heartbeat, TaskReport
-from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import Finished, Grouping, Input, JobSpec, SideResults, StageSpec
+from peerdisco.node.coordination.replica import JobReplica, command
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.scheduling.core import CoordinatorCore
+from peerdisco.node.coordination.state.input_list import InputList
+from peerdisco.node.coordination.state.messages import Heartbeat, TaskReport
+from peerdisco.node.coordination.state.view import job_status
 from peerdisco_common.codec import encode
 
 pytestmark = pytest.mark.quick

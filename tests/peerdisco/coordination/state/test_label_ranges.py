@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.coordination.state.partitions import SHARES_MAX, TASK_RECORDS, label_ranges
 from peerdisco.messages import Grouping, StageSpec
+from peerdisco.node.coordination.state.partitions import SHARES_MAX, TASK_RECORDS, label_ranges
 from peerdisco.spec.bundle_messages import Sums
 
 pytestmark = pytest.mark.quick

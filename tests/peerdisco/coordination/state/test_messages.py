@@ -7,8 +7,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.coordination.state import log_events as f
-from peerdisco.coordination.state import messages as m
 from peerdisco.messages import (
     Assignment,
     ErrorKind,
@@ -22,6 +20,8 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
+from peerdisco.node.coordination.state import log_events as f
+from peerdisco.node.coordination.state import messages as m
 from peerdisco_common.codec import BadMessage, decode, encode
 
 pytestmark = pytest.mark.quick

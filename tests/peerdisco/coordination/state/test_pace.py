@@ -2,7 +2,7 @@
 
 import pytest
 
-from peerdisco.coordination.state.pace import estimate
+from peerdisco.node.coordination.state.pace import estimate
 from tests.peerdisco.coordination.details.test_details import Job
 
 pytestmark = pytest.mark.quick

@@ -10,28 +10,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from peerdisco.coordination.state.contributions import contributed_for
-from peerdisco.coordination.state.log_events import (
-    Assigned,
-    AttemptEnded,
-    AttemptLost,
-    InputsResolved,
-    JobEnded,
-    JobPhase,
-    JobSubmitted,
-    NodeLost,
-    OutputsLost,
-    OutputsSummed,
-    StageOpened,
-    StageRepeated,
-)
-from peerdisco.coordination.state.messages import InputsRequest
-from peerdisco.coordination.state.repetition import stage_to_repeat
-from peerdisco.coordination.state.side_results import look_up, urls_among
-from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.task_keys import key_of
-from peerdisco.coordination.state.transitions.apply import apply
-from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import (
     YIELDED,
     Decision,
@@ -49,6 +27,28 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
+from peerdisco.node.coordination.state.contributions import contributed_for
+from peerdisco.node.coordination.state.log_events import (
+    Assigned,
+    AttemptEnded,
+    AttemptLost,
+    InputsResolved,
+    JobEnded,
+    JobPhase,
+    JobSubmitted,
+    NodeLost,
+    OutputsLost,
+    OutputsSummed,
+    StageOpened,
+    StageRepeated,
+)
+from peerdisco.node.coordination.state.messages import InputsRequest
+from peerdisco.node.coordination.state.repetition import stage_to_repeat
+from peerdisco.node.coordination.state.side_results import look_up, urls_among
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.task_keys import key_of
+from peerdisco.node.coordination.state.transitions.apply import apply
+from peerdisco.node.coordination.state.view import job_status
 from peerdisco.spec import bad_records
 from peerdisco.spec.bundle_messages import Bundle, Sums
 from peerdisco.spec.output_index import digest_of
@@ -68,7 +68,7 @@ pipelines = st.lists(st.sampled_from(LATER), min_size=1, max_size=3).map(
 @pytest.fixture(autouse=True, scope="module")
 def bundles_are_built_while_events_arrive():
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("peerdisco.coordination.state.bundles.STEP_TASKS", 1)
+        patch.setattr("peerdisco.node.coordination.state.bundles.STEP_TASKS", 1)
         yield
 
 

@@ -10,28 +10,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.coordination.replica import ENTRY_BYTES_MAX, JobReplica, command, commands
-from peerdisco.coordination.state.giving_up import NODE_FAILURES_MAX
-from peerdisco.coordination.state.history import EVENTS_MAX
-from peerdisco.coordination.state.log_events import (
-    Assigned,
-    AttemptEnded,
-    AttemptLost,
-    EventBatch,
-    InputsResolved,
-    JobEnded,
-    JobPhase,
-    JobSubmitted,
-    LogEvent,
-    NodeLost,
-    OutputsLost,
-    StageOpened,
-)
-from peerdisco.coordination.state.messages import InputsRequest
-from peerdisco.coordination.state.snapshots import ELSEWHERE, JobSnapshot
-from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import LOSSES_MAX, STARVED_MAX, Attempt
-from peerdisco.coordination.state.transitions.apply import apply
 from peerdisco.messages import (
     YIELDED,
     ErrorKind,
@@ -45,6 +23,28 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
+from peerdisco.node.coordination.replica import ENTRY_BYTES_MAX, JobReplica, command, commands
+from peerdisco.node.coordination.state.giving_up import NODE_FAILURES_MAX
+from peerdisco.node.coordination.state.history import EVENTS_MAX
+from peerdisco.node.coordination.state.log_events import (
+    Assigned,
+    AttemptEnded,
+    AttemptLost,
+    EventBatch,
+    InputsResolved,
+    JobEnded,
+    JobPhase,
+    JobSubmitted,
+    LogEvent,
+    NodeLost,
+    OutputsLost,
+    StageOpened,
+)
+from peerdisco.node.coordination.state.messages import InputsRequest
+from peerdisco.node.coordination.state.snapshots import ELSEWHERE, JobSnapshot
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.tasks import LOSSES_MAX, STARVED_MAX, Attempt
+from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco_common.codec import decode, encode
 
 pytestmark = pytest.mark.quick

@@ -5,8 +5,9 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.coordination.state import task_blocks as subject
-from peerdisco.coordination.state.log_events import (
+from peerdisco.messages import Finished, Grouping, Input, JobSpec, Output, StageSpec
+from peerdisco.node.coordination.state import task_blocks as subject
+from peerdisco.node.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
     InputsListed,
@@ -14,10 +15,9 @@ from peerdisco.coordination.state.log_events import (
     NodeLost,
     StageOpened,
 )
-from peerdisco.coordination.state.snapshots import JobSnapshot
-from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.transitions.apply import apply
-from peerdisco.messages import Finished, Grouping, Input, JobSpec, Output, StageSpec
+from peerdisco.node.coordination.state.snapshots import JobSnapshot
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco_common.codec import decode, encode
 
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))

@@ -2,19 +2,6 @@
 
 import pytest
 
-from peerdisco.coordination.state.log_events import (
-    Assigned,
-    AttemptEnded,
-    InputsResolved,
-    JobEnded,
-    JobPhase,
-    JobSubmitted,
-    StageOpened,
-)
-from peerdisco.coordination.state.messages import RunningAttempt, StageStatus
-from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.transitions.apply import apply
-from peerdisco.coordination.state.view import job_status, job_summary
 from peerdisco.messages import (
     ErrorKind,
     Failed,
@@ -26,6 +13,19 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
+from peerdisco.node.coordination.state.log_events import (
+    Assigned,
+    AttemptEnded,
+    InputsResolved,
+    JobEnded,
+    JobPhase,
+    JobSubmitted,
+    StageOpened,
+)
+from peerdisco.node.coordination.state.messages import RunningAttempt, StageStatus
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.transitions.apply import apply
+from peerdisco.node.coordination.state.view import job_status, job_summary
 
 pytestmark = pytest.mark.quick
 

@@ -1,0 +1,1 @@
+"""The daemon that runs on every machine. Start with `node.py`, which connects its components."""

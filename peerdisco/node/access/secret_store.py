@@ -1,0 +1,119 @@
+"""`SecretStore`: the values that jobs receive by `secrets=`, in one replicated register.
+
+Each value is encrypted with a key that is derived from the cluster secret, and that is in no
+register. Backups copy only tags, so they contain no secrets. Next: `runner/job_variables.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from peerdisco.spec.resources import Variables
+from peerdisco.spec.variables import MissingSecret
+from peerdisco_common.codec import Message, decode, encode
+from peerdisco_common.rest.secrets import SecretView
+from peerdisco_dht import Registers
+from peerdisco_dht.errors import Limit, Unavailable
+
+KEY = "secrets"
+NONCE_BYTES = 12
+SHOWN_NAME_MAX = 24
+STORE_BYTES_MAX = 512 << 10
+CHANGES_MAX = 32
+"""How often a change is tried while other nodes change the register."""
+
+
+class _Entry(Message, frozen=True, array_like=True):
+    nonce: bytes
+    encrypted: bytes
+    changed_at: float
+    changed_by: str
+
+
+class SecretStore:
+    """The secrets of the cluster, from any node. Its methods raise StorageError."""
+
+    def __init__(
+        self,
+        registers: Registers,
+        key: bytes,
+        entropy: Callable[[int], bytes],
+        wall_time: Callable[[], float],
+    ) -> None:
+        self._registers = registers
+        self._cipher = AESGCM(key)
+        self._entropy = entropy
+        self._wall_time = wall_time
+        self._changing = asyncio.Lock()
+
+    async def set(self, name: str, value: str, user: str) -> None:
+        nonce = self._entropy(NONCE_BYTES)
+        encrypted = self._cipher.encrypt(nonce, value.encode(), name.encode())
+        await self._change(name, _Entry(nonce, encrypted, self._wall_time(), user))
+
+    async def remove(self, name: str) -> bool:
+        """Remove a secret, and return whether it has existed."""
+        return await self._change(name, None)
+
+    async def list(self) -> tuple[SecretView, ...]:
+        _, entries = await self._read()
+        return tuple(
+            SecretView(
+                name=name,
+                changed_at=entry.changed_at,
+                changed_by=entry.changed_by,
+                readable=self._decrypt(name, entry) is not None,
+            )
+            for name, entry in sorted(entries.items())
+        )
+
+    async def values(self, secrets: Variables) -> Variables:
+        """Replace the name of each variable's secret by its value. Raises MissingSecret."""
+        _, entries = await self._read()
+        found = []
+        for variable, name in secrets:
+            if name not in entries:
+                # A long name in a mapping may be the key itself, passed by mistake.
+                is_shown = name == variable or len(name) <= SHOWN_NAME_MAX
+                shown = name if is_shown else f"{name[:6]}..."
+                raise MissingSecret(
+                    f"the cluster has no secret named {shown}. Store it with: "
+                    f"peerdisco secret set {shown}"
+                )
+            if (value := self._decrypt(name, entries[name])) is None:
+                raise MissingSecret(
+                    f"the secret {name} was encrypted with an earlier cluster secret. Store it "
+                    f"again with: peerdisco secret set {name}"
+                )
+            found.append((variable, value))
+        return tuple(found)
+
+    def _decrypt(self, name: str, entry: _Entry) -> str | None:
+        try:
+            return self._cipher.decrypt(entry.nonce, entry.encrypted, name.encode()).decode()
+        except InvalidTag:
+            return None
+
+    async def _read(self) -> tuple[int, dict[str, _Entry]]:
+        found = await self._registers.read(KEY)
+        return (found.version, decode(found.value, dict[str, _Entry])) if found else (0, {})
+
+    async def _change(self, name: str, entry: _Entry | None) -> bool:
+        async with self._changing:
+            for _ in range(CHANGES_MAX):
+                version, entries = await self._read()
+                has_existed = entries.pop(name, None) is not None
+                if entry is not None:
+                    entries[name] = entry
+                if len(stored := encode(entries)) > STORE_BYTES_MAX:
+                    raise Limit(
+                        f"all secrets together can take {STORE_BYTES_MAX >> 10} KiB: remove some "
+                        "with `peerdisco secret rm`"
+                    )
+                if await self._registers.compare_and_set(KEY, version, stored):
+                    return has_existed
+        raise Unavailable("other clients keep changing the secrets: try again")

@@ -1,0 +1,329 @@
+"""REST of the node and of the cluster: health, status, members."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from functools import cached_property, lru_cache
+
+from aiohttp import web
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from peerdisco import __version__
+from peerdisco.config import NodeConfig
+from peerdisco.jobpack import PYTHON
+from peerdisco.messages import GPU
+from peerdisco.node.access.client_access import left_open, open_to_network
+from peerdisco.node.joining.clocks import differing
+from peerdisco.node.joining.identity import Identity
+from peerdisco.node.joining.layout_group import LIVING
+from peerdisco.node.notifications.core import Health
+from peerdisco.node.status.exempt_tags import DOUBLE, LOST, SINGLE, exempt_tags
+from peerdisco.node.status.facts import (
+    FACTS_KEY,
+    FACTS_MAX,
+    NodeLoad,
+    build_of,
+    facts_of,
+    facts_of_workers,
+    has_left,
+    is_permanent,
+)
+from peerdisco.node.status.hoard import hoarding
+from peerdisco.node.status.load import Loads
+from peerdisco.node.status.pauses import pause_of, paused
+from peerdisco.node.status.safety import (
+    REUNION_S,
+    are_all_living,
+    drained,
+    fewest_copies,
+    find_lost_zones,
+    held_back,
+    joining,
+    kept_out,
+    lacking,
+    unavailable_groups,
+    zone_facts,
+)
+from peerdisco.node.status.schedule_alerts import find_alerts
+from peerdisco.node.status.webhook_alerts import find_undelivered
+from peerdisco.security.certificates import authority_certificate
+from peerdisco_common.addresses import format_address, is_loopback
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.display import few
+from peerdisco_common.fault_tolerance import NODES_FOR_SAFETY, judge, summarize
+from peerdisco_common.rest.errors import NotFound, Unavailable
+from peerdisco_common.rest.messages import (
+    ClusterFacts,
+    Lack,
+    MemberList,
+    MemberState,
+    MemberView,
+)
+from peerdisco_dht import Layout, NodeState
+from peerdisco_gossip import Member, MemberChanged
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import json_response
+
+STATES_MAX = 10_000
+DRAIN = {False: "draining", True: "drained"}
+
+
+class ClusterApi:
+    """This node and its view of the others.
+
+    Args:
+        members: The members of the cluster, and how busy each one is.
+        layout: Which nodes store data.
+        awaited: Names of unresponsive nodes without which some tags are unavailable.
+        name_of: The display name of a node, by its id.
+        join_after_s: How long a node must be alive before it stores data.
+        since: Returns when a member entered its current state.
+        build: The hash of this node's code.
+        default_failed_inputs: Returns the default of the job option `max_failed_inputs`.
+    """
+
+    def __init__(
+        self,
+        identity: Identity,
+        config: NodeConfig,
+        members: Loads,
+        layout: Callable[[], Layout],
+        awaited: Callable[[], tuple[str, ...]],
+        now: Callable[[], float],
+        name_of: Callable[[str], str] = lambda node: node[:8],
+        join_after_s: float = 0.0,
+        since: Callable[[str], float] = lambda _: 0.0,
+        build: str = "",
+        default_failed_inputs: Callable[[], float] = float,
+    ) -> None:
+        self._identity = identity
+        self._config = config
+        self._members, self._load_of = members.members, members.of
+        self.refresh = members.refresh
+        self._layout = layout
+        self._awaited = awaited
+        self._now = now
+        self._since = since
+        self._build = build
+        self._default_failed_inputs = default_failed_inputs
+        self._moved_at = -math.inf
+        """When a permanent member last joined or left."""
+        self._returned_at = -math.inf
+        """When a permanent member that was down last came back."""
+        self._states: BoundedDict[str, int] = BoundedDict(STATES_MAX)
+        self._name_of = name_of
+        self._join_after_s = join_after_s
+        members.subscribe(self._on_member)
+
+    def routes(self) -> tuple[Route, ...]:
+        return (
+            Route("GET", "/healthz", self._healthz, Access.PUBLIC),
+            Route("GET", "/readyz", self._readyz, Access.PUBLIC),
+            Route("GET", "/ca.pem", self._authority, Access.PUBLIC),
+            Route("GET", "/api/v1/status", self._status, Access.READ),
+            Route("GET", "/api/v1/members", self._list, Access.READ),
+        )
+
+    async def _healthz(self, request: web.Request) -> web.Response:
+        """Confirm that the event loop runs. It costs the same however big the cluster is."""
+        del request
+        return json_response({"peerdisco": __version__})
+
+    async def _readyz(self, request: web.Request) -> web.Response:
+        """Whether the node has joined. One with a full disk is ready: it can still serve reads."""
+        del request
+        facts = self.status()
+        if not facts.ready:
+            raise Unavailable(facts.reason or "the node is not ready yet")
+        return json_response({"ready": True})
+
+    async def _authority(self, request: web.Request) -> web.Response:
+        """The authority's certificate; clients must compare its fingerprint."""
+        del request
+        if self.authority_pem is None:
+            raise NotFound("this node serves plain HTTP, and has no certificate authority")
+        return web.Response(body=self.authority_pem, content_type="application/x-pem-file")
+
+    async def _status(self, request: web.Request) -> web.Response:
+        """Respond with a summary of the cluster, including the verdict on its health."""
+        del request
+        await self.refresh()
+        return json_response(summarize(self.status(), self.members()))
+
+    async def _list(self, request: web.Request) -> web.Response:
+        del request
+        await self.refresh()
+        return json_response(MemberList(members=tuple(self.members())))
+
+    @cached_property
+    def authority_pem(self) -> bytes | None:
+        """The certificate against which clients verify this node; None without TLS."""
+        if is_loopback(self._config.http_host):
+            return None
+        return authority_certificate(self._identity.secret).public_bytes(Encoding.PEM)
+
+    def status(self) -> ClusterFacts:
+        """The cluster's status as this node knows it, without asking others."""
+        layout = self._layout()
+        ready = layout.epoch > 0
+        living = [member for member in self._members() if member.state in LIVING]
+        permanent = [member for member in living if is_permanent(member, layout)]
+        waiting = joining(layout, permanent)
+        quiet_s = self._now() - self._moved_at
+        workers = facts_of_workers(living)
+        schedules, undelivered = find_alerts(permanent), find_undelivered(permanent)
+        stuck, lacks = unavailable_groups(layout, living), lacking(layout, permanent, quiet_s)
+        has_just_returned = self._now() - self._returned_at < REUNION_S
+        if stuck and has_just_returned and are_all_living(layout, self._members()):
+            recovery = Lack(
+                what=f"all nodes are back, and Raft groups are recovering: {few(stuck)}"
+            )
+            stuck, lacks = (), (recovery, *lacks)
+        return ClusterFacts(
+            cluster=self._identity.secret.cluster_id,
+            node=self._identity.node_id,
+            name=self._config.name,
+            version=__version__,
+            max_failed_inputs=self._default_failed_inputs(),
+            wire=self._common_wire(),
+            replicas=layout.replicas,
+            epoch=layout.epoch,
+            ready=ready,
+            reason=""
+            if ready
+            else "this node has not received the storage layout yet; retry in a moment",
+            stuck=stuck,
+            awaited=self._awaited(),
+            python=PYTHON,
+            pythons=tuple(sorted({one.python for one in workers} - {""})),
+            platforms=tuple(sorted({one.platform for one in workers} - {""})),
+            lacking=lacks,
+            copies=fewest_copies(permanent),
+            single_copies=exempt_tags(permanent, SINGLE),
+            double_copies=exempt_tags(permanent, DOUBLE),
+            lost_blobs=exempt_tags(permanent, LOST),
+            scarce_blobs=self._scarce_blobs(permanent),
+            register_replicas=layout.placement.register_set_size,
+            zones=zone_facts(layout, permanent),
+            lost_zones=find_lost_zones(layout, self._members(), self._name_of),
+            notices=(
+                *left_open(living),
+                *open_to_network(living),
+                *differing(living),
+                *paused(living),
+                *held_back(layout, living),
+                *kept_out(layout, living),
+                *drained(layout, permanent),
+                *hoarding(permanent),
+                *schedules.notices(),
+                *undelivered.notices(),
+            ),
+            failed_schedules=schedules.failed,
+            overdue_schedules=schedules.overdue,
+            held_schedules=schedules.held,
+            undelivered_notifications=undelivered.failing + undelivered.dropped,
+            joining=waiting,
+            joining_s=math.ceil(max(1.0, self._join_after_s - quiet_s)) if waiting else 0,
+            build=self._build,
+        )
+
+    def health(self) -> Health:
+        """Return the cluster's fault tolerance as this node knows it, for the notifications."""
+        members = self.members()
+        verdict = judge(self.status(), members)
+        has_enough_nodes = sum(member.storage for member in members) >= NODES_FOR_SAFETY
+        return Health(verdict.can_lose > 0, has_enough_nodes, verdict.headline)
+
+    def _common_wire(self) -> int:
+        awaited = (member for member in self._members() if member.state in LIVING)
+        announced = (member.metadata.get(FACTS_KEY) for member in awaited)
+        return min((facts_of(facts).wire[1] for facts in announced if facts), default=1)
+
+    def _scarce_blobs(self, living: Sequence[Member]) -> tuple[str, ...]:
+        """The rarest blobs of the node that has the rarest."""
+        loads = [load for load in map(self._load_of, living) if load.copies and load.scarce]
+        return min(loads, key=lambda load: load.copies).scarce if loads else ()
+
+    def _on_member(self, change: MemberChanged) -> None:
+        member = change.member
+        if member.id == self._identity.node_id or self._states.get(member.id) == member.state:
+            return
+        if is_permanent(member, self._layout()):
+            if member.state in LIVING and change.previous not in (None, *LIVING):
+                self._returned_at = self._now()
+            self._states[member.id], self._moved_at = member.state, self._now()
+
+    def members(self) -> Sequence[MemberView]:
+        """All members and all nodes that store data, this one included, in a stable order.
+
+        Nodes that are down are left out if they were ephemeral, drained or removed.
+        """
+        layout, members = self._layout(), self._members()
+        nodes = {node.id: node.state for node in layout.nodes}
+        views = {
+            member.id: self._view(member, nodes.get(member.id))
+            for member in members
+            if not has_left(member, layout)
+        }
+        known = {member.id for member in members}
+        for node, state in nodes.items():
+            # After a restart, gossip does not know nodes that are down, but their data is missing.
+            if node not in known and state is not NodeState.GONE:
+                views[node] = MemberView(
+                    id=node,
+                    name=self._name_of(node),
+                    address="",
+                    state=MemberState.DEAD,
+                    storage=state is NodeState.UP,
+                    drain="" if state is NodeState.UP else DRAIN[False],
+                )
+        return sorted(views.values(), key=lambda view: (view.name, view.id))
+
+    def _view(self, member: Member, state: NodeState | None) -> MemberView:
+        facts = facts_of(member.metadata.get(FACTS_KEY))
+        is_living = member.state in LIVING
+        load = self._load_of(member) if is_living else NodeLoad()
+        pause = pause_of(member)
+        return MemberView(
+            id=member.id,
+            name=facts.name or self._name_of(member.id),
+            address=format_address(member.address),
+            state=MemberState(member.state.name.lower()),
+            http=facts.http,
+            slots=facts.slots,
+            slots_busy=load.slots_busy,
+            free_bytes=load.free_bytes,
+            total_bytes=facts.total_bytes,
+            version=facts.version,
+            storage=state is NodeState.UP,
+            me=member.id == self._identity.node_id,
+            space=load.space,
+            rebuild_bytes=load.rebuild_bytes,
+            rebuild_s=load.rebuild_s,
+            paused="" if pause is None else pause.reason,
+            ended=load.ended,
+            memory_bytes=facts.memory_bytes,
+            memory_taken_bytes=load.memory_taken_bytes,
+            memory_used_bytes=load.memory_used_bytes,
+            gpus=facts.gpus,
+            gpus_taken=tuple(share / GPU for share in load.gpus_taken),
+            labels=facts.labels,
+            python=facts.python,
+            platform=facts.platform,
+            ephemeral=member.is_ephemeral,
+            drain="" if state in (None, NodeState.UP) else DRAIN[bool(load.is_drained)],
+            removed=state is NodeState.GONE,
+            since=self._since(member.id),
+            url=_url(facts.http, facts.has_tls),
+            zone=facts.zone,
+            build=build_of(member),
+        )
+
+
+@lru_cache(FACTS_MAX)
+def _url(http: str, has_tls: bool) -> str:
+    """The URL of a node's pages. Beyond loopback, every release has TLS."""
+    is_plain = not has_tls and is_loopback(http.rpartition(":")[0].strip("[]"))
+    return f"{'http' if is_plain else 'https'}://{http}" if http else ""

@@ -1,0 +1,135 @@
+"""REST of adding a machine by hand: the lines to run there, and the installer that they fetch."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import logging
+import shlex
+from contextlib import aclosing
+
+from aiohttp import hdrs, web
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from peerdisco.config import NodeConfig
+from peerdisco.machine import Machine
+from peerdisco.node.access.client_access import ClientAccess
+from peerdisco.node.api.cluster.tokens import Issuer, TokensApi
+from peerdisco.node.joining.identity import Identity
+from peerdisco.node.joining.joining import JOIN_PURPOSE
+from peerdisco.security.secrets import browser_key
+from peerdisco.security.tokens import BadToken, check_grant, grant_in
+from peerdisco_common.addresses import is_loopback
+from peerdisco_common.rest.deployments import JoinLines
+from peerdisco_common.rest.errors import Forbidden, Unavailable
+from peerdisco_common.rest.tokens import NewToken, TokenKind
+from peerdisco_webui.http.listener import UNAUTHENTICATED
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access, token_of
+from peerdisco_webui.http.wire import json_response
+
+logger = logging.getLogger(__name__)
+
+PATH = "/api/v1/installer"
+FILE = "peerdisco.pyz"
+DOWNLOADS_MAX = 4
+ON_LOOPBACK = (
+    "This node listens for peers on loopback, so only its own machine can join. For others, start "
+    "it with `--listen 0.0.0.0`."
+)
+
+
+class InstallerApi:
+    """Hands this node's build to the holder of a join token."""
+
+    def __init__(
+        self,
+        machine: Machine,
+        config: NodeConfig,
+        identity: Identity,
+        access: ClientAccess,
+        issuer: Issuer,
+        tokens: TokensApi,
+    ) -> None:
+        self._machine, self._config, self._identity = machine, config, identity
+        self._access, self._issuer, self._tokens = access, issuer, tokens
+        self._pack = machine.pack_installer
+        self._downloads = 0
+
+    def routes(self) -> tuple[Route, ...]:
+        return (
+            Route("POST", "/api/v1/join-lines", self._lines, Access.ADMIN),
+            # A join token has no level of access, so the handler checks it.
+            Route("GET", PATH, self._download, Access.PUBLIC),
+        )
+
+    async def _lines(self, request: web.Request) -> web.Response:
+        grant, entry = await self._tokens.create(request, TokenKind.JOIN, NewToken())
+        words = self._issuer.join_command(grant).split()[1:]
+        if self._config.policy != "priority":  # the policy must be the same on all nodes
+            words += ["--policy", self._config.policy]
+        lines = shlex.join(["python3", FILE, *words])
+        fetches = not is_loopback(self._config.http_host)
+        return json_response(
+            JoinLines(
+                lines=f"{self._curl(grant)} &&\n{lines}" if fetches else lines,
+                fetches=fetches,
+                token=words[1],
+                id=entry.id,
+                expires_at=entry.expires_at,
+                notices=(ON_LOOPBACK,) if is_loopback(self._config.advertise[0]) else (),
+            )
+        )
+
+    def _curl(self, grant: str) -> str:
+        """The download command. curl checks the pinned key first, even with `--insecure`."""
+        key = browser_key(self._identity.private_key).public_key()
+        digest = hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
+        pin = f"sha256//{base64.b64encode(digest.digest()).decode()}"
+        url = shlex.quote(self._issuer.web_address.removesuffix("/") + PATH)
+        return (
+            f"curl -fg -o {FILE} {url} \\\n  --insecure --pinnedpubkey {pin} \\\n"
+            f"  -H 'Authorization: Bearer {grant}'"
+        )
+
+    async def _download(self, request: web.Request) -> web.StreamResponse:
+        token = await self._admit(request)
+        response = web.StreamResponse(
+            headers={
+                hdrs.CONTENT_TYPE: "application/zip",
+                hdrs.CONTENT_DISPOSITION: f'attachment; filename="{FILE}"',
+                hdrs.CACHE_CONTROL: "no-store",
+            }
+        )
+        if request.method == hdrs.METH_HEAD:
+            return response
+        if self._downloads >= DOWNLOADS_MAX:
+            raise Unavailable(f"this node sends {DOWNLOADS_MAX} installers already: try again soon")
+        self._downloads += 1
+        try:
+            async with aclosing(self._pack()) as pieces:
+                async for piece in pieces:
+                    await response.prepare(request)
+                    await response.write(piece)
+        except OSError as error:
+            if not response.prepared:
+                raise
+            logger.warning("installer_not_sent token=%s error=%s", token, error)
+            if request.transport is not None:  # a short file must not look complete
+                request.transport.abort()
+        else:
+            logger.info("installer_sent token=%s", token)
+        finally:
+            self._downloads -= 1
+        return response
+
+    async def _admit(self, request: web.Request) -> str:
+        """Check the request's join token, and return its id."""
+        text, now = grant_in(token_of(request)), self._machine.wall_time()
+        try:
+            grant = check_grant(self._identity.secret, JOIN_PURPOSE, text, now)
+            await self._access.tokens.check(grant)
+        except BadToken as error:
+            raise Forbidden(f"the installer needs a valid join token: {error}") from None
+        request.app[UNAUTHENTICATED].authorized(request)
+        return grant.id

@@ -1,0 +1,249 @@
+"""REST for monitoring: `/metrics` for Prometheus, and the verdict as a status code.
+
+Both use what this node knows already, so they work during an outage. Only the names of schedules
+are fetched, and only while some need attention. Each label except `zone` and `schedule` has a fixed
+set of values. `docs/reference/metrics.md` lists the metrics.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from aiohttp import hdrs, web
+
+from peerdisco.node.api.cluster.cluster import ClusterApi
+from peerdisco.node.status.usage import Usage, UsageReader
+from peerdisco_common.fault_tolerance import judge
+from peerdisco_common.rest.errors import ApiError
+from peerdisco_common.rest.messages import ClusterFacts, Level, MemberState, MemberView
+from peerdisco_common.rest.schedules import SchedulePage, ScheduleView
+from peerdisco_dht.capacity.space import SpaceState
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import json_response
+
+if TYPE_CHECKING:
+    from prometheus_client.core import Metric
+
+TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
+SCHEDULES_TIMEOUT_S = 2.0
+
+
+class MetricsApi:
+    """What monitoring systems poll.
+
+    Attributes:
+        usage: Takes a snapshot of this node.
+    """
+
+    def __init__(
+        self,
+        cluster: ClusterApi,
+        usage: UsageReader,
+        list_schedules: Callable[[], Awaitable[SchedulePage]],
+    ) -> None:
+        self._list_schedules = list_schedules
+        self._cluster = cluster
+        self.usage = usage.snapshot
+
+    def routes(self) -> tuple[Route, ...]:
+        return (
+            Route("GET", "/metrics", self._metrics, Access.READ),
+            Route("GET", "/api/v1/health", self._health, Access.READ),
+        )
+
+    async def exposition(self) -> bytes:
+        """All metrics in the text format of Prometheus."""
+        # Imported late, since a node that nobody scrapes never needs it.
+        from prometheus_client import CollectorRegistry, generate_latest
+
+        usage, facts = await self.usage(), self._cluster.status()
+        schedules = await self._find_schedules(facts)
+        registry = CollectorRegistry()  # not the global one: a process may have several nodes
+        registry.register(_Collector(usage, facts, self._cluster.members(), schedules))
+        return generate_latest(registry)
+
+    async def _find_schedules(self, facts: ClusterFacts) -> Sequence[ScheduleView]:
+        """Return the schedules if some need attention. Gossip has room for only a few names."""
+        if facts.failed_schedules or facts.overdue_schedules or facts.held_schedules:
+            with suppress(ApiError, OSError):
+                async with asyncio.timeout(SCHEDULES_TIMEOUT_S):
+                    return (await self._list_schedules()).schedules
+        return ()
+
+    async def _metrics(self, request: web.Request) -> web.Response:
+        del request
+        headers = {hdrs.CONTENT_TYPE: TEXT_FORMAT, hdrs.CACHE_CONTROL: "no-store"}
+        return web.Response(body=await self.exposition(), headers=headers)
+
+    async def _health(self, request: web.Request) -> web.Response:
+        """Respond with the verdict: status 503 if jobs or data are unavailable, else 200."""
+        del request
+        verdict = judge(self._cluster.status(), self._cluster.members())
+        return json_response(verdict, status=503 if verdict.level is Level.DANGER else 200)
+
+
+@dataclass(frozen=True, eq=False)
+class _Collector:
+    """The metrics of one scrape."""
+
+    usage: Usage
+    facts: ClusterFacts
+    members: Sequence[MemberView]
+    schedules: Sequence[ScheduleView]
+
+    def collect(self) -> Iterator[Metric]:
+        yield from _cluster(self.facts, self.members)
+        yield from _schedules(self.facts, self.schedules)
+        yield from _work(self.usage)
+        yield from _storage(self.usage)
+        yield from _machine(self.usage)
+
+
+def _cluster(facts: ClusterFacts, members: Sequence[MemberView]) -> Iterator[Metric]:
+    verdict, states = judge(facts, members), Counter(member.state for member in members)
+    info = _family("node_info", "Always 1; the labels describe this node.")
+    labels = {"node": facts.name, "cluster_id": facts.cluster, "version": facts.version}
+    info.add_sample(info.name, labels, 1)
+    yield info
+    yield _by(
+        "state",
+        "members",
+        "Nodes of the cluster, as this node sees them.",
+        {state.value: states[state] for state in MemberState},
+    )
+    permanent = sum(not one.ephemeral and one.state is not MemberState.LEFT for one in members)
+    yield _one("lasting_members", "Permanent nodes that have not left.", permanent)
+    yield _by(
+        "level",
+        "verdict",
+        "1 for the level of this node's verdict on the cluster, else 0.",
+        {level.value: level is verdict.level for level in Level},
+    )
+    yield _one("can_lose_nodes", "Nodes that may fail without a loss.", verdict.can_lose)
+    yield _one("fewest_copies", "Copies of the rarest file on responding nodes.", verdict.copies)
+    yield _one("raft_groups_unavailable", "Groups known to lack a majority.", len(facts.stuck))
+    zones = sorted({*(member.zone for member in members), *facts.lost_zones})
+    yield _by(
+        "zone",
+        "zone_lost",
+        "1 if all storage nodes of the zone are down, else 0.",
+        {zone: zone in facts.lost_zones for zone in zones},
+    )
+    yield _one(
+        "notifications_undelivered",
+        "Messages for the webhook that have failed or were given up.",
+        facts.undelivered_notifications,
+    )
+
+
+def _schedules(facts: ClusterFacts, schedules: Sequence[ScheduleView]) -> Iterator[Metric]:
+    yield _one("schedules_failed", "Schedules whose latest run failed.", facts.failed_schedules)
+    yield _one("schedules_overdue", "Schedules that are late or blocked.", facts.overdue_schedules)
+    yield _one("schedules_held", "Schedules that wait for a decision.", facts.held_schedules)
+    problems = _family("schedule_problem", "1 for each schedule that is failed, overdue or held.")
+    for view in schedules:
+        states = {
+            "failed": view.error and not view.paused,
+            "overdue": view.state == "overdue",
+            "held": view.held,
+        }
+        for state in filter(states.get, states):
+            problems.add_sample(problems.name, {"schedule": view.name, "state": state}, 1)
+    yield problems
+
+
+def _work(usage: Usage) -> Iterator[Metric]:
+    yield _one("slots", "Slots for tasks.", usage.slots)
+    yield _one("slots_busy", "Slots that tasks have now.", usage.slots_busy)
+    yield _by(
+        "outcome",
+        "task_attempts_total",
+        "Attempts of tasks that have ended here.",
+        {
+            "succeeded": usage.attempts_succeeded,
+            "failed_transiently": usage.attempts_failed_transiently,
+            "failed_permanently": usage.attempts_failed_permanently,
+        },
+    )
+    yield _one("task_read_bytes_total", "Input of successful attempts.", usage.read_bytes)
+    yield _one("shuffle_bytes_total", "Output of tasks for later stages.", usage.shuffled_bytes)
+    yield _one("result_bytes_total", "Output of the last stages of jobs.", usage.result_bytes)
+    yield _one("jobs_active", "Unfinished jobs that this node coordinates.", usage.jobs_active)
+    yield _by(
+        "outcome",
+        "jobs_ended_total",
+        "Jobs that have ended while this node coordinated them.",
+        {"succeeded": usage.jobs_ready, "failed": usage.jobs_dead, "killed": usage.jobs_killed},
+    )
+    yield _one(
+        "raft_elections_won_total", "Times that this node replaced a leader.", usage.elections_won
+    )
+
+
+def _storage(usage: Usage) -> Iterator[Metric]:
+    yield _one("disk_size_bytes", "Size of the data's file system.", usage.disk_bytes)
+    yield _one("disk_free_bytes", "Disk space that is left for data.", usage.disk_free_bytes)
+    yield _by(
+        "state",
+        "disk_state",
+        "1 for the state of this node's disk space, else 0.",
+        {state.value: state == usage.disk_state for state in SpaceState},
+    )
+    yield _one("stored_bytes_total", "Copies of blobs written here.", usage.stored_bytes)
+    yield _one("repair_pending_blobs", "Copies that repair has yet to send.", usage.repair_blobs)
+    yield _one("repair_pending_bytes", "Bytes that repair has yet to send.", usage.repair_bytes)
+    yield _one("repair_sent_bytes_total", "Copies that repair has sent.", usage.repaired_bytes)
+    yield _one("corrupt_blobs", "Corrupt copies that are not replaced yet.", usage.corrupt_blobs)
+
+
+def _machine(usage: Usage) -> Iterator[Metric]:
+    yield _one("start_time_seconds", "When this node started, since the epoch.", usage.started_at)
+    yield _by(
+        "of",
+        "cpu_seconds_total",
+        "CPU time of the daemon, and of the processes of its tasks, ended ones included.",
+        {"node": usage.node_cpu_s, "tasks": usage.tasks_cpu_s},
+    )
+    yield _by(
+        "of",
+        "resident_memory_bytes",
+        "Memory of the daemon, and the sum over the processes of its tasks.",
+        {"node": usage.node_memory_bytes, "tasks": usage.tasks_memory_bytes},
+    )
+    yield _one("machine_cpus", "Logical CPUs of the machine.", usage.cpus)
+    yield _one("machine_memory_bytes", "Memory of the machine.", usage.memory_bytes)
+    yield _one(
+        "machine_memory_available_bytes",
+        "Memory of the machine that programs can still get.",
+        usage.memory_available_bytes,
+    )
+    yield _one(
+        "event_loop_lag_seconds", "Longest delay of a timer in the last minute.", usage.loop_lag_s
+    )
+
+
+def _one(name: str, meaning: str, value: float) -> Metric:
+    family = _family(name, meaning)
+    family.add_sample(f"peerdisco_{name}", {}, value)
+    return family
+
+
+def _by(label: str, name: str, meaning: str, values: Mapping[str, float]) -> Metric:
+    family = _family(name, meaning)
+    for key, value in values.items():
+        family.add_sample(f"peerdisco_{name}", {label: key}, value)
+    return family
+
+
+def _family(name: str, meaning: str) -> Metric:
+    """Create a metric family: a counter if the name ends in `_total`, else a gauge."""
+    from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
+    kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+    return kind(f"peerdisco_{name}", meaning)

@@ -1,0 +1,97 @@
+"""REST of single nodes: pause and resume, and their slots."""
+
+from __future__ import annotations
+
+import msgspec
+from aiohttp import web
+
+from peerdisco.node.api.cluster.cluster import ClusterApi
+from peerdisco.node.status.pauses import REASON_BYTES_MAX, Pauses
+from peerdisco.node.status.slots import SLOTS_MAX, Slots
+from peerdisco_common.rest.errors import BadRequest, NotFound, Unavailable
+from peerdisco_common.rest.messages import MemberState, MemberView, PauseRequest, SlotsRequest
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import json_response, read_json
+
+BY_HAND = "paused by an operator"
+
+
+class NodesApi:
+    """The nodes of the cluster, which any of them can pause."""
+
+    def __init__(self, cluster: ClusterApi, pauses: Pauses, slots: Slots) -> None:
+        self._cluster = cluster
+        self._pauses = pauses
+        self._slots = slots
+
+    def routes(self) -> tuple[Route, ...]:
+        node = "/api/v1/nodes/{name}"
+        return (
+            Route("POST", f"{node}/pause", self._pause, Access.ADMIN),
+            Route("POST", f"{node}/resume", self._resume, Access.ADMIN),
+            Route("POST", f"{node}/slots", self._set_slots, Access.ADMIN),
+        )
+
+    async def _pause(self, request: web.Request) -> web.Response:
+        wanted = await read_json(request, PauseRequest) if request.can_read_body else PauseRequest()
+        await self._cluster.refresh()  # the response shows how many tasks still run
+        return json_response(await self.pause(request.match_info["name"], wanted.reason))
+
+    async def _resume(self, request: web.Request) -> web.Response:
+        return json_response(await self.resume(request.match_info["name"]))
+
+    async def _set_slots(self, request: web.Request) -> web.Response:
+        slots = (await read_json(request, SlotsRequest)).slots
+        if not 1 <= slots <= SLOTS_MAX:
+            raise BadRequest(
+                f"invalid slots: a node has 1 to {SLOTS_MAX}; to give it no tasks, pause it"
+            )
+        return json_response(await self.set_slots(request.match_info["name"], slots))
+
+    async def pause(self, name: str, reason: str = "") -> MemberView:
+        """Give a node no new tasks; those that it runs continue."""
+        reason = reason.strip()[:REASON_BYTES_MAX]
+        if not reason.isprintable():
+            raise BadRequest(
+                f"invalid reason {reason[:40]!r}: use printable characters, in one line"
+            )
+        return await self._order(name, reason or BY_HAND)
+
+    async def resume(self, name: str) -> MemberView:
+        return await self._order(name, "")
+
+    async def set_slots(self, name: str, slots: int) -> MemberView:
+        """Set how many tasks a node runs at once; running tasks continue."""
+        node = self._living(name)
+        try:
+            await self._slots.order(node.id, slots)
+        except OSError as error:
+            raise Unavailable(
+                f"the slots of node {node.name} could not be set: {error or 'no response'}; "
+                f"restart it with `peerdisco --slots {slots}`"
+            ) from error
+        return msgspec.structs.replace(node, slots=slots)
+
+    async def _order(self, name: str, reason: str) -> MemberView:
+        node = self._living(name)
+        try:
+            await self._pauses.order(node.id, reason)
+        except OSError as error:
+            raise Unavailable(f"node {node.name}: {error or 'no response'}") from error
+        return msgspec.structs.replace(node, paused=reason)
+
+    def _living(self, name: str) -> MemberView:
+        node = self.find(name)
+        if node.state not in (MemberState.ALIVE, MemberState.SUSPECT):
+            raise Unavailable(f"node {node.name} is not responding, and runs no tasks")
+        return node
+
+    def find(self, name: str) -> MemberView:
+        found = [node for node in self._cluster.members() if name in (node.id, node.name)]
+        living = [node for node in found if node.state is not MemberState.DEAD]
+        if not found:
+            raise NotFound(f"node {name!r:.100} does not exist")
+        if len(living or found) > 1:
+            raise BadRequest(f"several nodes are named {name!r}: use the id")
+        return (living or found)[0]

@@ -1,0 +1,359 @@
+"""The REST routes of schedules. No route returns the code of a schedule."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+
+from aiohttp import web
+from msgspec.structs import replace
+
+from peerdisco.messages import JobSpec
+from peerdisco.node.access.client_access import ClientAccess
+from peerdisco.node.api.cluster.schedule_programs import SchedulePrograms
+from peerdisco.node.api.failures import translated
+from peerdisco.node.api.masking import masked
+from peerdisco.node.schedules import core, requests
+from peerdisco.node.schedules.core import Now
+from peerdisco.node.schedules.cron import load_zone, next_due
+from peerdisco.node.schedules.scheduler import Scheduler
+from peerdisco.node.schedules.state import Definition, Hold, Interval, Policy, Schedule
+from peerdisco.node.schedules.undo import CannotUndo, Undo
+from peerdisco.spec.wire_versions import Feature, common_wire, supports
+from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
+from peerdisco_common.rest.schedules import (
+    SCHEDULE_NAME,
+    SCHEDULE_NAME_RULE,
+    Backfill,
+    Decision,
+    HoldView,
+    NewSchedule,
+    Resolution,
+    SchedulePage,
+    ScheduleView,
+)
+from peerdisco_common.urls import split_token, tag_name
+from peerdisco_dht.errors import Denied, Limit
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access, token_of
+from peerdisco_webui.http.wire import caller_of, json_response, read_json
+
+logger = logging.getLogger(__name__)
+
+ID_CHARACTERS_MAX = 64
+COMMAND_CHARACTERS_MAX = 200
+_PROTECTED = "a schedule cannot watch a tag that has a read token"
+
+Change = Callable[[Schedule, Now], Schedule]
+
+
+class SchedulesApi:
+    """The routes of the cluster's schedules."""
+
+    def __init__(
+        self, scheduler: Scheduler, access: ClientAccess, entropy: Callable[[int], bytes]
+    ) -> None:
+        self._scheduler = scheduler
+        self._store = scheduler.store
+        self._ports = scheduler.ports
+        self._access = access
+        self._programs = SchedulePrograms(scheduler.ports, entropy)
+
+    def routes(self) -> tuple[Route, ...]:
+        schedule = "/api/v1/schedules/{name}"
+        return (
+            Route("GET", "/api/v1/schedules", self._list, Access.READ),
+            Route("GET", schedule, self._show, Access.READ),
+            Route("PUT", schedule, self._add, Access.WRITE),
+            Route("DELETE", schedule, self._remove, Access.WRITE),
+            Route("POST", f"{schedule}/pause", self._pause, Access.WRITE),
+            Route("POST", f"{schedule}/resume", self._resume, Access.WRITE),
+            Route("POST", f"{schedule}/trigger", self._trigger, Access.WRITE),
+            Route("POST", f"{schedule}/resolve", self._resolve, Access.WRITE),
+            Route("POST", f"{schedule}/backfill", self._backfill, Access.WRITE),
+            Route("POST", f"{schedule}/rollback", self._roll_back, Access.WRITE),
+        )
+
+    async def list(self) -> SchedulePage:
+        """Return all schedules. Raises ApiError."""
+        with translated("the schedules"):
+            schedules = await self._store.read()
+            if not schedules:
+                return SchedulePage(schedules=())
+            now = await self._scheduler.now()
+        views = (
+            _describe(name, schedule, now)
+            for name, schedule in schedules.items()
+            if not schedule.is_removed
+        )
+        return SchedulePage(schedules=tuple(views))
+
+    async def show(self, name: str) -> ScheduleView:
+        """Return one schedule, including the options of its program. Raises ApiError."""
+        schedule = await self._read(name)
+        with translated("the schedules"):
+            view = _describe(name, schedule, await self._scheduler.now())
+        return replace(view, options=await self._programs.list_options(schedule.definition.pack))
+
+    async def _read(self, name: str) -> Schedule:
+        with translated("the schedules"):
+            return _require(name, (await self._store.read()).get(name))
+
+    async def _list(self, _request: web.Request) -> web.Response:
+        return json_response(await self.list())
+
+    async def _show(self, request: web.Request) -> web.Response:
+        return json_response(await self.show(_name_in(request)))
+
+    async def _pause(self, request: web.Request) -> web.Response:
+        reason = f"by {caller_of(request).user}"
+        return await self._change(request, "paused", lambda old, _: requests.pause(old, reason))
+
+    async def _resume(self, request: web.Request) -> web.Response:
+        return await self._change(request, "resumed", lambda old, _: replace(old, paused=""))
+
+    async def _trigger(self, request: web.Request) -> web.Response:
+        """Request a run. A retry with the same `id` in its query requests no second run."""
+        return await self._change(
+            request, "triggered", lambda old, now: requests.trigger(old, _id_in(request), now)
+        )
+
+    async def _backfill(self, request: web.Request) -> web.Response:
+        wanted = await read_json(request, Backfill)
+        self._require_upgrade("backfills")
+        if not 0 < wanted.since < wanted.until:
+            raise BadRequest("the interval of a backfill must start after 1970, and before its end")
+
+        def add_backfill(old: Schedule, now: Now) -> Schedule:
+            if wanted.until > now.latest + core.FUTURE_S_MAX:
+                raise BadRequest("the interval of a backfill must not end in the future")
+            interval = Interval(wanted.since, wanted.until)
+            return requests.backfill(old, interval, now, is_confirmed=wanted.confirmed)
+
+        return await self._change_once(request, "backfilled", add_backfill)
+
+    async def _resolve(self, request: web.Request) -> web.Response:
+        wanted = await read_json(request, Resolution)
+        run = wanted.run
+        schedule = await self._read(_name_in(request))
+        if wanted.decision is Decision.UNDO and not _is_retry(request, schedule):
+            hold = requests.require_hold(schedule, run)
+            await self._undo(_name_in(request), hold, caller_of(request).user)
+            run = hold.run
+        return await self._change_once(
+            request,
+            f"resolved decision={wanted.decision}",
+            lambda old, now: requests.resolve(old, wanted.decision, run, now),
+        )
+
+    async def _undo(self, name: str, hold: Hold, user: str) -> None:
+        """Remove the rows of the run that holds a schedule. Raises ApiError."""
+        undo = Undo(self._ports.tags, hold)
+        has_begun = hold.is_undoing
+        try:
+            with translated("the run's tables"):
+                await undo.check()
+                await self._store.change(
+                    name, lambda old: requests.begin_undo(_require(name, old), hold.run)
+                )
+                has_begun = True
+                await undo.apply(user)
+        except CannotUndo as error:
+            result = "Other tables may already be undone" if has_begun else "Nothing was changed"
+            accept = "" if has_begun else " If the run has loaded everything, use --accept."
+            raise Conflict(
+                f"cannot undo the run's appends, because {error}. {result}.{accept} To load the "
+                "interval again, remove the run's rows yourself, and then use --repeat"
+            ) from None
+
+    async def _roll_back(self, request: web.Request) -> web.Response:
+        """Return to the previous program. A second rollback returns to the newer program."""
+        name = _name_in(request)
+        schedule = await self._read(name)
+        if _is_retry(request, schedule):
+            return json_response(await self.show(name))
+        if not schedule.previous_tag:
+            raise Conflict(f"the schedule {name} has no previous program")
+        with translated("the previous program"):
+            pack = await self._programs.find_pack(schedule.previous_tag)
+            spec = await self._programs.check(pack, is_paused=bool(schedule.paused))
+
+        def roll_back(old: Schedule, _now: Now) -> Schedule:
+            if old.previous_tag != schedule.previous_tag:
+                raise Conflict(f"somebody has just changed the program of {name}. Check it first")
+            changed = requests.roll_back(old, pack, _command_of(spec), spec.owner)
+            return replace(changed, token=self._token_id(request))
+
+        return await self._change_once(request, "rolled_back", roll_back)
+
+    async def _remove(self, request: web.Request) -> web.Response:
+        def remove(old: Schedule, _now: Now) -> Schedule:
+            return replace(requests.pause(old, "removed"), is_removed=True)
+
+        return await self._change(request, "removed", remove)
+
+    async def _change_once(self, request: web.Request, action: str, change: Change) -> web.Response:
+        """Like `_change`, but a retry with the same `id` in its query changes nothing."""
+
+        def change_once(old: Schedule, now: Now) -> Schedule:
+            if _is_retry(request, old):
+                return old
+            return replace(change(old, now), request_id=_id_in(request))
+
+        return await self._change(request, action, change_once)
+
+    async def _change(self, request: web.Request, action: str, change: Change) -> web.Response:
+        name, user = _name_in(request), caller_of(request).user
+        with translated("the schedules"):
+            now = await self._scheduler.now()
+            schedule = await self._store.change(name, lambda old: change(_require(name, old), now))
+        assert schedule is not None
+        logger.info("schedule_%s name=%s by=%r", action, name, user)
+        return await self._respond(name, schedule, now)
+
+    async def _respond(self, name: str, schedule: Schedule, now: Now) -> web.Response:
+        await self._scheduler.wake()
+        options = await self._programs.list_options(schedule.definition.pack)
+        return json_response(replace(_describe(name, schedule, now), options=options))
+
+    async def _add(self, request: web.Request) -> web.Response:
+        """Add or replace a schedule. Repeating a request is harmless."""
+        name, user = _name_in(request), caller_of(request).user
+        wanted = await read_json(request, NewSchedule)
+        if not supports(common_wire(self._ports.members.wires()), Feature.RUNS):
+            raise Conflict("schedules need peerdisco 0.6.0 on all nodes. Finish the upgrade")
+        if _complete_policy(wanted, None) != Policy() or wanted.held_run:
+            self._require_upgrade("these options")
+        with translated("the schedules"):
+            now = await self._scheduler.now()
+            wanted = _complete_timing(wanted, (await self._store.read()).get(name), now)
+            spec = await self._programs.check(wanted.pack, is_paused=wanted.paused)
+            new = await self._prepare(name, wanted, spec, now)
+            paused = f"by {user}" if wanted.paused else ""
+            new = replace(new, token=self._token_id(request), paused=paused)
+            try:
+                schedule = await self._store.change(name, partial(_merge, name, wanted, new))
+            except (Conflict, Limit):
+                await self._ports.tags.delete(new.definition.program_tag, now=True)
+                raise
+        assert schedule is not None
+        logger.info("schedule_added name=%s by=%r", name, user)
+        return await self._respond(name, schedule, now)
+
+    async def _prepare(self, name: str, wanted: NewSchedule, spec: JobSpec, now: Now) -> Schedule:
+        """Store the program under a new tag, and return a schedule that has never run."""
+        try:
+            seen = await self._scheduler.watched.read(wanted.when)
+        except Denied:
+            raise BadRequest(_PROTECTED) from None
+        definition = Definition(
+            pack=wanted.pack,
+            program_tag=await self._programs.store(name, wanted.pack, spec),
+            command=_command_of(spec),
+            owner=spec.owner,
+            cron=wanted.cron,
+            timezone=wanted.timezone,
+            when=wanted.when,
+        )
+        hold = _restore_hold(wanted.held_run) if wanted.held_run else None
+        return Schedule(definition, now.earliest, wanted.since or 0.0, seen=seen, hold=hold)
+
+    def _token_id(self, request: web.Request) -> str:
+        token = self._access.identify(token_of(request))
+        return token.id if token else ""
+
+    def _require_upgrade(self, subject: str) -> None:
+        """Refuse what a node of 0.6.0 would silently drop when it rewrites the schedule."""
+        if not supports(common_wire(self._ports.members.wires()), Feature.HOLDS):
+            raise Conflict(f"{subject} need peerdisco 0.7.0 on all nodes. Finish the upgrade")
+
+
+def _command_of(spec: JobSpec) -> str:
+    return spec.run.command[:COMMAND_CHARACTERS_MAX] if spec.run else ""
+
+
+def _restore_hold(held: HoldView) -> Hold:
+    """Return a hold without its run, whose journal and tag histories a backup does not contain."""
+    tables = (table[: core.TABLE_CHARACTERS_MAX] for table in held.tables[: core.HELD_TABLES_MAX])
+    return Hold("", held.since, held.time, held.is_backfill, tuple(tables))
+
+
+def _complete_policy(wanted: NewSchedule, old: Schedule | None) -> Policy:
+    """Return the requested policy. A replacement inherits what the request leaves out."""
+    given = {
+        "hold": wanted.hold,
+        "repeat_failed": wanted.repeat_failed,
+        "repeat_delay_s": wanted.repeat_delay,
+        "keep_runs": wanted.keep_runs,
+    }
+    inherited = old.policy if wanted.replace and old and not old.is_removed else Policy()
+    return replace(inherited, **{name: value for name, value in given.items() if value is not None})
+
+
+def _complete_timing(wanted: NewSchedule, old: Schedule | None, now: Now) -> NewSchedule:
+    """Check when a schedule is to run. A replacement inherits what the request leaves out."""
+    url, tag_token = split_token(wanted.when)
+    if tag_token is not None:
+        raise BadRequest(_PROTECTED)
+    cron, timezone, when = " ".join(wanted.cron.split()), wanted.timezone, tag_name(url)
+    if wanted.replace and old is not None and not old.is_removed:
+        timezone = timezone or old.definition.timezone
+        cron = cron or old.definition.cron
+        when = when or old.definition.when
+    timezone = timezone or "UTC"
+    if not (cron or when):
+        raise BadRequest("a schedule needs a cron expression (--cron) or a tag to watch (--when)")
+    if wanted.since and wanted.since > now.latest + core.FUTURE_S_MAX:
+        raise BadRequest("the start of the first interval (--since) must not be in the future")
+    try:
+        load_zone(timezone)
+        if cron:
+            next_due(cron, timezone, now.earliest)
+    except ValueError as error:
+        raise BadRequest(str(error)) from None
+    return replace(wanted, cron=cron, timezone=timezone, when=when)
+
+
+def _merge(name: str, wanted: NewSchedule, new: Schedule, old: Schedule | None) -> Schedule:
+    """Return the result of adding `new` where `old` exists. Raises Conflict."""
+    new = replace(new, policy=_complete_policy(wanted, old))
+    if old is None:
+        return new
+    if not (wanted.replace or old.is_removed):
+        unused_tag = new.definition.program_tag
+        if replace(old.definition, program_tag=unused_tag) != new.definition:
+            raise Conflict(f"the schedule {name} already exists. To change it, use --replace")
+        return replace(old, old_tags=(*old.old_tags, unused_tag))
+    if old.active and wanted.since is not None:
+        raise Conflict(f"cannot reset the interval while the run {old.runs[0].name} is active")
+    keeps_place = bool(old.active) or (wanted.since is None and not old.is_removed)
+    return requests.redefine(old, new, keeps_place=keeps_place)
+
+
+def _describe(name: str, schedule: Schedule, now: Now) -> ScheduleView:
+    view = core.describe(name, schedule, now)
+    kept = view.runs[: schedule.policy.keep_runs]
+    runs = tuple(replace(run, error=masked(run.error)) for run in kept)
+    return replace(view, command=masked(view.command), error=masked(view.error), runs=runs)
+
+
+def _require(name: str, schedule: Schedule | None) -> Schedule:
+    if schedule is None or schedule.is_removed:
+        raise NotFound(f"the cluster has no schedule {name}: see `peerdisco schedule list`")
+    return schedule
+
+
+def _name_in(request: web.Request) -> str:
+    name = request.match_info["name"]
+    if not SCHEDULE_NAME.fullmatch(name):
+        raise BadRequest(SCHEDULE_NAME_RULE)
+    return name
+
+
+def _id_in(request: web.Request) -> str:
+    return ascii(request.query.get("id", ""))[1:-1][:ID_CHARACTERS_MAX]
+
+
+def _is_retry(request: web.Request, schedule: Schedule) -> bool:
+    return bool(schedule.request_id) and schedule.request_id == _id_in(request)

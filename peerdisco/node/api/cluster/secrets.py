@@ -1,0 +1,68 @@
+"""REST: set, list and remove the secrets of jobs. No route returns a value."""
+
+from __future__ import annotations
+
+import logging
+
+from aiohttp import web
+
+from peerdisco.node.access.secret_store import SecretStore
+from peerdisco.node.api.failures import translated
+from peerdisco.spec.variables import SECRET_BYTES_MAX, SECRET_NAME, SECRET_NAME_RULE, is_valid_value
+from peerdisco_common.rest.errors import BadRequest, NotFound
+from peerdisco_common.rest.secrets import NewSecret, SecretPage
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import caller_of, json_response, read_json
+
+logger = logging.getLogger(__name__)
+
+
+class SecretsApi:
+    """The routes of the cluster's secrets."""
+
+    def __init__(self, store: SecretStore) -> None:
+        self._store = store
+
+    def routes(self) -> tuple[Route, ...]:
+        return (
+            Route("GET", "/api/v1/secrets", self._list, Access.ADMIN),
+            Route("PUT", "/api/v1/secrets/{name}", self._set, Access.ADMIN),
+            Route("DELETE", "/api/v1/secrets/{name}", self._remove, Access.ADMIN),
+        )
+
+    async def _list(self, _request: web.Request) -> web.Response:
+        with translated():
+            return json_response(SecretPage(secrets=await self._store.list()))
+
+    async def _set(self, request: web.Request) -> web.Response:
+        name = _name_in(request)
+        value = (await read_json(request, NewSecret)).value
+        if not value:
+            raise BadRequest(f"the value for {name} is empty, so the secret was not changed")
+        if not is_valid_value(value) or len(value.encode()) > SECRET_BYTES_MAX:
+            raise BadRequest(
+                f"the value for {name} must be text of up to {SECRET_BYTES_MAX >> 10} KiB, without "
+                "null characters. Encode binary data with base64"
+            )
+        user = caller_of(request).user
+        with translated():
+            await self._store.set(name, value, user)
+        logger.info("secret_set name=%s by=%r", name, user)
+        return web.Response(status=204)
+
+    async def _remove(self, request: web.Request) -> web.Response:
+        name = _name_in(request)
+        with translated():
+            has_existed = await self._store.remove(name)
+        if not has_existed:
+            raise NotFound(f"the cluster has no secret {name}: see `peerdisco secret list`")
+        logger.info("secret_removed name=%s by=%r", name, caller_of(request).user)
+        return web.Response(status=204)
+
+
+def _name_in(request: web.Request) -> str:
+    name = request.match_info["name"]
+    if not SECRET_NAME.fullmatch(name):
+        raise BadRequest(SECRET_NAME_RULE)
+    return name

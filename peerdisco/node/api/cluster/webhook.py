@@ -1,0 +1,140 @@
+"""REST: set, show, test and remove the cluster's webhook. No route returns its URL.
+
+The URL is always kept in a secret. The routes need the same access as those of secrets, because
+whoever sets the webhook makes the nodes send requests, and receives the errors of all schedules.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from aiohttp import web
+
+from peerdisco.node.access.secret_store import SecretStore
+from peerdisco.node.api.failures import translated
+from peerdisco.node.notifications import core
+from peerdisco.node.notifications.core import State, Webhook
+from peerdisco.node.notifications.notifier import Notifier
+from peerdisco.node.notifications.outbox import Report
+from peerdisco.node.notifications.posting import NotDelivered, parse_url
+from peerdisco.node.notifications.wording import build_notification
+from peerdisco.spec.variables import SECRET_NAME, SECRET_NAME_RULE
+from peerdisco.spec.wire_versions import Feature, common_wire, supports
+from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
+from peerdisco_common.rest.webhook import Event, NewWebhook, WebhookTest, WebhookView
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import caller_of, json_response, read_json
+
+logger = logging.getLogger(__name__)
+
+OWN_SECRET = "peerdisco.webhook"  # noqa: S105 - a name, not a value
+"""The secret that stores a URL which was passed directly."""
+URL_CHARACTERS_MAX = 4096
+ID_BYTES = 6
+_SUBJECT = "the webhook's settings"
+
+
+class WebhookApi:
+    """The routes of the cluster's webhook."""
+
+    def __init__(
+        self, notifier: Notifier, secrets: SecretStore, entropy: Callable[[int], bytes], node: str
+    ) -> None:
+        self._notifier = notifier
+        self._store = notifier.store
+        self._secrets = secrets
+        self._entropy = entropy
+        self._node = node
+
+    def routes(self) -> tuple[Route, ...]:
+        return (
+            Route("GET", "/api/v1/webhook", self._show, Access.ADMIN),
+            Route("PUT", "/api/v1/webhook", self._set, Access.ADMIN),
+            Route("DELETE", "/api/v1/webhook", self._remove, Access.ADMIN),
+            Route("POST", "/api/v1/webhook/test", self._test, Access.ADMIN),
+        )
+
+    async def _show(self, _request: web.Request) -> web.Response:
+        with translated(_SUBJECT):
+            return json_response(self._describe(await self._store.read()))
+
+    async def _set(self, request: web.Request) -> web.Response:
+        wanted, user = await read_json(request, NewWebhook), caller_of(request).user
+        if not supports(common_wire(self._notifier.ports.members.wires()), Feature.NOTIFICATIONS):
+            raise Conflict("a webhook needs peerdisco 0.7.0 on all nodes. Finish the upgrade")
+
+        async def set_webhook(state: State) -> State:
+            schedules, now = await self._notifier.read_schedules()
+            webhook = Webhook(wanted.secret or OWN_SECRET, wanted.successes, now.earliest, user)
+            return core.set_webhook(state, webhook, schedules, self._entropy(ID_BYTES).hex())
+
+        with translated(_SUBJECT):
+            await self._check(wanted)
+            if wanted.url:
+                await self._secrets.set(OWN_SECRET, wanted.url.strip(), user)
+            state = await self._store.change(set_webhook)
+            if wanted.secret not in ("", OWN_SECRET):
+                await self._secrets.remove(OWN_SECRET)
+        logger.info("webhook_set by=%r", user)
+        await self._notifier.wake()
+        return json_response(self._describe(state))
+
+    async def _check(self, wanted: NewWebhook) -> None:
+        if bool(wanted.url) == bool(wanted.secret):
+            raise BadRequest("a webhook needs either a URL or the name of a secret that has one")
+        if len(wanted.url) > URL_CHARACTERS_MAX:
+            raise BadRequest(f"the webhook's URL can have up to {URL_CHARACTERS_MAX} characters")
+        if wanted.secret and not SECRET_NAME.fullmatch(wanted.secret):
+            raise BadRequest(SECRET_NAME_RULE)
+        try:
+            if wanted.secret:
+                await self._notifier.sender.find_url(wanted.secret)
+            else:
+                parse_url(wanted.url)
+        except NotDelivered as error:
+            raise BadRequest(str(error)) from None
+
+    async def _remove(self, request: web.Request) -> web.Response:
+        async def clear(_: State) -> State:
+            return State()
+
+        with translated(_SUBJECT):
+            await self._store.change(clear)
+            await self._secrets.remove(OWN_SECRET)
+        logger.info("webhook_removed by=%r", caller_of(request).user)
+        await self._notifier.wake()
+        return web.Response(status=204)
+
+    async def _test(self, _request: web.Request) -> web.Response:
+        """Send a message from this node at once, without the outbox and its retries."""
+        now = self._notifier.ports.wall_time()
+        report = Report(Event.TEST, id=self._entropy(ID_BYTES).hex(), time=now)
+        error = ""
+        with translated(_SUBJECT):
+            webhook = (await self._store.read()).webhook
+            if webhook is None:
+                raise NotFound("the cluster has no webhook: set one with `peerdisco webhook set`")
+            try:
+                await self._notifier.sender.send(webhook.secret, report)
+            except NotDelivered as failure:
+                error = str(failure)
+        await self._notifier.wake()
+        return json_response(WebhookTest(id=report.id, node=self._node, error=error))
+
+    def _describe(self, state: State) -> WebhookView:
+        webhook, outbox, cluster = state.webhook, state.outbox, self._notifier.sender.cluster_id
+        if webhook is None:
+            return WebhookView()
+        return WebhookView(
+            secret=webhook.secret,
+            successes=webhook.successes,
+            changed_at=webhook.changed_at,
+            changed_by=webhook.changed_by,
+            delivered_at=outbox.delivered_at,
+            error=outbox.error,
+            waiting=tuple(build_notification(each, cluster) for each in outbox.waiting),
+            dropped=outbox.dropped,
+            last_dropped=tuple(build_notification(each, cluster) for each in outbox.last_dropped),
+        )

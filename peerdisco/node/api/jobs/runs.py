@@ -1,0 +1,161 @@
+"""REST of runs: their jobs and their output, and the fence that stops a replaced attempt."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from base64 import b64decode
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+
+import msgspec
+from aiohttp import web
+
+from peerdisco.node.api.failures import translated
+from peerdisco.node.api.jobs.jobs import WAIT_S_MAX, JobsApi
+from peerdisco.spec import run_logs
+from peerdisco.spec.run_logs import RUN_HEADER, OutputChunk
+from peerdisco_common.codec import BadMessage, decode
+from peerdisco_common.rest import errors
+from peerdisco_common.rest.jobs import JobView
+from peerdisco_common.rest.runs import OutputChunkView, OutputPage, PurgedJob, RunView
+from peerdisco_common.urls import BLOB, blob_id
+from peerdisco_dht import Storage
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import json_response, query_int, query_seconds
+
+PAGE_BYTES = 2 << 20
+"""A page of output ends with the record that reaches this size."""
+PAGE_RECORDS_MAX = 500
+RECORD_BYTES_MAX = 80 << 20
+POLL_S = 0.2
+
+
+class RunsApi:
+    """The runs of the cluster whose ID is `cluster_id`."""
+
+    def __init__(self, jobs: JobsApi, storage: Storage, cluster_id: str) -> None:
+        self._jobs = jobs
+        self._storage = storage
+        self._cluster_id = cluster_id
+
+    def routes(self) -> tuple[Route, ...]:
+        return (
+            Route("GET", "/api/v1/jobs/{name}/run", self._show, Access.READ),
+            Route("GET", "/api/v1/jobs/{name}/output", self._output, Access.READ),
+        )
+
+    async def _show(self, request: web.Request) -> web.Response:
+        run = await self._status(request.match_info["name"])
+        return json_response(await self.details(run.name))
+
+    async def _output(self, request: web.Request) -> web.Response:
+        """Respond with the output after the position `after`, waiting up to `wait_s` for some."""
+        name = request.match_info["name"]
+        after = query_int(request, "after", 0, most=1 << 53)
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
+        while True:
+            has_ended = (await self._status(name)).state.is_final
+            entries = await self._read_log(run_logs.output_tag(name), after)
+            if entries or has_ended or loop.time() >= deadline:
+                break
+            await asyncio.sleep(POLL_S)
+        records = await self._read_records(entries, PAGE_BYTES)
+        chunks = tuple(
+            OutputChunkView(
+                stream="stderr" if chunk.is_stderr else "stdout", data=chunk.data, time=chunk.time
+            )
+            for record in records
+            for chunk in record
+        )
+        is_last = has_ended and len(records) == len(entries)
+        return json_response(OutputPage(chunks=chunks, next=after + len(records), is_last=is_last))
+
+    async def details(self, name: str) -> RunView:
+        """Return the jobs, the number of attempts and the exit status of a run."""
+        journal = await self._read_log(run_logs.journal_tag(name))
+        output = await self._read_log(run_logs.output_tag(name))
+        statuses = filter(str.isdecimal, run_logs.find_markers(output, run_logs.EXIT))
+        return RunView(
+            attempts=len(run_logs.find_markers(output, run_logs.ATTEMPT)),
+            exit_status=next(map(int, statuses), None),
+            jobs=tuple(run_logs.find_markers(journal, run_logs.JOB)),
+            purged_jobs=tuple(_find_purged_jobs(journal)),
+        )
+
+    async def output_tail(self, name: str, size: int) -> str:
+        """Return up to `size` bytes from the end of a run's output."""
+        entries = await self._read_log(run_logs.output_tag(name))
+        records = await self._read_records(reversed(entries), size)
+        output = b"".join(chunk.data for record in reversed(records) for chunk in record)
+        return output[-size:].decode(errors="replace")
+
+    def add_fence(self, route: Route) -> Route:
+        """Make a route refuse changes from an attempt that has been replaced or killed."""
+        if route.method == "GET" or route.access is Access.PUBLIC:
+            return route
+
+        async def handle(request: web.Request) -> web.StreamResponse:
+            cluster, _, rest = request.headers.get(RUN_HEADER, "").partition("/")
+            if rest and cluster == self._cluster_id:
+                attempt, _, run = rest.partition("/")
+                await self._check_attempt(run, attempt)
+            return await route.handler(request)
+
+        return dataclasses.replace(route, handler=handle)
+
+    async def _check_attempt(self, name: str, attempt: str) -> None:
+        with suppress(errors.NotFound):
+            run = await self._jobs.status(name)
+            if not run.state.is_final and not run.attempts:
+                raise errors.Unavailable(f"the run {name} has no current attempt")
+            current = [str(running.attempt) for running in run.attempts]
+            if not run.state.is_final and attempt in current:
+                return
+        raise errors.Conflict(
+            f"the run {name} has ended or has restarted elsewhere, so this attempt can no longer "
+            "change anything"
+        )
+
+    async def _status(self, name: str) -> JobView:
+        job = await self._jobs.status(name)
+        if not job.program:
+            raise errors.NotFound(f"job {name} is not a run. See `peerdisco job events {name}`")
+        return job
+
+    async def _read_log(self, tag: str, after: int = 0) -> list[str]:
+        """Return a log's entries from the oldest, without the first `after` entries."""
+        tags = self._storage.tags
+        with suppress(errors.NotFound), translated(f"the tag {tag}"):
+            if not after or (await tags.get(tag, brief=True)).entries > after:
+                return [urls[0] for urls in reversed((await tags.get(tag)).urls)][after:]
+        return []
+
+    async def _read_records(self, entries: Iterable[str], size: int) -> list[list[OutputChunk]]:
+        """Return the chunks of each entry, and stop once they amount to `size` bytes."""
+        records: list[list[OutputChunk]] = []
+        for entry in entries:
+            chunks = await self._read_record(entry) if run_logs.is_record(entry) else []
+            records.append(chunks)
+            size -= sum(len(chunk.data) for chunk in chunks)
+            if size <= 0 or len(records) == PAGE_RECORDS_MAX:
+                break
+        return records
+
+    async def _read_record(self, entry: str) -> list[OutputChunk]:
+        try:
+            if not entry.startswith(BLOB):
+                return decode(run_logs.decode_inline(entry), list[OutputChunk])
+            with translated("the run's output"):
+                data = await self._storage.blobs.read(blob_id(entry), limit_bytes=RECORD_BYTES_MAX)
+            return decode(data, list[OutputChunk])
+        except (BadMessage, ValueError) as error:
+            raise errors.Conflict(f"the tag with the run's output was modified: {error}") from None
+
+
+def _find_purged_jobs(journal: list[str]) -> Iterator[PurgedJob]:
+    for summary in run_logs.find_markers(journal, run_logs.PURGED):
+        with suppress(ValueError, msgspec.MsgspecError):  # Somebody has modified the tag.
+            yield msgspec.json.decode(b64decode(summary), type=PurgedJob)

@@ -1,0 +1,533 @@
+"""REST of the storage: garbage collection, the layout, what nodes hold, quotas, lookups of keys."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+from aiohttp import web
+
+from peerdisco.node.api.failures import translated
+from peerdisco.node.joining.layout_group import LayoutGroup
+from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
+from peerdisco_common.rest.upkeep import (
+    CollectionAction,
+    CollectionRequest,
+    CollectionView,
+    Doomed,
+    FoundView,
+    LayoutAction,
+    LayoutNode,
+    LayoutPlan,
+    LayoutRequest,
+    LayoutView,
+    NodeScrub,
+    NodeStorage,
+    PassView,
+    Place,
+    PlannedNode,
+    QuotaKind,
+    QuotaList,
+    QuotaView,
+    RepairStarted,
+    RepairView,
+    ScrubView,
+    StorageView,
+    Tally,
+    UsageView,
+)
+from peerdisco_common.urls import BLOB, TAG, tag_name
+from peerdisco_dht import (
+    PARTITIONS,
+    CollectionProgress,
+    Command,
+    Condition,
+    GiveUp,
+    Inventory,
+    NodeInventory,
+    NodeState,
+    Quota,
+    RemoveNodes,
+    RepairProgress,
+    RequestRegisterReplicas,
+    ScrubPass,
+    SetReplicas,
+    SetState,
+    Storage,
+    StorageNode,
+    Unavailable,
+    UsageQuery,
+    Used,
+    key_of_blob,
+    key_of_name,
+    partition_of_key,
+)
+from peerdisco_dht import QuotaKind as StorageQuotaKind
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import json_response, read_json
+
+_BLOB = re.compile(f"(?:{BLOB})?(b3-[0-9a-f]{{64}})")
+_KEY = re.compile("[0-9a-fA-F]{40}")
+TAG_REGISTER = "t/"
+"""The prefix of tag registers in the key space."""
+
+
+N = TypeVar("N", LayoutNode, PlannedNode, NodeStorage, NodeScrub)
+
+
+class StorageApi:
+    """The storage of the whole cluster, as operators see it.
+
+    Args:
+        layout_group: Changes the layout.
+        alive: Ids of the nodes that are alive or only suspected, this one included.
+        name_of: Returns the display name of a node id.
+    """
+
+    def __init__(
+        self,
+        storage: Storage,
+        layout_group: LayoutGroup,
+        alive: Callable[[], list[str]],
+        name_of: Callable[[str], str],
+    ) -> None:
+        self._storage = storage
+        self._layout_group = layout_group
+        self._alive = alive
+        self._name_of = name_of
+
+    def routes(self) -> tuple[Route, ...]:
+        return (
+            Route("GET", "/api/v1/gc", self._collection, Access.READ),
+            Route("POST", "/api/v1/gc", self._collect, Access.ADMIN),
+            Route("GET", "/api/v1/layout", self._layout, Access.READ),
+            Route("POST", "/api/v1/layout", self._change, Access.ADMIN),
+            Route("POST", "/api/v1/layout/plan", self._plan, Access.WRITE),
+            Route("GET", "/api/v1/storage", self._holdings, Access.READ),
+            Route("POST", "/api/v1/repair", self._repair, Access.ADMIN),
+            Route("GET", "/api/v1/scrub", self._scrubs, Access.READ),
+            Route("POST", "/api/v1/scrub", self._scrub, Access.ADMIN),
+            Route("GET", "/api/v1/usage", self._usage, Access.READ),
+            Route("GET", "/api/v1/quotas", self._quotas, Access.READ),
+            Route("PUT", "/api/v1/quotas", self._set_quota, Access.ADMIN),
+            Route("DELETE", "/api/v1/quotas", self._remove_quota, Access.ADMIN),
+            Route("GET", "/api/v1/dht", self._find, Access.READ),
+        )
+
+    # -- garbage collection
+
+    async def _collection(self, request: web.Request) -> web.Response:
+        del request
+        return json_response(await self.collection())
+
+    async def _collect(self, request: web.Request) -> web.Response:
+        return json_response(
+            await self.collect((await read_json(request, CollectionRequest)).action)
+        )
+
+    async def collection(self) -> CollectionView:
+        """The newest garbage collection and its progress."""
+        with translated("the state of the garbage collection"):
+            state = await self._storage.collector.state()
+            progress = await self._storage.collector.progress()
+        tallies = tuple(
+            Tally(verdict=verdict, copies=copies, bytes=size)
+            for verdict, (copies, size) in sorted(progress.counts.items())
+        )
+        sample = tuple(
+            Doomed(id=blob, bytes=size, verdict=verdict, reason=reason)
+            for blob, size, verdict, reason in progress.sample
+        )
+        return CollectionView(
+            generation=progress.generation or state.generation,
+            running=progress.phase != "done",
+            held=state.held,
+            phase=progress.phase,
+            dry_run=progress.dry_run,
+            partitions=progress.partitions,
+            registers=progress.registers,
+            references=progress.references,
+            nodes=progress.nodes,
+            participants=progress.participants,
+            tallies=tallies,
+            failed=self._failure_reason(progress),
+            sample=sample,
+            began_at=state.began,
+        )
+
+    def _failure_reason(self, progress: CollectionProgress) -> str:
+        """The reason of a failure, with node ids replaced by names."""
+        reason = progress.failed
+        for node in self._storage.layout.nodes:
+            reason = reason.replace(node.id, self._name_of(node.id))
+        return reason
+
+    async def collect(self, action: CollectionAction) -> CollectionView:
+        """Start a garbage collection or a dry run, hold collections, or release them."""
+        collector = self._storage.collector
+        with translated():
+            match action:
+                case CollectionAction.RUN | CollectionAction.DRY_RUN:
+                    await collector.start(dry_run=action is CollectionAction.DRY_RUN)
+                case CollectionAction.HOLD | CollectionAction.RELEASE:
+                    await collector.hold(held=action is CollectionAction.HOLD)
+        return await self.collection()
+
+    # -- the layout
+
+    async def _layout(self, request: web.Request) -> web.Response:
+        del request
+        return json_response(await self.layout())
+
+    async def _change(self, request: web.Request) -> web.Response:
+        return json_response(await self.change(await read_json(request, LayoutRequest)))
+
+    async def layout(self) -> LayoutView:
+        """The layout, and what each node holds."""
+        layout = self._storage.layout
+        inventory = await self._storage.health.inventory()
+        shares = self._storage.shares()
+        alive = self._alive()
+        nodes = []
+        for node in layout.nodes:
+            holding = inventory.holdings.get(node.id)
+            known = holding or NodeInventory(replicas=(-1, -1), leaving=(-1, -1))
+            nodes.append(
+                LayoutNode(
+                    id=node.id,
+                    name=self._name_of(node.id),
+                    zone=node.zone,
+                    capacity=node.capacity,
+                    state=node.state.value,
+                    alive=node.id in alive,
+                    partitions=shares.get(node.id, 0),
+                    blobs=known.replicas[0],
+                    bytes=known.replicas[1],
+                    leaving_blobs=known.leaving[0],
+                    leaving_bytes=known.leaving[1],
+                    trash_bytes=known.trash[1],
+                    cache_bytes=known.caches[1],
+                )
+            )
+        return LayoutView(
+            epoch=layout.epoch,
+            replicas=layout.replicas,
+            register_replicas=layout.placement.register_set_size,
+            requested=layout.requested,
+            moving=bool(layout.previous),
+            awaited=tuple(map(self._name_of, self._storage.awaited())),
+            given_up=tuple(map(self._name_of, layout.lost)),
+            voters=tuple(self._name_of(voter) for voter in layout.voters),
+            nodes=_in_order(nodes),
+        )
+
+    async def _plan(self, request: web.Request) -> web.Response:
+        return json_response(await self.plan(await read_json(request, LayoutRequest)))
+
+    async def plan(self, change: LayoutRequest) -> LayoutPlan:
+        """What a change of the layout would move."""
+        command = self._command(change)
+        plan = await self._storage.movement(command)
+        if plan.refused:
+            raise Conflict(plan.refused)
+        inventory = await self._storage.health.inventory()
+        silent = [node for node in inventory.silent if not self._is_empty(node)]
+        is_removal = change.action is LayoutAction.REMOVE
+        nodes = [
+            PlannedNode(
+                id=share.node,
+                name=self._name_of(share.node),
+                partitions_before=share.partitions_before,
+                partitions_after=share.partitions_after,
+                blobs_in=share.blobs_in,
+                bytes_in=share.bytes_in,
+            )
+            for share in plan.shares
+        ]
+        return LayoutPlan(
+            nodes=_in_order(nodes),
+            moved=plan.partitions,
+            homes=plan.replicas,
+            blobs=plan.blobs_moved,
+            bytes=plan.bytes_moved,
+            unknown=tuple(self._name_of(node) for node in silent),
+            copies=plan.replicas // PARTITIONS,
+            copies_before=sum(share.partitions_before for share in plan.shares) // PARTITIONS,
+            stale=plan.stale / PARTITIONS,
+            lost=plan.lost / PARTITIONS,
+            needs_force=self._undrained(self._node(change.node), inventory) if is_removal else "",
+        )
+
+    def _undrained(self, node: str, inventory: Inventory) -> str:
+        """Why removing a node needs force; empty if it does not."""
+        why = inventory.undrained(node, self._storage.layout.node(node))
+        return f"{self._name_of(node)} {why}" if why and not self._is_empty(node) else ""
+
+    def _is_empty(self, node: str) -> bool:
+        """Whether a node was stopped after it had been drained or removed."""
+        entry = self._storage.layout.node(node)
+        is_gone = entry is not None and entry.state is NodeState.GONE and node not in self._alive()
+        return is_gone or self._layout_group.has_left(node)
+
+    async def change(self, change: LayoutRequest) -> LayoutView:
+        command = self._command(change)
+        if change.action is LayoutAction.REMOVE and not change.force:
+            node = self._node(change.node)
+            inventory = await self._storage.health.inventory()
+            if undrained := self._undrained(node, inventory):
+                raise Conflict(undrained)
+        refused = await self._layout_group.change(command)
+        if refused:
+            raise Conflict(refused)
+        return await self.layout()
+
+    def _command(self, change: LayoutRequest) -> Command:
+        match change.action:
+            case LayoutAction.DRAIN:
+                return SetState(self._node(change.node), NodeState.DRAINING)
+            case LayoutAction.ADD:
+                node = self._node(change.node)
+                if node not in self._alive():  # it would count as a replica, but hold no tags
+                    raise Conflict(
+                        f"{self._name_of(node)} is not responding: start it first (since 0.2.0)"
+                    )
+                return SetState(node, NodeState.UP)
+            case LayoutAction.REPLICAS:
+                return SetReplicas(change.replicas)
+            case LayoutAction.REGISTER_REPLICAS:
+                return RequestRegisterReplicas(change.replicas)
+            case LayoutAction.GIVE_UP:
+                node = self._node(change.node)
+                if node in self._alive():
+                    raise Conflict(f"{self._name_of(node)} is alive: drain it instead")
+                return GiveUp((node,))
+            case LayoutAction.REMOVE:
+                node = self._node(change.node)
+                # A living node would be added again as soon as it was removed.
+                living = node in self._alive()
+                return SetState(node, NodeState.GONE) if living else RemoveNodes((node,))
+
+    def _node(self, text: str) -> str:
+        """The id of a node of the layout, even of a removed one, given its id or name."""
+        layout = self._storage.layout
+        placements = (layout.placement, *layout.previous)
+        nodes = dict.fromkeys(node.id for placement in placements for node in placement.nodes)
+        found = [node for node in nodes if text in (node, self._name_of(node))]
+        if not found:
+            raise NotFound(f"node {text!r} is not in the layout")
+        if len(found) > 1:
+            raise BadRequest(f"several nodes are named {text!r}: use the id")
+        return found[0]
+
+    # -- what nodes hold
+
+    async def _holdings(self, request: web.Request) -> web.Response:
+        del request
+        return json_response(await self.holdings())
+
+    async def _repair(self, request: web.Request) -> web.Response:
+        """Let every node look for missing copies now."""
+        del request
+        missed = await self._storage.health.repair()
+        return json_response(RepairStarted(missed=tuple(map(self._name_of, missed))))
+
+    async def holdings(self) -> StorageView:
+        """What each node holds, and the progress of its repair."""
+        inventory = await self._storage.health.inventory()
+        conditions = await self._storage.health.conditions()
+        nodes = [
+            self._node_storage(node, inventory.holdings.get(node.id), conditions.get(node.id))
+            for node in self._storage.layout.nodes
+        ]
+        return StorageView(nodes=_in_order(nodes))
+
+    def _node_storage(
+        self, node: StorageNode, holding: NodeInventory | None, condition: Condition | None
+    ) -> NodeStorage:
+        name = self._name_of(node.id)
+        if holding is None or condition is None:
+            return NodeStorage(id=node.id, name=name, state=node.state.value, answers=False)
+        return NodeStorage(
+            id=node.id,
+            name=name,
+            state=node.state.value,
+            space=condition.space.state.value,
+            free_bytes=condition.space.free if condition.space.total else -1,
+            total_bytes=condition.space.total or -1,
+            blobs=holding.replicas[0],
+            bytes=holding.replicas[1],
+            leaving_bytes=holding.leaving[1],
+            cache_bytes=holding.caches[1],
+            trash_bytes=holding.trash[1],
+            repair=_repair_view(condition.repair),
+        )
+
+    async def _scrub(self, request: web.Request) -> web.Response:
+        """Start a scrub on every node."""
+        await self._storage.health.scrub()
+        return await self._scrubs(request)
+
+    async def _scrubs(self, request: web.Request) -> web.Response:
+        del request
+        return json_response(await self.scrubs())
+
+    async def scrubs(self) -> ScrubView:
+        """The progress of the scrub on each node."""
+        conditions = await self._storage.health.conditions()
+        nodes = [
+            self._node_scrub(node.id, conditions.get(node.id))
+            for node in self._storage.layout.nodes
+        ]
+        return ScrubView(nodes=_in_order(nodes))
+
+    def _node_scrub(self, node: str, condition: Condition | None) -> NodeScrub:
+        name = self._name_of(node)
+        if condition is None:
+            return NodeScrub(id=node, name=name, answers=False)
+        state = condition.scrub
+        return NodeScrub(
+            id=node,
+            name=name,
+            running=_pass_view(state.running),
+            last=_pass_view(state.last),
+            aside=state.aside,
+        )
+
+    # -- usage and quotas
+
+    async def _usage(self, request: web.Request) -> web.Response:
+        """Count the tags, blobs and bytes that are under `prefix` or belong to `owner`."""
+        prefix, owner = request.query.get("prefix", ""), request.query.get("owner", "")
+        with translated():
+            (used,) = await self._storage.usage.count([UsageQuery(prefix, owner or None)])
+        view = UsageView(
+            prefix=prefix,
+            owner=owner,
+            tags=used.tags,
+            blobs=used.blobs,
+            bytes=used.bytes,
+            unknown=used.unknown,
+        )
+        return json_response(view)
+
+    async def _quotas(self, request: web.Request) -> web.Response:
+        del request
+        return json_response(await self.quotas())
+
+    async def quotas(self, *, count: bool = True) -> QuotaList:
+        """List all quotas; `count` adds their usage, which takes reading their tags."""
+        with translated("the quotas and their tags"):
+            if count:
+                counted = await self._storage.quotas.usage()
+            else:
+                unknown = Used(tags=-1, bytes=-1)
+                counted = [(quota, unknown) for quota in await self._storage.quotas.all()]
+        views = [
+            QuotaView(
+                kind=QuotaKind(quota.kind.value),
+                name=quota.name,
+                bytes=quota.bytes_max,
+                tags=quota.tags_max,
+                used_bytes=used.bytes,
+                used_tags=used.tags,
+            )
+            for quota, used in counted
+        ]
+        return QuotaList(quotas=tuple(views))
+
+    async def _set_quota(self, request: web.Request) -> web.Response:
+        """Set a quota, replacing the one of the same kind and name."""
+        quota = await read_json(request, QuotaView)
+        limits = [limit for limit in (quota.bytes, quota.tags) if limit is not None]
+        if not limits or min(limits) < 0:
+            raise BadRequest("a quota must limit bytes or tags, with values of 0 or more")
+        kind = StorageQuotaKind(quota.kind.value)
+        with translated():
+            await self._storage.quotas.set(Quota(kind, quota.name, quota.bytes, quota.tags))
+        return web.Response(status=204)
+
+    async def _remove_quota(self, request: web.Request) -> web.Response:
+        """Remove the quota of `kind` and `name`, if it exists."""
+        kind, name = request.query.get("kind", ""), request.query.get("name", "")
+        if kind not in list(StorageQuotaKind):
+            raise BadRequest("invalid kind of quota: use owner or prefix")
+        with translated():
+            await self._storage.quotas.remove(StorageQuotaKind(kind), name)
+        return web.Response(status=204)
+
+    # -- lookups
+
+    async def _find(self, request: web.Request) -> web.Response:
+        """Look up which nodes hold the replicas of a key."""
+        digest = _key_of(request.query.get("key", ""))
+        storage = self._storage
+        reporter, nearest = "", tuple[str, ...]()
+        epoch, replicas = storage.layout.epoch, storage.replica_set(digest)
+        if storage.kademlia is not None:
+            with contextlib.suppress(Unavailable):
+                found = await storage.kademlia.find(digest)
+                reporter, nearest = self._name_of(found.reported_by), found.nearest
+                if found.epoch > epoch:
+                    epoch, replicas = found.epoch, found.replicas
+        if request.query["key"].startswith(TAG) and storage.layout.register_replicas:
+            # Lookups find the replicas of blobs.
+            epoch, replicas = storage.layout.epoch, storage.register_set(digest)
+        view = FoundView(
+            key=digest.hex(),
+            partition=partition_of_key(digest),
+            epoch=epoch,
+            home=self._places(replicas),
+            told_by=reporter,
+            nearest=self._places(nearest),
+        )
+        return json_response(view)
+
+    def _places(self, nodes: Sequence[str]) -> tuple[Place, ...]:
+        return tuple(Place(id=node, name=self._name_of(node)) for node in nodes)
+
+
+def _in_order(nodes: Sequence[N]) -> tuple[N, ...]:
+    return tuple(sorted(nodes, key=lambda node: (node.name, node.id)))
+
+
+def _repair_view(progress: RepairProgress) -> RepairView:
+    return RepairView(
+        walking=progress.walking,
+        checked=progress.checked,
+        blobs_left=progress.blobs_left,
+        bytes_left=progress.bytes_left,
+        blobs_sent=progress.blobs_sent,
+        bytes_sent=progress.bytes_sent,
+        bytes_per_s=progress.bytes_per_s,
+        left_s=-1.0 if progress.left_s is None else progress.left_s,
+    )
+
+
+def _pass_view(scrub: ScrubPass | None) -> PassView | None:
+    if scrub is None:
+        return None
+    return PassView(
+        began_at=scrub.began,
+        finished_at=scrub.finished,
+        blobs=scrub.blobs,
+        bytes=scrub.bytes,
+        rotten=scrub.corrupt,
+        unreadable=scrub.unreadable,
+    )
+
+
+def _key_of(text: str) -> bytes:
+    """The 160-bit key of a blob, a tag, or hexadecimal digits."""
+    if not text:
+        raise BadRequest("no key: add a blob, tag://NAME, or 40 hexadecimal digits")
+    blob = _BLOB.fullmatch(text)
+    if blob is not None:
+        return key_of_blob(blob[1])
+    if text.startswith(TAG):
+        return key_of_name(TAG_REGISTER + tag_name(text))
+    if _KEY.fullmatch(text):
+        return bytes.fromhex(text)
+    raise BadRequest(f"invalid key {text!r}: use a blob, tag://NAME, or 40 hexadecimal digits")

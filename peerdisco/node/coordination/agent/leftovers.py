@@ -1,0 +1,103 @@
+"""`Leftovers`: deletes the files of jobs that are over from this node.
+
+A job's spool goes at once, and so do its segments unless a job may resume it (`finished_work.py`).
+Kept segments are the first thing to go when the disk is short. The node remembers nothing of this:
+it finds the directories, and reads the job records.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+
+from peerdisco.node.coordination.catalog.job_records import JobRecords
+from peerdisco.node.coordination.finished_work import FinishedWork
+from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.state.messages import RecordState
+
+logger = logging.getLogger(__name__)
+
+SPACE_CHECK_S = 10.0
+"""While the disk is short, the segments of one more job are given up at this interval."""
+
+
+class Leftovers:
+    """Cleans up after ended jobs on one node. `is_known` says which jobs it still works for."""
+
+    def __init__(
+        self, ports: Ports, config: CoordinationConfig, is_known: Callable[[str], bool]
+    ) -> None:
+        self._ports = ports
+        self._config = config
+        self._is_known = is_known
+        self._job_records = JobRecords(ports.registers, config.wire)
+        self._finished = FinishedWork(ports, self._job_records)
+        self._is_full = asyncio.Event()
+
+    async def sweep(self) -> None:
+        """Delete the files of jobs that ended without a notice, or expired, until cancelled."""
+        while True:
+            await asyncio.sleep(self._config.garbage_interval_s)
+            await self._review()
+
+    async def watch_space(self) -> None:
+        """Give up kept segments while the disk is short, until cancelled."""
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(SPACE_CHECK_S):
+                    await self._is_full.wait()
+            is_full = self._is_full.is_set()
+            self._is_full.clear()
+            if is_full or self._ports.usable_bytes() == 0:
+                await self._give_up(None if is_full else 1)
+
+    async def _give_up(self, jobs: int | None) -> None:
+        """Delete the kept segments of some jobs, or of all; those that expire soonest go first."""
+        kept = await self._review()
+        for name in sorted(kept, key=kept.__getitem__)[:jobs]:
+            logger.warning("event=finished_tasks_given_up job=%s reason=disk_short", name)
+            await self.delete(name)
+
+    def disk_was_full(self) -> None:
+        """An attempt has failed for lack of space: give up all kept segments."""
+        self._is_full.set()
+
+    async def delete(self, name: str, *, may_keep: bool = False) -> None:
+        """Delete a job's files; with `may_keep`, spare the segments that a resuming job needs."""
+        await self._forget(name, keeps_segments=may_keep)
+        if may_keep:
+            await self._review(only=name)
+
+    async def _forget(self, name: str, *, keeps_segments: bool) -> None:
+        """Delete a job's files. After a failure, the sweep tries again."""
+        try:
+            await self._ports.execution.forget(name, keeps_segments=keeps_segments)
+        except OSError as error:
+            logger.warning("event=cleanup_failed job=%s error=%s", name, error)
+
+    async def _review(self, only: str = "") -> dict[str, float]:
+        """Delete unneeded files; return the expiry time of each job whose segments stay."""
+        try:
+            names = await self._ports.execution.jobs()
+        except OSError as error:
+            logger.warning("event=cleanup_scan_failed error=%s", error)
+            return {}
+        kept = {}
+        for name in names:
+            if self._is_known(name) or only not in ("", name):
+                continue
+            try:
+                record = await self._job_records.read(name)
+                if record is not None and record.state is RecordState.ACTIVE:
+                    continue
+                until = 0.0 if record is None else await self._finished.needed_until(record)
+            except STORAGE_ERRORS as error:
+                logger.debug("event=job_record_unreadable job=%s error=%s", name, error)
+                continue
+            await self._forget(name, keeps_segments=bool(until))
+            if until:
+                kept[name] = until
+        return kept

@@ -1,0 +1,123 @@
+"""`Loans`: which attempts are in a node's slots, and to which jobs they lend them. Pure.
+
+A task that waits for jobs which it has submitted lends its slots to these. So each slot has a stack
+of attempts, of which only the top one can lend it on, and is free when all of them have ended. A
+loan is never called in: a task whose wait is over shares its slot until the borrower ends. Memory
+and GPUs are not lent, since the waiting process still has them. Part of `slots.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from dataclasses import dataclass, field
+
+from peerdisco.messages import GPU, Capacity, Resources
+from peerdisco.node.coordination.agent.headroom import Devices, Headroom
+from peerdisco_common.plural import plural
+
+HOLDERS_SHOWN_MAX = 3
+
+
+@dataclass(slots=True, eq=False)
+class Seat:
+    """The resources that are reserved for an attempt.
+
+    Attributes:
+        attempt: None until the attempt has noticed that it may begin.
+        slots: The stack of attempts in each of the seat's slots.
+    """
+
+    job: str
+    need: Resources
+    devices: Devices
+    attempt: int | None = None
+    slots: list[list[Seat]] = field(default_factory=list, repr=False)
+
+
+class Loans:
+    """The seats of one node.
+
+    Attributes:
+        borrowed: The sum of the seats' slots, minus the node's slots that are taken.
+    """
+
+    def __init__(self) -> None:
+        self.borrowed = 0
+        self._seats: dict[Seat, None] = {}
+        self._awaited: dict[Seat, tuple[str, ...]] = {}
+
+    def waits(self, job: str, attempt: int, awaited: tuple[str, ...]) -> None:
+        """Record that an attempt now waits for exactly these jobs."""
+        for seat in self._seats:
+            if (seat.job, seat.attempt) == (job, attempt):
+                self._awaited.pop(seat, None)
+                if awaited:
+                    self._awaited[seat] = awaited
+
+    def is_lending(self, job: str, attempt: int) -> bool:
+        return any((seat.job, seat.attempt) == (job, attempt) for seat in self._awaited)
+
+    def awaited(self) -> list[str]:
+        """The jobs for which attempts wait."""
+        return [job for jobs in self._awaited.values() for job in jobs]
+
+    def offered(self, job: str) -> int:
+        """How many slots a job could borrow now."""
+        return len(self._offered(job))
+
+    def _offered(self, job: str) -> list[list[Seat]]:
+        lenders = (seat for seat, jobs in self._awaited.items() if job in jobs)
+        return [stack for seat in lenders for stack in seat.slots if stack[-1] is seat]
+
+    def enter(self, seat: Seat) -> int:
+        """Give a seat its slots, lent ones first; return how many it has borrowed."""
+        lent = self._offered(seat.job)[: seat.need.slots]
+        seat.slots = lent + [[] for _ in range(seat.need.slots - len(lent))]
+        for stack in seat.slots:
+            stack.append(seat)
+        self._seats[seat] = None
+        self.borrowed += len(lent)
+        return len(lent)
+
+    def leave(self, seat: Seat) -> int:
+        """Undo `enter`; return how many of the seat's slots stay with a lender or a borrower."""
+        del self._seats[seat]
+        self._awaited.pop(seat, None)
+        for stack in seat.slots:
+            stack.remove(seat)
+        staying = sum(map(bool, seat.slots))
+        self.borrowed -= staying
+        return staying
+
+    def left_by_runs(
+        self, capacity: Capacity, runs_max: int, only: Container[str] | None = None
+    ) -> Headroom:
+        """Return the resources that are not reserved by runs, or by `only` the named runs."""
+        free = Headroom.of(capacity, runs_max)
+        for seat in self._seats:
+            if seat.need.is_run and (only is None or seat.job in only):
+                free.take_exactly(seat.need, seat.devices)
+        return free
+
+    def holders(self, job: str, *, only_runs: bool = False) -> str:
+        """Name the jobs that hold the most slots, for the user of a job that gets none."""
+        by_job: dict[str, list[Seat]] = {}
+        for seat in self._seats:
+            holds_resources = seat.need.slots or seat.need.memory_bytes or seat.need.gpus
+            if seat.need.is_run if only_runs else holds_resources:
+                by_job.setdefault(seat.job, []).append(seat)
+        ranked = sorted(by_job.values(), key=lambda seats: -sum(one.need.slots for one in seats))
+        texts = [self._held_by(seats, job) for seats in ranked[:HOLDERS_SHOWN_MAX]]
+        more = len(ranked) - len(texts)
+        return ", ".join(texts) + (f" and {more} more" if more else "")
+
+    def _held_by(self, seats: list[Seat], job: str) -> str:
+        needs = [seat.need for seat in seats]
+        facts = ["a run" if needs[0].is_run else plural(sum(need.slots for need in needs), "slot")]
+        if memory_bytes := sum(need.memory_bytes for need in needs):
+            facts.append(f"memory={memory_bytes >> 20}M")
+        if gpus := sum(need.gpus for need in needs):
+            facts.append(f"gpus={gpus / GPU:g}")
+        if awaited := [one for seat in seats for one in self._awaited.get(seat, ())]:
+            facts.append("waiting for " + ("this job" if job in awaited else f"job {awaited[0]}"))
+        return f"job {seats[0].job} ({', '.join(facts)})"

@@ -1,0 +1,488 @@
+"""A node's slots: which job may ask for them (`Shares`), and which attempt is next (`SlotQueue`).
+
+`SlotQueue` guarantees that the attempts which run never take more slots, memory or GPUs than the
+node has, and picks their devices. `Shares` asks for no more than will fit, so that few wait there.
+In both, a task that is next and does not fit yet holds what it waits for (`Headroom.hold`). It gets
+all that it needs at once, so tasks cannot block each other with parts. While a nested job waits,
+other jobs hold nothing: they may be waiting for the end of the task that submitted it. A job also
+gets the slots of the tasks that wait for it, out of turn (`loans.py`).
+
+A run takes no slot, but reserves its memory and GPUs. A task that cannot fit until a run ends holds
+nothing, because the run may be waiting for a job that needs the same resources.
+
+Hundreds of jobs may want slots of one node, and something changes with every task that ends. So the
+free slots and the order of the jobs are updated job by job, and no change walks through all jobs:
+those that need the same wait in one line, and only the first of each line is looked at.
+
+A slot takes several short attempts at a time. When these turn out to be long, they wait here for
+a while, and other jobs must not wait for all of them: then each slot counts twice, and the jobs
+take turns.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Container, Iterable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from heapq import heapify, heappop, heappush
+from operator import itemgetter
+
+from peerdisco.messages import GPU, Capacity, Resources
+from peerdisco.node.coordination.agent.headroom import Devices, Headroom
+from peerdisco.node.coordination.agent.loans import Loans, Seat
+from peerdisco.node.coordination.agent.turns import JobTurn
+from peerdisco.node.coordination.scheduling.config import RUNS_MAX, Policy
+from peerdisco.node.coordination.scheduling.placement import ONE_SLOT, suffices
+from peerdisco.spec.resources import reserved
+
+Rank = tuple[float, int, int, float, str]
+"""The job's `Policy.place`, its slots, its position in `Turns`, its submission time and name."""
+STALE_RANKS_MAX = 64
+"""How many outdated ranks the queue may hold, beyond one for each waiting job."""
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class SlotClaim:
+    """A job's use of a node and its demand, for its tasks that need the same resources.
+
+    Attributes:
+        submitted: The wall time of the job's submission.
+        need: What each of these tasks asks for.
+        is_nested: Whether a task has submitted the job, and may wait for it.
+        turn: The job's turn, which all its claims share.
+        keeps_slot: Whether one task's resources stay reserved for the job's next stage.
+        throttled: How many of the claim's attempts have given up their slots (`throttled.py`).
+        running: The claim's attempts on this node, with the GPUs of those that have begun.
+        begun: How many of the attempts in `running` have begun.
+        recent: The GPUs that the claim's attempts have used, the most recently released first.
+        asking: Attempts that the heartbeat in transit has asked for.
+        width: How many attempts one slot takes, to run them one after the other.
+        is_restoring: Whether the last attempt only restored outputs, so its duration says nothing.
+        has_work: Whether the job's coordinator may have tasks for another slot.
+        may_ask: Whether the claim may ask for slots now.
+        counted: How many of the claim's tasks `Shares` counts as running at the same time.
+        seated: How many of the counted tasks fit the node, or have begun although they do not.
+        rank: The claim's place among those that wait for slots; None if it is not waiting.
+        ticket: Higher for a claim that began to wait later.
+    """
+
+    name: str
+    submitted: float
+    priority: int = 0
+    need: Resources = ONE_SLOT
+    is_nested: bool = False
+    turn: JobTurn = field(default_factory=JobTurn)
+    keeps_slot: bool = False
+    throttled: int = 0
+    running: dict[int, Devices] = field(default_factory=dict)
+    begun: int = 0
+    recent: Devices = ()
+    asking: int = 0
+    width: int = 1
+    is_restoring: bool = False
+    has_work: bool = True
+    may_ask: bool = True
+    counted: int = 0
+    seated: int = 0
+    rank: Rank | None = None
+    ticket: int = 0
+
+    @property
+    def tasks(self) -> int:
+        """The tasks that run or are requested at a time; a half empty slot counts as free."""
+        return (len(self.running) + self.asking + (self.width - 1) // 2) // self.width
+
+    def for_need(self, need: Resources) -> SlotClaim:
+        """Return a new claim of the same job for tasks with another need."""
+        return SlotClaim(
+            name=self.name,
+            submitted=self.submitted,
+            priority=self.priority,
+            need=need,
+            is_nested=self.is_nested,
+            turn=self.turn,
+        )
+
+
+class _Line:
+    """The claims that wait for the same resources.
+
+    Attributes:
+        equals: The number of waiting claims for each value of `Policy.place`.
+    """
+
+    def __init__(self) -> None:
+        self.claims: dict[str, SlotClaim] = {}
+        self.equals: Counter[float] = Counter()
+        self._queue: list[Rank] = []
+        """A heap of the claims' ranks; some are out of date."""
+
+    def place(self, claim: SlotClaim, rank: Rank | None) -> None:
+        """Add a claim, move it, or with None remove it."""
+        if claim.rank is not None:
+            self.equals[claim.rank[0]] -= 1
+            if not self.equals[claim.rank[0]]:
+                del self.equals[claim.rank[0]]
+        claim.rank = rank
+        if rank is None:
+            del self.claims[claim.name]
+            return
+        self.equals[rank[0]] += 1
+        self.claims[claim.name] = claim
+        heappush(self._queue, rank)
+        if len(self._queue) > 2 * len(self.claims) + STALE_RANKS_MAX:
+            self._queue = [one.rank for one in self.claims.values() if one.rank is not None]
+            heapify(self._queue)
+
+    def first(self) -> tuple[Rank, SlotClaim]:
+        """Return the claim with the smallest rank. The line must not be empty."""
+        while True:
+            rank = self._queue[0]
+            claim = self.claims.get(rank[-1])
+            if claim is not None and claim.rank == rank:
+                return rank, claim
+            heappop(self._queue)
+
+    def turn(self) -> tuple[float, int, int, float, int]:
+        """The line's sort key. Equal lines take turns, so no size of task starves."""
+        rank, claim = self.first()
+        return *rank[:-1], claim.ticket
+
+
+class Shares:
+    """Divides a node among the jobs that want some of it. Call `update` when a claim changes."""
+
+    def __init__(
+        self,
+        capacity: Capacity,
+        policy: Policy,
+        loans: Loans | None = None,
+        runs_max: int = RUNS_MAX,
+    ) -> None:
+        self._runs_max = runs_max
+        self._runs_taken = 0
+        self._runs_waiting = 0
+        self.throttled_slots = 0
+        """The slots that throttled attempts have given up to other jobs."""
+        self._capacity = capacity
+        self._policy = policy
+        self._loans = loans or Loans()
+        self._slots_taken = self._memory_taken = 0
+        self._on_gpus: dict[SlotClaim, None] = {}
+        self._crowding = 0
+        """How many claims have more attempts here than fit into all slots."""
+        self._lines: dict[Resources, _Line] = {}
+        self._tickets = 0
+        self._nested = 0
+        """How many claims of nested jobs wait."""
+        self._holding: list[SlotClaim] = []
+
+    def update(self, claim: SlotClaim) -> None:
+        """Account for a new or changed claim."""
+        self._count(claim, max(claim.tasks, int(claim.keeps_slot)))
+        self._place(claim, claim.has_work and not claim.asking and self._may_have(claim))
+
+    def remove(self, claim: SlotClaim) -> None:
+        self._count(claim, 0)
+        self._place(claim, is_waiting=False)
+
+    def resize(self, capacity: Capacity, claims: Iterable[SlotClaim]) -> None:
+        """Change the number of slots; `claims` must be all claims on this node."""
+        self._capacity = capacity
+        self._slots_taken = self._memory_taken = self._runs_taken = self._crowding = 0
+        self._on_gpus.clear()
+        for claim in claims:
+            claim.counted = claim.seated = 0
+            self.update(claim)
+
+    def free_for(self, claim: SlotClaim) -> int:
+        """Return how many more tasks a claim may run now, leaving other claims their share."""
+        self.update(claim)
+        lacks_slots = self._free_slots <= 0 and not claim.need.is_run
+        if lacks_slots or self._has_all(claim) or not self._may_have(claim):
+            return 0
+        was_waiting = claim.rank is not None
+        self._place(claim, is_waiting=True)  # a claim may ask for slots without knowing of any work
+        line, mine = self._lines[claim.need], self._rank(claim)
+        free, (rank, first) = self._divide().get(line, 0), line.first()
+        waiting = line.equals[mine[0]]
+        self._place(claim, was_waiting)
+        if rank[0] < mine[0]:
+            return 0
+        share = -(-free // waiting) if first is claim else free // waiting
+        if self.throttled_slots and claim.need.slots:  # No job gets more slots than the node has.
+            share = min(share, self._capacity.slots // claim.need.slots - claim.counted)
+        return min(share, 1) if claim.need.is_run else share
+
+    def _has_all(self, claim: SlotClaim) -> bool:
+        """Whether a claim has as many tasks as it could run if it had the node to itself."""
+        if claim.need.is_run:
+            return claim.counted > 0
+        return (claim.counted + 1) * claim.need.slots > self._capacity.slots
+
+    def has_others(self, job: str) -> bool:
+        return any(len(line.claims) > (job in line.claims) for line in self._lines.values())
+
+    def is_holding(self, claim: SlotClaim) -> bool:
+        """Whether free resources are kept for a claim, as of the last `next` or `free_for`."""
+        return claim in self._holding
+
+    def next(self) -> list[SlotClaim]:
+        """The claims that hold resources, and those that may ask for some now.
+
+        If a line has more claims than free places, only its first is returned for now.
+        """
+        found: list[SlotClaim] = []
+        for line, free in self._divide().items():
+            (place, *_), first = line.first()
+            if free < line.equals[place]:
+                found.append(first)
+            else:
+                found += (one for one in line.claims.values() if self._rank(one)[0] == place)
+        return found + self._holding
+
+    def _divide(self) -> dict[_Line, int]:
+        """Divide the free slots, and return how many more tasks each line of claims may run."""
+        self._holding = []
+        if not self._lines or (self._free_slots <= 0 and not self._runs_waiting):
+            return {}
+        if len(self._lines) == 1 and ONE_SLOT in self._lines:
+            return {self._lines[ONE_SLOT]: self._free_slots}
+        free, shares = self._headroom(), {}
+        lines = sorted(self._lines.values(), key=_Line.turn)
+        needs = [reserved(line.first()[1].need, self._capacity) for line in lines]
+        for number, (line, need) in enumerate(zip(lines, needs, strict=True)):
+            if free.slots <= 0 and not need.is_run:
+                continue
+            (place, *_), first = line.first()
+            if not (fitting := free.count(need)):
+                left = self._loans.left_by_runs(self._capacity, self._runs_max)
+                if left.count(need) and (first.is_nested or not self._nested):
+                    free.hold(need)
+                    self._holding.append(first)
+                continue
+            if need.is_run:
+                shares[line] = min(fitting, line.equals[place])
+            else:
+                rivals = zip(lines[number:], needs[number:], strict=True)
+                waiting = sum(
+                    one.equals[place] for one, its in rivals if its.slots and free.count(its)
+                )
+                slots = -(-free.slots * line.equals[place] // waiting)
+                shares[line] = min(fitting, max(1, slots // need.slots))
+            for _ in range(shares[line]):
+                free.take(need, first.recent)
+        return shares
+
+    @property
+    def _free_slots(self) -> int:
+        taken = self._slots_taken - self._loans.borrowed - self.throttled_slots
+        return self._capacity.slots * (2 if self._crowding else 1) - taken
+
+    def _headroom(self) -> Headroom:
+        """Return the resources left once all queued and requested attempts have begun."""
+        memory_bytes = self._capacity.memory_bytes - self._memory_taken
+        runs = self._runs_max - self._runs_taken
+        free = Headroom(self._free_slots, memory_bytes, [GPU] * self._capacity.gpus, runs)
+        coming: list[SlotClaim] = []
+        for claim in self._on_gpus:
+            begun = [devices for devices in claim.running.values() if devices]
+            for devices in begun:
+                free.take_gpus(claim.need.gpus, devices)
+            coming += [claim] * (claim.counted - len(begun))
+        for claim in coming:
+            free.take_gpus(claim.need.gpus, free.pick(claim.need.gpus, claim.recent))
+        return free
+
+    def _may_have(self, claim: SlotClaim) -> bool:
+        """Whether a claim may ask and fits; its coordinator may not know that the node shrank."""
+        if (claim.need.is_run or claim.throttled) and self._has_all(claim):
+            return False
+        return claim.may_ask and (claim.need is ONE_SLOT or suffices(self._capacity, claim.need))
+
+    def _count(self, claim: SlotClaim, tasks: int) -> None:
+        if tasks == claim.counted == claim.seated:
+            return
+        need, slots = reserved(claim.need, self._capacity), self._capacity.slots
+        seated = tasks if need.is_run else min(tasks, max(1, slots // need.slots, claim.begun))
+        more = seated - claim.seated
+        self._crowding += (tasks > seated) - (claim.counted > claim.seated)
+        self._slots_taken += more * need.slots
+        self._runs_taken += more * need.is_run
+        self._memory_taken += more * need.memory_bytes
+        claim.counted, claim.seated = tasks, seated
+        if need.gpus and tasks:
+            self._on_gpus[claim] = None
+        elif need.gpus:
+            del self._on_gpus[claim]
+
+    def _place(self, claim: SlotClaim, is_waiting: bool) -> None:
+        rank = self._rank(claim) if is_waiting else None
+        if rank == claim.rank:
+            return
+        if claim.is_nested:
+            self._nested += (rank is not None) - (claim.rank is not None)
+        if claim.need.is_run:
+            self._runs_waiting += (rank is not None) - (claim.rank is not None)
+        if claim.rank is None:
+            claim.ticket = self._tickets = self._tickets + 1
+        line = self._lines.get(claim.need) or self._lines.setdefault(claim.need, _Line())
+        line.place(claim, rank)
+        if not line.claims:
+            del self._lines[claim.need]
+
+    def _rank(self, claim: SlotClaim) -> Rank:
+        """Jobs in the order of the policy: the smallest is next."""
+        place = self._policy.place(claim.priority, claim.submitted)
+        slots = len(claim.running) * claim.need.slots
+        return (place, slots, claim.turn.position, claim.submitted, claim.name)
+
+
+_Key = tuple[float, SlotClaim]
+"""A claim's `Policy.place`, and the claim."""
+
+
+class SlotQueue:
+    """Lets attempts wait for a node's resources, by job: equal jobs get theirs in turn."""
+
+    def __init__(self, capacity: Capacity, policy: Policy, runs_max: int = RUNS_MAX) -> None:
+        self._capacity = capacity
+        self._runs_max = runs_max
+        self._free = Headroom.of(capacity, runs_max)
+        self.loans = Loans()
+        self._policy = policy
+        self._waiting: dict[_Key, deque[asyncio.Future[Seat | None]]] = {}
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._waiting
+
+    def waits_for_runs(self, need: Resources, only: Container[str] | None = None) -> bool:
+        """Whether such a task cannot fit beside this node's runs, or beside `only` these runs."""
+        left = self.loans.left_by_runs(self._capacity, self._runs_max, only)
+        return suffices(self._capacity, need) and not left.count(reserved(need, self._capacity))
+
+    def resize(self, capacity: Capacity) -> None:
+        """Change the number of slots. Attempts keep theirs, so the free count may be negative."""
+        self._free.slots += capacity.slots - self._capacity.slots
+        self._capacity = capacity
+        self._admit()
+
+    def add_slots(self, slots: int) -> None:
+        """Add the slots that a throttled attempt gives up. A negative number takes them back."""
+        self._free.slots += slots
+        self._admit()
+
+    def lend(self, job: str, attempt: int, awaited: tuple[str, ...]) -> None:
+        """Offer an attempt's slots to the jobs that it now waits for, and to no others."""
+        self.loans.waits(job, attempt, awaited)
+        self._admit()
+
+    def on_loan(self, claim: SlotClaim) -> int:
+        """How many further attempts of a claim could begin now, each with a borrowed slot."""
+        lent = self.loans.offered(claim.name)
+        if not lent or claim.need.is_run or not suffices(self._capacity, claim.need):
+            return 0
+        free, need = self._free.copy(), reserved(claim.need, self._capacity)
+        free.slots = max(0, free.slots) + lent
+        return min(free.count(need), -(-lent // need.slots))
+
+    @asynccontextmanager
+    async def slot(
+        self, claim: SlotClaim, attempt: int, wait_s: float = 0.0
+    ) -> AsyncIterator[Devices | None]:
+        """Wait until an attempt fits, and reserve what it needs within the block.
+
+        Yields the attempt's GPUs; or None, reserving nothing, once a non-zero `wait_s` is over.
+        """
+        seat: Seat | None
+        if claim.need is ONE_SLOT and self._free.slots > 0 and not self._waiting:
+            seat = self._take(claim)
+        else:
+            seat = await self._wait(claim, wait_s)
+        if seat is None:
+            yield None
+            return
+        seat.attempt = attempt
+        claim.begun += 1
+        try:
+            yield seat.devices
+        finally:
+            claim.begun -= 1
+            if seat.devices:
+                claim.recent = tuple(dict.fromkeys((*seat.devices, *claim.recent)))
+            self._release(seat)
+
+    async def _wait(self, claim: SlotClaim, wait_s: float) -> Seat | None:
+        loop = asyncio.get_running_loop()
+        mine: asyncio.Future[Seat | None] = loop.create_future()
+        key = self._policy.place(claim.priority, claim.submitted), claim
+        self._waiting.setdefault(key, deque()).append(mine)
+        self._admit()
+        timer = loop.call_later(wait_s, _give_up, mine) if wait_s and not mine.done() else None
+        try:
+            return await mine
+        except asyncio.CancelledError:
+            if not mine.cancelled():  # the resources were granted just before the cancellation
+                self._release(mine.result())
+            raise
+        finally:
+            if timer is not None:
+                timer.cancel()
+            if mine.cancelled() or mine.result() is None:
+                self._leave(key, mine)
+
+    def _leave(self, key: _Key, mine: asyncio.Future[Seat | None]) -> None:
+        """Remove a waiting attempt from the queue, which frees the resources held for it."""
+        if mine in (attempts := self._waiting.get(key, deque())):
+            attempts.remove(mine)
+            if not attempts:
+                del self._waiting[key]
+            self._admit()
+
+    def _take(self, claim: SlotClaim) -> Seat:
+        need = reserved(claim.need, self._capacity)
+        seat = Seat(claim.name, need, self._free.take(need, claim.recent))
+        self._free.slots += self.loans.enter(seat)
+        return seat
+
+    def _release(self, seat: Seat | None) -> None:
+        if seat is not None:
+            self._free.release(seat.need, seat.devices)
+            self._free.slots -= self.loans.leave(seat)
+            self._admit()
+
+    def _admit(self) -> None:
+        """Let attempts begin; each moves its job to the end of the queue."""
+        while self._waiting and (key := self._borrower() or self._next()) is not None:
+            attempts = self._waiting.pop(key)
+            following = attempts.popleft()
+            if attempts:
+                self._waiting[key] = attempts
+            if not following.done():
+                following.set_result(self._take(key[1]))
+
+    def _borrower(self) -> _Key | None:
+        keys = self._waiting if self.loans.awaited() else ()
+        return next((key for key in keys if self.on_loan(key[1])), None)
+
+    def _next(self) -> _Key | None:
+        """The first job whose attempt fits beside what is held for those before it."""
+        if self._free.slots <= 0 and not any(claim.need.is_run for _, claim in self._waiting):
+            return None
+        free = self._free.copy()
+        for key in sorted(self._waiting, key=itemgetter(0)):  # among equals, longest wait first
+            need = reserved(key[1].need, self._capacity)
+            if need is ONE_SLOT or suffices(self._capacity, need):
+                if free.count(need):
+                    return key
+                if not self.waits_for_runs(need):
+                    free.hold(need)
+        return None
+
+
+def _give_up(waiting: asyncio.Future[Seat | None]) -> None:
+    if not waiting.done():
+        waiting.set_result(None)

@@ -1,0 +1,128 @@
+"""The methods that nodes call on each other about jobs, and how to call and serve one.
+
+Their names and bytes never change: a cluster may run several releases. Methods of a coordinator
+are called through `leader_client.py`, and their response is the body of a `Response`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import TypeVar, cast
+
+from peerdisco.messages import MoreInputs
+from peerdisco.node.coordination.details.messages import (
+    Description,
+    DescriptionRequest,
+    JobErrors,
+    JobSurvey,
+    Stack,
+    StackRequest,
+    TaskPage,
+    TasksRequest,
+)
+from peerdisco.node.coordination.state.kept_outputs import KeptOutputs, OutputsRequest
+from peerdisco.node.coordination.state.messages import (
+    AddItems,
+    BundleRequest,
+    CallsAsked,
+    Discard,
+    DoneBatches,
+    DoneRequest,
+    Form,
+    Heartbeat,
+    HeartbeatResponse,
+    InputsRequest,
+    JobRequest,
+    JobStatus,
+    JobSummaries,
+    Kill,
+    Offer,
+    Over,
+    Response,
+    SideResultsRequest,
+    SideResultUrls,
+    Start,
+    StatusRequest,
+)
+from peerdisco.node.peers import Peers
+from peerdisco.node.status.pauses import FAULT_METHOD, Fault
+from peerdisco.spec.bundle_messages import BundleContents
+from peerdisco.spec.call_limits import CallResponse
+from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco_dht.calls import A, Method, Nothing, Q, pack, unpack
+
+logger = logging.getLogger(__name__)
+
+J = TypeVar("J", bound=JobRequest)
+
+# Methods of any node.
+FORM = Method("job/form", Form, Response)
+JOIN = Method("job/join", Form, Response)
+"""`FORM` for jobs above wire version 1. The first release does not serve it, so it cannot join."""
+OVER = Method("job/over", Over, Response)
+LIST = Method("job/list", Nothing, JobSummaries)
+AWAIT_LIST = Method("job/await_list", Nothing, JobSummaries)
+OFFER = Method("job/offer", Offer, Nothing)
+DISCARD = Method("job/discard", Discard, Response)
+STACK = Method("job/stack", StackRequest, Stack)
+FAULT = Method(FAULT_METHOD, Fault, Nothing)
+"""Tells the called node that a task failed there, and then succeeded on another node."""
+
+# Methods of a job's coordinator.
+START = Method("job/start", Start, Nothing)
+PACK = Method("job/pack", JobRequest, bytes)
+KILL = Method("job/kill", Kill, Nothing)
+KEPT = Method("job/kept", JobRequest, Nothing)
+"""Responds once the finished tasks of a job that can be resumed are written."""
+STATUS = Method("job/status", StatusRequest, JobStatus)
+OUTPUTS = Method("job/outputs", OutputsRequest, KeptOutputs)
+INPUTS = Method("job/inputs", InputsRequest, MoreInputs)
+BUNDLE = Method("job/bundle", BundleRequest, BundleContents)
+SIDE_RESULTS = Method("job/side_results", SideResultsRequest, SideResultUrls)
+ADD_ITEMS = Method("job/add_items", AddItems, DoneBatches)
+DONE_BATCHES = Method("job/done_batches", DoneRequest, DoneBatches)
+CALLS = Method("job/calls", CallsAsked, CallResponse)
+TASKS = Method("job/tasks", TasksRequest, TaskPage)
+SURVEY = Method("job/survey", JobRequest, JobSurvey)
+ERRORS = Method("job/errors", JobRequest, JobErrors)
+DESCRIPTION = Method("job/description", DescriptionRequest, Description)
+HEARTBEAT = Method("job/exchange", Heartbeat, HeartbeatResponse)
+
+
+def form_method(wire: int) -> Method[Form, Response]:
+    """The method that asks a node to join the group of a job of this wire version."""
+    return JOIN if supports(wire, Feature.VERSIONED_GROUPS) else FORM
+
+
+async def call(rpc: Peers, node: str, method: Method[Q, A], request: Q, timeout_s: float) -> A:
+    """Call a method of a node, and return its response. Raises OSError and BadMessage."""
+    body = await rpc.call(node, method.name, pack(request), timeout=timeout_s)
+    return unpack(body, method.response)
+
+
+async def notify(rpc: Peers, node: str, method: Method[Q, A], request: Q, timeout_s: float) -> None:
+    """Send a request that may be lost, and ignore the response."""
+    try:
+        await rpc.call(node, method.name, pack(request), timeout=timeout_s)
+    except OSError as error:
+        logger.debug("event=notify_failed method=%s node=%s error=%s", method.name, node, error)
+
+
+def serve(rpc: Peers, method: Method[Q, A], handler: Callable[[str, Q], Awaitable[A]]) -> None:
+    """Serve a method. The handler gets the calling node and its request."""
+
+    async def respond(node: str, body: bytes) -> bytes:
+        return pack(await handler(node, unpack(body, method.request)))
+
+    rpc.serve(method.name, respond)
+
+
+def pack_body(response: object) -> bytes:
+    """Encode a coordinator's response as the body of a `Response`; bytes are sent as they are."""
+    return response if isinstance(response, bytes) else pack(response)
+
+
+def unpack_body(body: bytes, method: Method[Q, A]) -> A:
+    """Decode a coordinator's response from the body of a `Response`. Raises BadMessage."""
+    return cast("A", body) if method.response is bytes else unpack(body, method.response)

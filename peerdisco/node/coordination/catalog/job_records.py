@@ -1,0 +1,234 @@
+"""The job records: one register per submission, which says where to find the job.
+
+A record is created once, if absent, so that two nodes that receive the same submission agree on one
+group. It lists new voters before the group changes to them, and ends as DONE, so that a voter that
+was away reads here that its group is dissolved. A day or two after a purge the record is
+forgotten, so a job without one is over, too.
+
+The record also fixes the job's wire version. A node that does not support it must neither reopen
+the group's log after a restart nor form the group: while the job is active, such a node cannot
+decode the record.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import msgspec
+
+from peerdisco.messages import WIRE
+from peerdisco.node.coordination.ports import STORAGE_ERRORS
+from peerdisco.node.coordination.state.messages import JobRecord, Keeper, RecordState
+from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_dht import Registers
+
+PREFIX = "job/"
+"""The prefix of the keys of job records, and of the names of their groups."""
+CREATED = 1
+"""The version of a register that was created and never changed."""
+CHANGES_MAX = 10
+"""Maximum compare-and-set attempts; there is one writer at a time, so a retry is rare."""
+KEEPERS_MAX = 64
+"""The most keepers in a record; those that expire first are dropped."""
+CREATED_REMEMBERED_MAX = 1000
+"""How many new records are cached, so that their first change need not read them."""
+
+
+class _Guarded(Message, frozen=True, array_like=True):
+    """An active job record above wire version 1, which the first release cannot decode."""
+
+    wire: int
+    record: JobRecord
+
+
+class JobRecords:
+    """Reads and changes job records. Failures are those of the registers, and OSError."""
+
+    def __init__(self, registers: Registers, wire: int = WIRE) -> None:
+        self._registers = registers
+        self._wire = wire
+        self._created: BoundedDict[str, JobRecord] = BoundedDict(CREATED_REMEMBERED_MAX)
+
+    async def create(self, job: str, record: JobRecord) -> JobRecord:
+        """Create a record if the job has none; returns the record that the job has now."""
+        current = self._decoded(
+            await self._registers.create(PREFIX + job, _encoded(record), is_sole=True)
+        )
+        if current == record:
+            self._created[job] = record
+        return current
+
+    async def read(self, job: str) -> JobRecord | None:
+        register = await self._registers.read(PREFIX + job)
+        return None if register is None else self._decoded(register.value)
+
+    async def versioned(self, job: str) -> tuple[int, JobRecord] | None:
+        """A job's record, after the version of its register."""
+        register = await self._registers.read(PREFIX + job)
+        return None if register is None else (register.version, self._decoded(register.value))
+
+    async def may_be_over(self, job: str) -> bool:
+        """Whether the record says that a job is over, is gone, or cannot be read."""
+        try:
+            record = await self.read(job)
+        except STORAGE_ERRORS:
+            return True
+        return record is None or record.state is not RecordState.ACTIVE
+
+    async def founders(self, job: str) -> tuple[str, ...]:
+        """The group's first voters, or () once a change of voters has begun.
+
+        A voter that joins late needs them, since the log holds only changes.
+        """
+        register = await self._registers.read(PREFIX + job)
+        if register is None or register.version != CREATED:
+            return ()
+        return self._decoded(register.value).voters
+
+    async def admit(self, job: str, voters: tuple[str, ...]) -> tuple[str, ...]:
+        """Add nodes that are about to vote; returns all voters, or () when the job is over."""
+        named: tuple[str, ...] = ()
+
+        def admitted(record: JobRecord) -> JobRecord | None:
+            nonlocal named
+            if record.state is not RecordState.ACTIVE:
+                return None
+            named = tuple(dict.fromkeys((*voters, *record.voters)))
+            return msgspec.structs.replace(record, voters=named)
+
+        return named if await self._change(job, admitted) else ()
+
+    async def release(self, job: str, nodes: Sequence[str]) -> bool:
+        """Remove nodes that do not vote any more; False when the job is over.
+
+        All others stay: another leader may have added some since.
+        """
+
+        def released(record: JobRecord) -> JobRecord | None:
+            if record.state is not RecordState.ACTIVE:
+                return None
+            voters = tuple(node for node in record.voters if node not in nodes)
+            left = [node for node in record.voters if node in nodes]
+            left_out = tuple(dict.fromkeys((*record.left_out, *left)))
+            return msgspec.structs.replace(record, voters=voters, left_out=left_out)
+
+        return await self._change(job, released)
+
+    async def add_keepers(self, job: str, keepers: Sequence[Keeper]) -> None:
+        """Keep a job's segments for as long as these tags need them, even after a purge."""
+
+        def kept(record: JobRecord) -> JobRecord:
+            every = sorted(dict.fromkeys((*record.keepers, *keepers)), key=lambda one: -one.until)
+            return msgspec.structs.replace(record, keepers=tuple(every[:KEEPERS_MAX]))
+
+        await self._change(job, kept)
+
+    async def defer_purge(self, job: str) -> None:
+        """Record that a job is to be purged when its run ends."""
+        await self._change(job, lambda record: msgspec.structs.replace(record, is_purge_due=True))
+
+    async def finish(self, job: str, state: RecordState) -> bool:
+        """Record that the group is over; False when the job has no record or is purged."""
+
+        def finished(record: JobRecord) -> JobRecord | None:
+            if record.state is RecordState.PURGED:
+                return None
+            return msgspec.structs.replace(record, state=state)
+
+        return await self._change(job, finished)
+
+    async def finish_purge(self, job: str, read: tuple[int, JobRecord] | None) -> None:
+        """Record a purge; with the result of `versioned` that usually takes no read."""
+        if read is not None and read[1].state is RecordState.DONE:
+            purged = msgspec.structs.replace(read[1], state=RecordState.PURGED)
+            if await self._set(job, read[0], purged):
+                self._created.pop(job, None)
+                return
+        await self.finish(job, RecordState.PURGED)
+
+    def forget(self) -> None:
+        """Drop the cached records."""
+        self._created.clear()
+
+    async def _change(self, job: str, change: Callable[[JobRecord], JobRecord | None]) -> bool:
+        first = self._created.pop(job, None)
+        new = None if first is None else change(first)
+        # Fails unless the register is unchanged since its creation.
+        if new is not None and await self._set(job, CREATED, new):
+            return True
+        for _ in range(CHANGES_MAX):
+            register = await self._registers.read(PREFIX + job)
+            if register is None:
+                return False
+            old = self._decoded(register.value)
+            new = change(old)
+            if new is None:
+                return False
+            if new == old or await self._set(job, register.version, new):
+                return True
+        raise TimeoutError(f"cannot update the record of job {job!r}: too many concurrent changes")
+
+    async def _set(self, job: str, version: int, record: JobRecord) -> bool:
+        value = _encoded(record)
+        return await self._registers.compare_and_set(PREFIX + job, version, value, is_sole=True)
+
+    def _decoded(self, value: bytes) -> JobRecord:
+        record = decode_record(value)
+        if record.state is RecordState.ACTIVE and record.wire > self._wire:
+            raise OSError(
+                f"the job needs wire version {record.wire}; this node supports up to {self._wire}"
+            )
+        return record
+
+
+def owner_of(key: str, value: bytes) -> str | None:
+    """Return the job whose active record this register is; such a job still owns its blobs.
+
+    A record that cannot be decoded counts as active: garbage collection must not guess.
+    """
+    if not key.startswith(PREFIX):
+        return None
+    try:
+        active = decode_record(value).state is RecordState.ACTIVE
+    except OSError:
+        active = True
+    return key.removeprefix(PREFIX) if active else None
+
+
+def is_over(key: str, value: bytes, now: float) -> bool:
+    """Whether a register is the record of a purged job, whose segments no other job needs."""
+    if not key.startswith(PREFIX):
+        return False
+    try:
+        record = decode_record(value)
+    except OSError:
+        return False
+    return record.state is RecordState.PURGED and all(one.until < now for one in record.keepers)
+
+
+def active_record(value: bytes) -> JobRecord | None:
+    """The record in a register, if it is that of an active job."""
+    try:
+        record = decode_record(value)
+    except OSError:
+        return None
+    return record if record.state is RecordState.ACTIVE else None
+
+
+def _encoded(record: JobRecord) -> bytes:
+    if record.state is RecordState.ACTIVE and supports(record.wire, Feature.VERSIONED_GROUPS):
+        return encode(_Guarded(record.wire, record))
+    return encode(record)
+
+
+def decode_record(value: bytes) -> JobRecord:
+    """Decode the value of a register. Raises OSError when it is not a job record."""
+    with suppress(BadMessage):
+        return decode(value, _Guarded).record
+    try:
+        return decode(value, JobRecord)
+    except BadMessage as error:
+        raise OSError(f"cannot decode the record of a job: {error}") from None

@@ -1,0 +1,429 @@
+"""`Listing`: lists and searches all jobs, those in Raft groups and those in the archive.
+
+The names are listed anew for each request, so a purged job is never shown; periodic ones may use
+those of `known_names.py`. An archived job never changes, so its summary and its size are cached. A
+search that meets jobs which this node has not read yet ends its page there, and they are read in
+the background while somebody asks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import bisect
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import islice
+
+from peerdisco.node.coordination import calls
+from peerdisco.node.coordination.catalog.archive import Archive, newest_first
+from peerdisco.node.coordination.catalog.job_records import JobRecords
+from peerdisco.node.coordination.catalog.known_names import KnownNames
+from peerdisco.node.coordination.catalog.quiet_nodes import NODES_MIN, QUIET, QuietNodes
+from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.state.messages import JobSummaries, ListedJob, RecordState
+from peerdisco.node.coordination.state.view import job_summary
+from peerdisco_common.background import AT_ONCE_MAX, each, set_within
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.codec import BadMessage
+from peerdisco_common.urls import INPUT_TAG, JOB_TAG
+from peerdisco_dht.calls import NOTHING
+from peerdisco_dht.pacing import in_steps
+
+logger = logging.getLogger(__name__)
+
+LIST_MAX = 1000
+UNWATCHED_S = 10.0
+"""Reading in the background ends when nobody has asked for this long."""
+WANTED_MAX = 20_000
+"""Jobs that wait to be read in the background; those of the latest request come first."""
+READ_AHEAD = 1000
+"""How many jobs a search reads ahead of the one that it waits for."""
+RECORDS_TIMEOUT_S = 0.5
+SHARED_S = 0.3
+"""How long periodic requests share what the nodes have reported."""
+SEARCHES_MAX = 8
+"""How many periodic searches remember which archived jobs they have rejected."""
+RETRY_S = 10.0
+"""How long searches skip a job that could not be read, and say that they are incomplete."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobList:
+    """A list of jobs, or one page of it.
+
+    Attributes:
+        jobs: Newest first.
+        whole: Whether all nodes responded and the archive could be read; else jobs may be missing.
+        next: The name of the job after which the next page begins; empty on the last one.
+        unsearched: How many jobs were not searched because the page ended early.
+        has_all_names: Like `whole`, but a job may lack its details, as while it is being submitted.
+    """
+
+    jobs: Sequence[ListedJob]
+    whole: bool
+    next: str = ""
+    unsearched: int = 0
+    has_all_names: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class _Names:
+    """Names of jobs, newest first, and the summaries of those that are not archived."""
+
+    ordered: list[str]
+    live: Mapping[str, ListedJob]
+    whole: bool
+    has_all: bool
+
+
+class Listing:
+    """Lists jobs. No method raises a failure of a node or of the storage: see `JobList.whole`."""
+
+    def __init__(self, ports: Ports, archive: Archive, config: CoordinationConfig) -> None:
+        self._ports = ports
+        self._archive = archive
+        self._config = config
+        self._job_records = JobRecords(ports.registers, config.wire)
+        self._summaries: BoundedDict[str, ListedJob] = BoundedDict(config.summaries_cached_max)
+        self._sizes: BoundedDict[str, int] = BoundedDict(config.summaries_cached_max)
+        self._failed_at: BoundedDict[str, float] = BoundedDict(WANTED_MAX)
+        self._known_names = KnownNames()
+        self._rejected: BoundedDict[Hashable, dict[str, None]] = BoundedDict(SEARCHES_MAX)
+        self._reported: tuple[float, Sequence[JobSummaries]] = float("-inf"), ()
+        self._periodic = asyncio.Lock()
+        self._quiet = QuietNodes(ports, config.call_timeout_s)
+        self._reader = _Reader(lambda names: each(names, self._read_ahead))
+        self._measurer = _Reader(self._measure)
+        for cache in (self._summaries, self._sizes, self._failed_at, self._rejected, archive):
+            ports.on_forgetting(cache.clear)
+
+    async def run(self) -> None:
+        """Read what requests have asked for, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._reader.run())
+            group.create_task(self._measurer.run())
+            group.create_task(self._quiet.run())
+
+    async def page(
+        self,
+        prefix: str = "",
+        *,
+        text: str = "",
+        after: str = "",
+        limit: int = LIST_MAX,
+        is_periodic: bool = False,
+    ) -> JobList:
+        """Jobs whose names begin with the prefix and contain the text, newest first.
+
+        The times in the names decide which jobs are on a page, so that only these are read from the
+        archive. Within a page, jobs are ordered by the time of their acceptance.
+        """
+        names = await self._names(prefix, text, after, is_periodic=is_periodic)
+        page = names.ordered[:limit]
+        found = {**names.live, **await self._summaries_of(page, names.live)}
+        jobs = [found[name] for name in page if name in found]
+        following = page[-1] if len(page) < len(names.ordered) else ""
+        is_read = len(jobs) == len(page)
+        whole, has_all = names.whole and is_read, names.has_all and is_read
+        return JobList(_by_time(jobs), whole, following, has_all_names=has_all)
+
+    async def search(
+        self,
+        matches: Callable[[ListedJob], bool],
+        prefix: str = "",
+        *,
+        text: str = "",
+        after: str = "",
+        limit: int = LIST_MAX,
+        wait_s: float,
+        periodic_as: Hashable = None,
+    ) -> JobList:
+        """Return a page of matching jobs. After `wait_s` it ends at the first job not read yet.
+
+        So a page may be short, or empty, although others follow. A periodic search passes a key for
+        its `matches` as `periodic_as`.
+        """
+        loop, is_periodic = asyncio.get_running_loop(), periodic_as is not None
+        names = await self._names(prefix, text, after, is_periodic=is_periodic)
+        rejected = self._rejected.setdefault(periodic_as, {}) if is_periodic else {}
+        if rejected:
+            names = replace(names, ordered=[one for one in names.ordered if one not in rejected])
+        jobs: list[ListedJob] = []
+        is_read, deadline, asked_until = True, loop.time() + wait_s, 0
+
+        def page(following: str = "", unsearched: int = 0) -> JobList:
+            whole, has_all = names.whole and is_read, names.has_all and is_read
+            return JobList(_by_time(jobs), whole, following, unsearched, has_all)
+
+        async for place, name in in_steps(enumerate(names.ordered)):
+            if len(jobs) == limit:
+                return page(names.ordered[place - 1])
+            while (job := self._known(name, names)) is None and not self._has_failed(name):
+                if place >= asked_until or not self._reader.is_wanted(name):
+                    asked_until = place + min(READ_AHEAD, self._summaries.maximum)
+                    self._reader.want(await self._unread(names, place, asked_until))
+                if not place:  # the first job is always read, so that the next page can follow it
+                    await self._read_first(name)
+                elif not await self._reader.progress(deadline - loop.time()):
+                    unsearched = len(names.ordered) - place
+                    return page(names.ordered[place - 1], unsearched)
+            if job is None:
+                is_read = False
+            elif matches(job):
+                jobs.append(job)
+            elif name not in names.live and len(rejected) < WANTED_MAX:
+                rejected[name] = None
+        return page()
+
+    async def sizes(self, names: Sequence[str], *, wait_s: float) -> dict[str, int]:
+        """The bytes that ended jobs hold in DDFS, as far as they are known after `wait_s`."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + wait_s
+        missing = [name for name in names if self._sizes.use(name) is None]
+        self._measurer.want(missing)
+        while any(map(self._measurer.is_wanted, missing)):
+            if not await self._measurer.progress(deadline - loop.time()):
+                break
+        return {name: self._sizes[name] for name in names if name in self._sizes}
+
+    def forget(self, name: str) -> None:
+        """Drop what is cached of a purged job."""
+        self._summaries.pop(name, None)
+        self._sizes.pop(name, None)
+
+    async def live(self) -> tuple[Sequence[ListedJob], bool]:
+        """The jobs that are not archived, and whether the list is complete.
+
+        Voters report jobs that have no coordinator; after a restart they may lack the start time.
+        Jobs whose voters are down are reported by the nodes that have their records.
+        """
+        jobs, has_all = _merged(await self._reports())
+        return jobs, has_all and _are_detailed(jobs)
+
+    async def live_names(self) -> tuple[Sequence[str], bool]:
+        """The names of the jobs that are not archived, and whether all nodes have reported."""
+        jobs, has_all = _merged(await self._reports())
+        return [job.name for job in jobs], has_all
+
+    async def _reports(self, *, is_periodic: bool = False) -> Sequence[JobSummaries]:
+        rpc, timeout_s = self._ports.rpc, self._config.call_timeout_s
+        summaries = self._quiet.reports() if is_periodic else {}
+
+        async def ask(node: str) -> None:
+            try:
+                summaries[node] = await calls.call(rpc, node, calls.LIST, NOTHING, timeout_s)
+            except (OSError, BadMessage) as error:
+                logger.debug("event=list_failed node=%s error=%s", node, error)
+
+        nodes = self._ports.members.permanent()
+        asked = [node for node in nodes if node not in summaries]
+        await each(asked, ask)
+        if is_periodic and len(nodes) >= NODES_MIN:
+            self._quiet.watch(node for node in asked if summaries.get(node) == QUIET)
+        return [summaries.get(node, JobSummaries(whole=False)) for node in nodes]
+
+    async def _names(self, prefix: str, text: str, after: str, *, is_periodic: bool) -> _Names:
+        text, known = text.lower(), self._known_names
+        if is_periodic:
+            jobs, whole = await self._followed()
+            ended, members = known.ordered, known.members
+        else:
+            jobs, whole = _merged(await self._reports())
+            # Live jobs are listed first, so a job that ends meanwhile is in one of the two lists.
+            ended, all_named = await self._archived_names(prefix)
+            members, whole = dict.fromkeys(ended), whole and all_named
+        live = {j.name: j for j in jobs if j.name.startswith(prefix) and j.name not in members}
+        ordered = ended[:]
+        await self._drop_purged(live)
+        for name in live:
+            bisect.insort(ordered, name, key=newest_first)
+        if after:
+            del ordered[: bisect.bisect_right(ordered, newest_first(after), key=newest_first)]
+        if prefix and is_periodic:
+            ordered = [name for name in ordered if name.startswith(prefix)]
+        if text:
+            ordered = [name for name in ordered if text in name.lower()]
+        return _Names(ordered, live, whole and _are_detailed(jobs), whole)
+
+    async def _followed(self) -> tuple[Sequence[ListedJob], bool]:
+        """The jobs that are not archived, as `_merged` gives them; also updates the known names."""
+        now, known = asyncio.get_running_loop().time, self._known_names
+        async with self._periodic:
+            if now() >= self._reported[0]:
+                began, responses = now(), await self._reports(is_periodic=True)
+                if not known.follow(responses, began):
+                    names, is_whole = await self._archived_names("")
+                    live = [job.name for response in responses for job in response.jobs]
+                    known.reset(names, live, began, is_whole=is_whole)
+                self._reported = now() + SHARED_S, responses
+        jobs, whole = _merged(self._reported[1])
+        return jobs, whole and known.is_whole
+
+    async def _archived_names(self, prefix: str) -> tuple[list[str], bool]:
+        """The names of archived jobs, newest first, and whether the list is complete."""
+        try:
+            names, is_whole = await self._archive.names(prefix)
+        except STORAGE_ERRORS as error:
+            logger.info("event=archive_unreadable error=%s", error)
+            return [], False
+        keys = [newest_first(name) async for name in in_steps(names)]
+        await asyncio.sleep(0)
+        return [key[-1] for key in sorted(keys)], is_whole
+
+    async def _drop_purged(self, live: dict[str, ListedJob]) -> None:
+        """Remove purged jobs, which a node reports until it has deleted their groups."""
+
+        async def check(name: str) -> None:
+            with contextlib.suppress(*STORAGE_ERRORS):
+                record = await self._job_records.read(name)
+                if record is None or record.state is RecordState.PURGED:
+                    del live[name]
+
+        doubtful = [job.name for job in live.values() if job.ended or not job.coordinator]
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(RECORDS_TIMEOUT_S):
+                await each(doubtful, check)
+
+    def _known(self, name: str, names: _Names) -> ListedJob | None:
+        return names.live.get(name) or self._summaries.use(name)
+
+    def _has_failed(self, name: str) -> bool:
+        failed_at = self._failed_at.get(name)
+        return failed_at is not None and asyncio.get_running_loop().time() < failed_at + RETRY_S
+
+    async def _unread(self, names: _Names, first: int, end: int) -> list[str]:
+        some = in_steps(names.ordered[first:end])
+        return [
+            name async for name in some if not (self._known(name, names) or self._has_failed(name))
+        ]
+
+    async def _read_first(self, name: str) -> None:
+        if not await self._summaries_of([name], {}):
+            self._failed_at.put(name, asyncio.get_running_loop().time())
+
+    async def _read_ahead(self, name: str) -> None:
+        if name not in self._summaries:
+            await self._read_first(name)
+
+    async def _summaries_of(
+        self, names: Sequence[str], live: Mapping[str, ListedJob]
+    ) -> dict[str, ListedJob]:
+        """The summaries of the archived jobs that can be read within `list_timeout_s`."""
+        # A local copy is needed: new summaries may evict others of this list from the cache.
+        known = {name: self._summaries[name] for name in names if name in self._summaries}
+
+        async def summarise(name: str) -> None:
+            if (summary := await self._summarise(name)) is not None:
+                known[name] = summary
+
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._config.list_timeout_s):
+                unread = [name for name in names if name not in known and name not in live]
+                await each(unread, summarise)
+        return known
+
+    async def _summarise(self, name: str) -> ListedJob | None:
+        try:
+            job = await self._archive.read(name)
+        except (LookupError, BadMessage) as error:
+            logger.warning("event=archived_job_missing job=%s error=%s", name, error)
+            return None
+        except STORAGE_ERRORS as error:
+            logger.debug("event=archived_job_unavailable job=%s error=%s", name, error)
+            return None
+        summary = self._summaries[name] = job_summary(job.status)
+        return summary
+
+    async def _measure(self, names: Sequence[str]) -> None:
+        """Measure and cache the sizes of jobs; one that is partly unknown is not cached."""
+        blobs: dict[str, Sequence[str]] = {}
+
+        async def read(name: str) -> None:
+            blobs[name] = await blobs_of(self._ports, name)
+
+        try:
+            await each(names, read)
+            sizes = await self._ports.usage.sizes([one for name in names for one in blobs[name]])
+        except STORAGE_ERRORS as error:
+            logger.debug("event=jobs_not_measured error=%s", error)
+            return
+        for name in names:
+            if blobs[name] and all(blob in sizes for blob in blobs[name]):
+                self._sizes[name] = sum(sizes[blob] for blob in blobs[name])
+
+
+async def blobs_of(ports: Ports, job: str) -> Sequence[str]:
+    """The blob ids of an archived job's record, pack, results and uploads; empty if not archived.
+
+    Raises storage failures.
+    """
+    if (archived := await ports.tags.contents(JOB_TAG + job)) is None:
+        return ()
+    _, uploaded = await ports.tags.contents(INPUT_TAG + job) or ("", ())
+    return list(dict.fromkeys((*archived[1], *uploaded)))
+
+
+class _Reader:
+    """Reads the jobs that requests want, a few at a time, as long as requests keep coming."""
+
+    def __init__(self, read: Callable[[Sequence[str]], Awaitable[None]]) -> None:
+        self._read = read
+        self._wanted: dict[str, None] = {}
+        self._asked = asyncio.Event()
+        self._asked_at = 0.0
+        self._progressed = asyncio.Event()
+
+    def want(self, names: Sequence[str]) -> None:
+        """Read these jobs before all others."""
+        if names:
+            self._wanted = dict.fromkeys([*names, *self._wanted][:WANTED_MAX])
+            self._asked_at = asyncio.get_running_loop().time()
+            self._asked.set()
+
+    def is_wanted(self, name: str) -> bool:
+        return name in self._wanted
+
+    async def progress(self, timeout_s: float) -> bool:
+        """Wait for more jobs to be read; return whether that happened before the timeout."""
+        progressed = self._progressed
+        if timeout_s > 0:
+            self._asked_at = asyncio.get_running_loop().time()
+            await set_within(progressed, timeout_s)
+        return progressed.is_set()
+
+    async def run(self) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            await self._asked.wait()
+            some = list(islice(self._wanted, AT_ONCE_MAX))
+            await self._read(some)
+            for name in some:
+                self._wanted.pop(name, None)
+            if not self._wanted or loop.time() > self._asked_at + UNWATCHED_S:
+                self._wanted = {}
+                self._asked.clear()
+            self._progressed.set()
+            self._progressed = asyncio.Event()
+
+
+def _merged(responses: Sequence[JobSummaries]) -> tuple[Sequence[ListedJob], bool]:
+    """Pick the best report of each job; also return whether all nodes have reported all."""
+    found = sorted((job for response in responses for job in response.jobs), key=_completeness)
+    known = {job.name: job for job in found}.values()
+    return list(known), all(response.whole for response in responses)
+
+
+def _are_detailed(jobs: Sequence[ListedJob]) -> bool:
+    return all(job.coordinator or job.submitted or job.is_voterless for job in jobs)
+
+
+def _by_time(jobs: Sequence[ListedJob]) -> list[ListedJob]:
+    return sorted(jobs, key=lambda job: (-job.submitted, job.name))
+
+
+def _completeness(job: ListedJob) -> tuple[bool, bool, bool]:
+    """Sort key for the reports of one job: the best last."""
+    return job.coordinator != "", job.tasks > 0, job.submitted > 0 or job.is_voterless

@@ -1,0 +1,41 @@
+"""What a job was submitted with, a page of inputs at a time. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from peerdisco.messages import JobSpec
+from peerdisco.node.coordination.details.messages import Description, DescriptionRequest
+from peerdisco.spec.stage_inputs import NO_INPUT
+
+T = TypeVar("T")
+
+
+def described(spec: JobSpec | None, request: DescriptionRequest) -> Description:
+    """The specification with the requested inputs, and without its other long parts."""
+    if spec is None:
+        return Description(None)
+    numbers: Sequence[int] = range(len(spec.inputs))
+    if any(stage.plan for stage in spec.stages):
+        numbers = [number for number in numbers if spec.inputs[number] != NO_INPUT]
+    shown = numbers[request.first : request.first + request.limit]
+
+    def page(values: Sequence[T]) -> tuple[T, ...]:
+        return tuple(values[number] for number in shown if number < len(values))
+
+    short = replace(
+        spec,
+        inputs=page(spec.inputs),
+        origins=page(spec.origins),
+        input_names=page(spec.input_names),
+        labels=page(spec.labels),
+        splits=(),
+        file_groups=(),
+        cuts=(),
+        traits=(),
+        blocks=None if spec.blocks is None else (),
+    )
+    return Description(short, len(numbers), len(spec.inputs) - len(numbers))

@@ -1,0 +1,124 @@
+"""`DetailReader`: the tasks of any job, from its coordinator or from the archive."""
+
+from __future__ import annotations
+
+from peerdisco.node.coordination import calls
+from peerdisco.node.coordination.catalog.archive import RECORD_BYTES_MAX
+from peerdisco.node.coordination.details.description import described
+from peerdisco.node.coordination.details.messages import (
+    Description,
+    DescriptionRequest,
+    JobSurvey,
+    StackRequest,
+    TaskArchive,
+    TaskDetail,
+    TaskPage,
+    TasksRequest,
+)
+from peerdisco.node.coordination.details.tasks import task_page
+from peerdisco.node.coordination.errors import JobOver, JobUnreachable, NoSuchJob
+from peerdisco.node.coordination.jobs import Jobs
+from peerdisco.node.coordination.leader_client import LeaderClient
+from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.state.messages import JobRequest
+from peerdisco.node.coordination.state.task_blocks import BLOCK_TASKS
+from peerdisco.spec.error_groups import ErrorGroup
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.codec import BadMessage, decode
+
+STACK_TIMEOUT_S = 8.0
+CACHED_MAX = 4
+"""Maximum number of archived jobs whose details are cached; a large job's take 20 MB."""
+
+
+class DetailReader:
+    """Reads the details of a job's tasks.
+
+    Methods raise NoSuchJob for unknown names and JobUnreachable when no voter responds.
+    """
+
+    def __init__(self, ports: Ports, config: CoordinationConfig, jobs: Jobs) -> None:
+        self._ports = ports
+        self._timeout_s = config.status_timeout_s
+        self._jobs = jobs
+        self._leader_client = LeaderClient(ports, config)
+        self._cache: BoundedDict[str, TaskArchive] = BoundedDict(CACHED_MAX)
+        ports.on_forgetting(self._cache.clear)
+
+    async def survey(self, job: str) -> JobSurvey:
+        try:
+            return await self._leader_client.call(
+                calls.SURVEY, JobRequest(job), timeout_s=self._timeout_s
+            )
+        except JobOver:
+            return (await self._archived(job)).survey
+
+    async def tasks(self, request: TasksRequest) -> TaskPage:
+        try:
+            return await self._leader_client.call(calls.TASKS, request, timeout_s=self._timeout_s)
+        except JobOver:
+            archive = await self._archived(request.job)
+        if not 0 <= request.stage < len(archive.blocks) or not archive.blocks[request.stage]:
+            return TaskPage((), 0)
+        blocks = archive.blocks[request.stage]
+        decoded: dict[int, tuple[TaskDetail, ...]] = {}
+
+        def read(number: int) -> TaskDetail:
+            block, place = divmod(number, BLOCK_TASKS)
+            if block not in decoded:
+                decoded[block] = decode(blocks[block], tuple[TaskDetail, ...])
+            return decoded[block][place]
+
+        tasks = archive.survey.stages[request.stage].tasks
+        return task_page(request, archive.survey, (), tasks, read)
+
+    async def stack(self, job: str, node: str, attempt: int) -> str:
+        """Where an attempt is now, or why that is unknown."""
+        rpc, request = self._ports.rpc, StackRequest(job, attempt)
+        try:
+            return (await calls.call(rpc, node, calls.STACK, request, STACK_TIMEOUT_S)).text
+        except (OSError, BadMessage):
+            return "The task's node does not respond, or has a release before 0.4.0."
+
+    async def errors(self, job: str) -> tuple[ErrorGroup, ...] | None:
+        """The errors of a job; None if an earlier release has archived it."""
+        request, route = JobRequest(job), self._jobs.route(job)
+        try:
+            found = await self._leader_client.call(
+                calls.ERRORS, request, route, timeout_s=self._timeout_s
+            )
+        except JobOver:
+            return (await self._jobs.archived(job)).errors
+        return found.groups
+
+    async def description(self, request: DescriptionRequest, *, is_served: bool) -> Description:
+        """What a job was submitted with. Without `is_served`, only the archive is asked."""
+        try:
+            if is_served:
+                route = self._jobs.route(request.job)
+                return await self._leader_client.call(
+                    calls.DESCRIPTION, request, route, timeout_s=self._timeout_s
+                )
+        except JobOver:
+            pass
+        try:
+            return described((await self._jobs.archived(request.job)).spec, request)
+        except NoSuchJob:
+            return Description(None)
+
+    async def _archived(self, job: str) -> TaskArchive:
+        """The archived details of an ended job; empty if an earlier release archived it."""
+        if (cached := self._cache.use(job)) is not None:
+            return cached
+        record = await self._jobs.archived(job)
+        data = record.tasks
+        try:
+            if record.tasks_blob:
+                limit = RECORD_BYTES_MAX
+                data = await self._ports.blobs.read(record.tasks_blob, limit_bytes=limit)
+            archive = decode(data, TaskArchive) if data else TaskArchive(JobSurvey(0.0), ())
+        except STORAGE_ERRORS as error:
+            raise JobUnreachable(f"cannot read the tasks of job {job!r}: {error}") from None
+        self._cache[job] = archive
+        return archive

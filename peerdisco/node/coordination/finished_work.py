@@ -1,0 +1,90 @@
+"""`FinishedWork`: what a job that has failed or was killed leaves for one that resumes it.
+
+Its finished tasks become entries, in a tag for each stage (`output_cache/`). Results are blobs,
+which these tags keep. Other outputs stay on their nodes, as segments of the job that has made them.
+That job's record lists the tags, and nodes keep its segments while one of them exists and has not
+expired (`leftovers.py`). For the same reason a purge may leave its parts in a folder
+(`output_folders.py`).
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from peerdisco.messages import JobSpec, StoredTask
+from peerdisco.node.coordination.catalog.job_records import JobRecords
+from peerdisco.node.coordination.ports import Ports
+from peerdisco.node.coordination.state.messages import JobRecord, JobStatus, Keeper
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.task_keys import finished_tasks
+from peerdisco.node.output_cache.names import resume_tag
+from peerdisco.node.runner.paths import job_of, split_segment_url
+from peerdisco.spec.written_output import is_writing, resumed_writers
+from peerdisco_common.urls import SEGMENT
+from peerdisco_dht.pacing import in_steps
+
+
+class FinishedWork:
+    """Writes, finds and deletes the finished tasks of jobs. Methods raise storage failures."""
+
+    def __init__(self, ports: Ports, job_records: JobRecords) -> None:
+        self._ports = ports
+        self._job_records = job_records
+
+    async def keep(self, state: JobState) -> None:
+        """Write the entries of a job that has ended, whose results are blobs. Idempotent."""
+        spec, finished = state.spec, finished_tasks(state)
+        assert spec is not None
+        keepers: dict[str, dict[Keeper, None]] = {}
+        for stage in range(len(spec.stages)):
+            entries = await self._inherited(spec, stage)
+            inherited = dict.fromkeys(entries)
+            async for one in in_steps(finished[stage] if stage < len(finished) else ()):
+                entries[one.key] = one
+                inherited.pop(one.key, None)
+            if entries:
+                await self._ports.entries.keep(spec, stage, list(entries.values()))
+            keeper = Keeper(resume_tag(spec.name, stage), state.resumable_until)
+            async for one in in_steps(list(entries.values())):
+                if holder := _job_with_segments(one):
+                    keepers.setdefault(holder, {})[keeper] = None
+            for writer in resumed_writers(spec) if inherited and is_writing(spec, stage) else ():
+                keepers.setdefault(writer, {})[keeper] = None
+        for job, some in keepers.items():
+            await self._job_records.add_keepers(job, tuple(some))
+
+    async def _inherited(self, spec: JobSpec, stage: int) -> dict[bytes, StoredTask]:
+        """Read the entries of the job that `spec` resumes, so that a second failure loses none."""
+        if spec.reuse is None or not spec.reuse.resumes or stage >= spec.reuse.resumed_stages:
+            return {}
+        found = await self._ports.entries.read(resume_tag(spec.reuse.resumes, stage))
+        return {key: _with_maker(one, spec.reuse.resumes) for key, one in found.items()}
+
+    async def stages(self, job: JobStatus) -> list[str]:
+        """Return the names of the stages for which a job has left entries."""
+        stages = enumerate(job.stages if job.resumable_until else ())
+        exists = self._ports.tags.exists
+        return [one.name for number, one in stages if await exists(resume_tag(job.name, number))]
+
+    async def drop(self, job: JobStatus) -> None:
+        """Delete the entries of a job. Idempotent."""
+        for stage in range(len(job.stages) if job.resumable_until else 0):
+            await self._ports.entries.drop(resume_tag(job.name, stage))
+
+    async def needed_until(self, record: JobRecord) -> float:
+        """The wall time until which entries refer to the segments of a job; 0 if none does."""
+        for keeper in sorted(record.keepers, key=lambda one: -one.until):
+            if keeper.until > self._ports.wall_time() and await self._ports.tags.exists(keeper.tag):
+                return keeper.until
+        return 0.0
+
+
+def _with_maker(stored: StoredTask, job: str) -> StoredTask:
+    outcome = msgspec.structs.replace(stored.outcome, made_by=stored.outcome.made_by or job)
+    return msgspec.structs.replace(stored, outcome=outcome)
+
+
+def _job_with_segments(stored: StoredTask) -> str:
+    """The job in whose directory the outputs of an entry are; empty if they are blobs."""
+    url = next((one.url for one in stored.outcome.outputs if one.url.startswith(SEGMENT)), "")
+    return job_of(split_segment_url(url)[1].split("/")[1]) if url else ""

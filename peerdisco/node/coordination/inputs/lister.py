@@ -1,0 +1,101 @@
+"""`InputLister`: resolves a job's inputs, and commits them to its log in pieces.
+
+A job of a million inputs runs its first tasks while the others are still being listed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from itertools import islice
+
+from peerdisco.messages import ErrorKind, Input, JobSpec, TaskError
+from peerdisco.node.coordination.inputs.resolving import (
+    Unresolvable,
+    in_one_entry,
+    named_inputs,
+    places,
+    resolve,
+)
+from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.scheduling.core import CoordinatorCore
+from peerdisco.node.coordination.state.input_list import PIECE_INPUTS
+from peerdisco.spec.splits import split_inputs
+from peerdisco.spec.wire_versions import Feature, supports
+
+logger = logging.getLogger(__name__)
+
+PIECES_AT_A_TIME = 40
+"""How many pieces of a job's input list may wait for their commit while more are encoded."""
+
+
+class InputLister:
+    """Lists the inputs of one job. `locate` names the nodes that hold an input."""
+
+    def __init__(
+        self,
+        job: str,
+        ports: Ports,
+        config: CoordinationConfig,
+        wire: int,
+        locate: Callable[[Input], Sequence[str]],
+    ) -> None:
+        self._job = job
+        self._ports = ports
+        self._config = config
+        self._wire = wire
+        self._locate = locate
+
+    async def list_all(
+        self, core: CoordinatorCore, spec: JobSpec, commit: Callable[[], Awaitable[None]]
+    ) -> TaskError | None:
+        """List all inputs, as soon as the job's tags can be read; or return a fatal error."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._config.resolve_timeout_s
+        backoff = self._config.backoff()
+        while True:
+            try:
+                inputs = await resolve(named_inputs(spec), self._ports.tags.get)
+                if not supports(self._wire, Feature.LONG_INPUT_LISTS):
+                    inputs = iter(in_one_entry(list(inputs)))
+                if supports(self._wire, Feature.SPLITS) and spec.splits:
+                    inputs = split_inputs(inputs, spec)
+                break
+            except Unresolvable as unresolvable:
+                return unresolvable.error
+            except STORAGE_ERRORS as error:
+                if loop.time() >= deadline:
+                    return TaskError(ErrorKind.INPUT, f"reading tags failed: {error}")
+                logger.info("event=tags_unavailable job=%s error=%s", self._job, error)
+                await asyncio.sleep(backoff.next())
+        if not supports(self._wire, Feature.LONG_INPUT_LISTS):
+            self.list_some(core, list(inputs), is_last=True)
+            await commit()
+        else:
+            await self._list_pieces(core, inputs, commit)
+        return None
+
+    async def _list_pieces(
+        self, core: CoordinatorCore, inputs: Iterator[Input], commit: Callable[[], Awaitable[None]]
+    ) -> None:
+        some, pieces = list(islice(inputs, PIECE_INPUTS)), 0
+        while some or not pieces:
+            following = list(islice(inputs, PIECE_INPUTS))
+            self.list_some(core, some, is_last=not following)
+            if pieces % PIECES_AT_A_TIME == 0 or not following:
+                await commit()
+            else:
+                await asyncio.sleep(0)
+            some, pieces = following, pieces + 1
+
+    def list_some(self, core: CoordinatorCore, inputs: Sequence[Input], *, is_last: bool) -> None:
+        """Hand some inputs to the core, whose next turn commits them."""
+        wall = self._ports.wall_time()
+        if not supports(self._wire, Feature.LONG_INPUT_LISTS):
+            core.resolved(inputs, places(inputs, self._locate), wall)
+            return
+        readable = [one for one in inputs if one.urls]
+        nodes = places(readable, self._locate) if core.groups_by_node else ()
+        core.listed(readable, nodes, wall, is_last=is_last)

@@ -1,0 +1,221 @@
+"""What a job reads: tags expanded to blobs, and the nodes that hold each input.
+
+A tag may name other tags; each is read once for each named input, so a cycle ends. Everything else
+passes unchanged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import chain
+from urllib.parse import urlsplit
+
+from peerdisco.messages import INPUTS_MAX, ErrorKind, Input, JobSpec, TaskError
+from peerdisco.node.coordination.ports import STORAGE_ERRORS
+from peerdisco.node.coordination.state.kept_outputs import node_of
+from peerdisco_common.rest.file_names import file_name, readable
+from peerdisco_common.urls import BLOB, JOB, SEGMENT, TAG, WEB, blob_id, split_token, tag_name
+from peerdisco_dht import Tag
+from peerdisco_dht.errors import TagDeleted
+
+INPUTS_BYTES_MAX = 12 << 20
+"""Maximum size of all URLs and origins: a job's log has each twice, in entries of limited size."""
+RESOLVED_MAX = 5_000_000
+"""Maximum inputs of a job, tags expanded. Each takes up to 1 KB of its coordinator's memory."""
+TAGS_MAX = 10_000
+TAG_READS_MAX = 16
+LISTED_AT_A_TIME = 50_000
+GetTag = Callable[[str], Awaitable[Tag]]
+_Contents = Mapping[str, Sequence[Sequence[str]]]
+"""The entries of some tags, by each tag's URL."""
+_Level = Mapping[tuple[str, str], Sequence[Sequence[str]]]
+"""The entries of the tags at one depth, by the name of the input and the tag's URL."""
+
+
+class Unresolvable(Exception):
+    """An input does not exist, and retrying will not help."""
+
+    def __init__(self, error: TaskError) -> None:
+        super().__init__(error.message)
+        self.error = error
+
+
+def names_tag(urls: Sequence[str]) -> bool:
+    """Whether an input stands for the contents of a tag."""
+    return bool(urls) and urls[0].startswith(TAG)
+
+
+def named_inputs(spec: JobSpec) -> list[Input]:
+    """A job's inputs as submitted, with the names that users know as their origins."""
+    return _within_size_limit(list(spec.listed_inputs()))
+
+
+async def resolve(inputs: Sequence[Input], get_tag: GetTag) -> Iterator[Input]:
+    """Expand all tags among the inputs, keeping the order of the inputs and of each tag.
+
+    The tags are read before this returns, level by level. The origin of what a tag lists is the
+    file, or else the tag, so that users recognise it. Raises Unresolvable when a tag is missing or
+    there are too many, and a storage error when the tags cannot be read now.
+    """
+    contents: list[_Level] = []
+    seen: dict[tuple[str, str], None] = {}
+    tagged = [(one.name, one.urls[0]) for one in inputs if names_tag(one.urls)]
+    count = len(inputs)
+    while tagged:
+        new = dict.fromkeys(tag for tag in tagged if tag not in seen)
+        seen.update(new)
+        if len(seen) > TAGS_MAX:
+            raise _unresolvable(f"too many tags in the inputs: at most {TAGS_MAX} are allowed", "")
+        read = await _read(list(dict.fromkeys(url for _, url in new)), get_tag)
+        contents.append({(name, url): read[url] for name, url in new})
+        tagged = []
+        for (name, _), listed in contents[-1].items():
+            count += len(listed)
+            for start in range(0, len(listed), LISTED_AT_A_TIME):
+                some = listed[start : start + LISTED_AT_A_TIME]
+                tagged += [(name, urls[0]) for urls in some if names_tag(urls)]
+                await asyncio.sleep(0)  # a long tag must not block the event loop
+        if count > RESOLVED_MAX:
+            reason = f"too many inputs: a job can have at most {RESOLVED_MAX}"
+            raise _unresolvable(reason, "")
+    return _expanded(inputs, contents)
+
+
+def _expanded(inputs: Iterable[Input], contents: Sequence[_Level]) -> Iterator[Input]:
+    """Replace tags by their entries; `contents` has the tags of this level and the deeper ones.
+
+    A tag that is named twice on one level is expanded twice; on a deeper level it is skipped.
+    """
+    for one in inputs:
+        if names_tag(one.urls):
+            origin, listed = one.origin or one.urls[0], contents[0].get((one.name, one.urls[0]), ())
+            yield from _expanded((_listed(urls, origin, one.name) for urls in listed), contents[1:])
+        else:
+            yield one
+
+
+def _listed(urls: Sequence[str], tag: str, name: str) -> Input:
+    if len(urls) == 1 and urls[0].startswith(BLOB):
+        return Input(tuple(urls), origin=tag, name=name)
+    file = file_name(urls)
+    return Input(readable(urls), origin=str(file) if file is not None else tag, name=name)
+
+
+def in_one_entry(inputs: Sequence[Input]) -> list[Input]:
+    """Check that inputs fit into one log entry, as wire version 1 needs. Raises Unresolvable."""
+    limited = _within_size_limit(list(inputs))
+    check_limits([one.urls for one in inputs], [one.name for one in inputs])
+    return limited
+
+
+def _within_size_limit(inputs: list[Input]) -> list[Input]:
+    """Drop the inputs' origins if the list is too large with them; they are only for display."""
+    return (
+        inputs
+        if _size(one.origin + one.name + "".join(one.urls) for one in inputs) <= INPUTS_BYTES_MAX
+        else [Input(one.urls, one.label, name=one.name) for one in inputs]
+    )
+
+
+def check_limits(inputs: Sequence[Sequence[str]], names: Sequence[str] = ()) -> None:
+    """Raise Unresolvable if inputs with these URLs and names are more than a job can have."""
+    if len(inputs) > INPUTS_MAX:
+        raise _unresolvable(f"too many inputs: a job can have at most {INPUTS_MAX}", "")
+    size = _size(chain(chain.from_iterable(inputs), names[: len(inputs)]))
+    if size > INPUTS_BYTES_MAX:
+        raise _unresolvable(
+            f"the URLs of the {len(inputs)} inputs take {size / 2**20:.1f} MiB, and the limit "
+            f"is {INPUTS_BYTES_MAX >> 20} MiB: use fewer, larger inputs",
+            "",
+        )
+
+
+def _size(texts: Iterable[str]) -> int:
+    return sum(map(len, map(str.encode, texts)))
+
+
+async def _read(urls: Sequence[str], get_tag: GetTag) -> _Contents:
+    semaphore = asyncio.Semaphore(TAG_READS_MAX)
+    contents: dict[str, Sequence[Sequence[str]]] = {}
+    failed: dict[str, Exception] = {}
+
+    async def read(url: str) -> None:
+        shown, _ = split_token(url)  # a tag's entry may have a token, and errors are public
+        name = tag_name(shown)
+        async with semaphore:
+            try:
+                tag = await get_tag(name)
+            except TagDeleted:
+                failed[url] = _unresolvable(TagDeleted.describe(name), shown)
+            except LookupError:
+                failed[url] = _unresolvable(f"tag {name!r} does not exist", shown)
+            except ValueError as error:
+                failed[url] = _unresolvable(f"invalid tag name {name!r}: {error}", shown)
+            except PermissionError as error:
+                failed[url] = _unresolvable(
+                    f"{error}: name this tag as an input, and set DDFS_READ_TOKEN where you submit "
+                    f"the job, or write tag://token:TOKEN@localhost/{name}",
+                    shown,
+                )
+            except STORAGE_ERRORS as error:
+                failed[url] = error
+            else:
+                contents[url] = tag.urls
+
+    async with asyncio.TaskGroup() as group:
+        for url in urls:
+            group.create_task(read(url))
+    for url in urls:
+        if url in failed:
+            raise failed[url]
+    return contents
+
+
+def _unresolvable(message: str, url: str) -> Unresolvable:
+    return Unresolvable(TaskError(ErrorKind.INPUT, message, input=url))
+
+
+def locator(replica_set: Callable[[str], Sequence[str]]) -> Callable[[Input], Sequence[str]]:
+    """A function that returns the nodes that hold an input; `replica_set` returns those of a blob.
+
+    An invalid URL is on no node. The attempt that reads it reports the error.
+    """
+
+    def locate(item: Input) -> Sequence[str]:
+        nodes: dict[str, None] = {}
+        for url in item.urls:
+            with suppress(ValueError):
+                if url.startswith(BLOB):
+                    nodes.update(dict.fromkeys(replica_set(blob_id(url).lstrip("/"))))
+                elif url.startswith((SEGMENT, JOB)):
+                    nodes[node_of(url)] = None
+        return list(nodes)
+
+    return locate
+
+
+def places(inputs: Sequence[Input], locate: Callable[[Input], Sequence[str]]) -> list[str]:
+    """Choose for each input the node that it belongs to when a stage groups by node.
+
+    Replicas take turns, so that such stages use all nodes. An input outside the cluster belongs to
+    the host in its URL, as in Disco.
+    """
+    chosen = []
+    for number, item in enumerate(inputs):
+        nodes = locate(item)
+        if nodes:
+            chosen.append(nodes[number % len(nodes)])
+        else:
+            chosen.append(_remote_host(item))
+    return chosen
+
+
+def _remote_host(item: Input) -> str:
+    if not item.urls or not item.urls[0].startswith(WEB):
+        return ""
+    try:
+        return urlsplit(item.urls[0]).hostname or ""
+    except ValueError:
+        return ""

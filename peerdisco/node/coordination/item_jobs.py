@@ -1,0 +1,79 @@
+"""`ItemJobs`: adds items to an open job, and reads the results of any job over items."""
+
+from __future__ import annotations
+
+from peerdisco.node.coordination import calls
+from peerdisco.node.coordination.errors import JobOver, JobRefused
+from peerdisco.node.coordination.jobs import Jobs
+from peerdisco.node.coordination.leader_client import LeaderClient
+from peerdisco.node.coordination.ports import Ports
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.coordination.state.messages import AddItems, DoneBatch, DoneBatches, DoneRequest
+from peerdisco.node.coordination.state.said import with_said
+from peerdisco.node.coordination.state.view import done_batches, without_items
+
+
+class ItemJobs:
+    """Adds items and reads results. Raises as `Jobs` does, and JobRefused for other jobs."""
+
+    def __init__(self, ports: Ports, config: CoordinationConfig, jobs: Jobs) -> None:
+        self._config = config
+        self._jobs = jobs
+        self._leader_client = LeaderClient(ports, config)
+
+    async def add(self, request: AddItems) -> bool:
+        """Add items; return whether the job has them now. If not, it will never take them."""
+        try:
+            route = self._jobs.route(request.job)
+            found = await self._leader_client.call(calls.ADD_ITEMS, request, route)
+        except JobOver:
+            found = await self._archived(DoneRequest(request.job))
+        end = request.first + sum(block.count for block in request.blocks)
+        is_taken = _checked(request.job, found).items >= end
+        if not is_taken and found.items != request.first and found.phase is JobPhase.ACTIVE:
+            raise JobRefused(
+                f"the next item of job {request.job!r} is number {found.items}, not {request.first}"
+            )
+        return is_taken
+
+    async def done(self, request: DoneRequest) -> DoneBatches:
+        """Wait for newly finished batches, and return them; also returns at the timeout."""
+        config = self._config
+        try:
+            found = await self._leader_client.call(
+                calls.DONE_BATCHES,
+                request,
+                self._jobs.route(request.job),
+                timeout_s=request.timeout_s + config.status_timeout_s,
+                call_timeout_s=request.timeout_s + config.settle_s + config.call_timeout_s,
+            )
+        except JobOver:
+            found = await self._archived(request)
+        return _checked(request.job, found)
+
+    async def first_lost(self, job: str) -> DoneBatch | None:
+        """Find the first item that has no result because its worker was lost."""
+        after = 0
+        while True:
+            page = await self.done(DoneRequest(job, after))
+            lost = next((one for one in page.batches if one.error is not None), None)
+            if lost is not None or not page.has_more:
+                return lost
+            after += len(page.batches)
+
+    async def _archived(self, request: DoneRequest) -> DoneBatches:
+        job = await self._jobs.archived(request.job)
+        status = job.status
+        if status.items < 0:
+            return without_items(job.spec, status.status, status.error)
+        page = done_batches(
+            status.items, job.done, request.after, status.status, status.error, status.events
+        )
+        return with_said(page, status.events, request)
+
+
+def _checked(job: str, found: DoneBatches) -> DoneBatches:
+    if found.items < 0:
+        raise JobRefused(f"job {job!r} has no items: it is not from `map` or an Executor")
+    return found

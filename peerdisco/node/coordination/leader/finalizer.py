@@ -1,0 +1,289 @@
+"""`Finalizer`: stores the results that are in a job's log, and archives the job in DDFS.
+
+Small results travel in the job's log, and become blobs while they are committed. A status says
+that a job is ready only when its results can be read, by their URLs and under their tag. Every step
+may be repeated by a later coordinator.
+
+If the results cannot be stored, the coordinator that ended the job commits that no client has seen
+it ready (`ResultsWithheld`). From then on any coordinator may end it as killed.
+
+The finished tasks of a job that has failed or was killed are written first (`finished_work.py`).
+Clients see its end before that, so a job that resumes it waits for `has_kept`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import cached_property
+
+from msgspec.structs import replace
+
+from peerdisco.node.coordination.catalog.archive import Archive
+from peerdisco.node.coordination.catalog.job_records import JobRecords
+from peerdisco.node.coordination.details.live import archived_tasks
+from peerdisco.node.coordination.details.watch import Watch
+from peerdisco.node.coordination.finished_work import FinishedWork
+from peerdisco.node.coordination.inputs.pins import InputPins
+from peerdisco.node.coordination.leader.output_tag import replace_output_tag
+from peerdisco.node.coordination.ports import (
+    RAFT_ERRORS,
+    RAFT_OR_STORAGE_ERRORS,
+    STORAGE_ERRORS,
+    Ports,
+)
+from peerdisco.node.coordination.replica import JobGroup
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.state.log_events import (
+    JobEnded,
+    JobPhase,
+    LogEvent,
+    ResultsWithheld,
+)
+from peerdisco.node.coordination.state.messages import ArchivedJob, Event, JobStatus, RecordState
+from peerdisco.node.coordination.state.view import before_ready
+from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco.spec.written_output import is_tag
+from peerdisco_common.background import Spawn, each
+from peerdisco_dht import OverQuota, StorageFull
+
+logger = logging.getLogger(__name__)
+
+PERMANENT_ERRORS = (ValueError, PermissionError, OverQuota, StorageFull)
+"""Errors that a retry does not fix, so a purge must not wait for them to end."""
+
+
+class Finalizer:
+    """Finalizes one job. `on_saved` is called when more of its results can be read.
+
+    Attributes:
+        released: Set when the job is killed or purged, so that its kept outputs can be deleted.
+        stall_reason: Why the results are not stored yet, once that has failed.
+        has_kept: Whether the job's finished tasks are written, or never will be.
+    """
+
+    def __init__(
+        self,
+        group: JobGroup,
+        ports: Ports,
+        job_records: JobRecords,
+        config: CoordinationConfig,
+        on_saved: Callable[[], None],
+    ) -> None:
+        self._job = group.job
+        self._group = group.group
+        self._doubtful_at = group.doubtful_at
+        self._replica = group.replica
+        self._ports = ports
+        self._job_records = job_records
+        self._config = config
+        self._on_saved = on_saved
+        self._archive = Archive(ports.blobs, ports.tags, config.records_cached_max)
+        self._begun: dict[bytes, asyncio.Future[None]] = {}
+        self._stored: dict[bytes, None] = {}
+        self._has_saved = False
+        self._was_ready = False
+        self._finished = FinishedWork(ports, job_records)
+        self.stall_reason = ""
+        self.has_kept = False
+        self.released = asyncio.Event()
+
+    @property
+    def is_saving(self) -> bool:
+        """Whether the job is ready, but its results cannot be read yet."""
+        state = self._replica.state
+        if state.phase is not JobPhase.READY or self._has_saved:
+            return False
+        has_tag = self._writes_tag or (state.spec is not None and state.spec.save_results)
+        return has_tag or state.is_withheld or self._may_be_killed or not self._has_stored()
+
+    @property
+    def _writes_tag(self) -> bool:
+        spec = self._replica.state.spec
+        return spec is not None and is_tag(spec.output)
+
+    @cached_property
+    def _may_be_killed(self) -> bool:
+        """Whether the job may have been killed as lost before it was ready; computed once."""
+        is_doubtful = asyncio.get_running_loop().time() >= self._doubtful_at
+        return is_doubtful and not self._replica.state.temporary.ready_at
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether an earlier coordinator may have shown the job as ready, and this one cannot."""
+        return self._was_ready and self.is_saving
+
+    def shown(self, status: JobStatus) -> JobStatus:
+        """The committed status as clients may see it."""
+        if not self.is_saving or self._replica.state.is_withheld:
+            return status
+        shown = before_ready(status)
+        warning = Event(status.ended, "", f"WARNING: {self.stall_reason}", status.events_total)
+        return replace(shown, events=(*shown.events, warning)) if self.stall_reason else shown
+
+    def take_over(self, spawn: Spawn) -> None:
+        """Continue what earlier coordinators have begun."""
+        state = self._replica.state
+        self._was_ready = self.is_saving and not state.is_withheld
+        if state.keeps_stages or not state.ended:  # an ended job may be purged; `close` checks
+            self.begin_to_store(state.logged_results, spawn)
+
+    def begin_to_store(self, results: Iterable[bytes], spawn: Spawn) -> None:
+        """Make blobs of results in the background, with retries until the job has ended."""
+        for data in results:
+            if data not in self._begun:
+                self._begun[data] = spawn(self._keep_storing(data))
+
+    async def are_stored(self) -> bool:
+        """Wait a moment for the results in the log to become blobs; return whether all are."""
+        if self._begun:
+            await asyncio.wait(self._begun.values(), timeout=self._config.settle_s)
+        return self._has_stored()
+
+    async def kill(self, cause: str) -> None:
+        """End the job as killed if its results are withheld. Raises the failures of its group."""
+        if self._replica.state.is_withheld:
+            await self._commit(JobEnded(JobPhase.KILLED, (), None, self._ports.wall_time(), cause))
+
+    async def close(
+        self, status: Callable[[], JobStatus], pins: InputPins, watch: Watch, *, is_new: bool
+    ) -> bool:
+        """Archive the job and update the job record, with retries while DDFS is unavailable.
+
+        `is_new` says that no earlier coordinator can have done that. Returns False when a commit
+        failed: it may still take effect, so this coordinator must not show the job any more.
+        """
+        state = self._replica.state
+        tasks = await archived_tasks(state, watch)
+
+        def record() -> ArchivedJob:
+            done = tuple(state.items.done) if state.items else ()
+            return ArchivedJob(
+                status(),
+                state.spec,
+                state.pack,
+                tasks,
+                logged_pack=state.logged_pack,
+                done=done,
+                errors=state.history.errors,
+            )
+
+        logger.info("event=job_ended job=%s phase=%s", self._job, state.phase)
+        kept_until = asyncio.get_running_loop().time() + (state.spec.keep_s if state.spec else 0)
+        await self._keep_finished()
+        if state.keeps_stages:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(kept_until):
+                    await self.released.wait()
+        if self._begun:
+            await asyncio.wait(self._begun.values())
+        while True:
+            try:
+                if (is_new and not self._may_be_killed) or await self._is_active():
+                    await self._save(record())
+                    await self._keep_finished()  # saving may have made the job fail
+                    await self._leave(record(), pins)
+                return True
+            except RAFT_OR_STORAGE_ERRORS as error:
+                logger.warning("event=archive_failed job=%s error=%s", self._job, error)
+                self.stall_reason = f"the results cannot be stored yet, retrying: {error}"
+            is_new = False
+            if not await self._withhold():
+                return False
+            await asyncio.sleep(self._config.archive_pause_s)
+
+    async def _keep_finished(self) -> None:
+        """Write the finished tasks of a job that can be resumed. Only outages are retried."""
+        state, loop = self._replica.state, asyncio.get_running_loop()
+        deadline = loop.time() + self._config.give_up_s
+        while state.resumable_until and not self.has_kept:
+            try:
+                if await self._is_active():
+                    await each(state.logged_results, self._store)
+                    await self._finished.keep(state)
+            except STORAGE_ERRORS as error:
+                logger.warning("event=keeping_tasks_failed job=%s error=%s", self._job, error)
+                if not isinstance(error, PERMANENT_ERRORS) and loop.time() < deadline:
+                    await asyncio.sleep(self._config.archive_pause_s)
+                    continue
+            self.has_kept = True
+            self._on_saved()
+
+    async def _save(self, record: ArchivedJob) -> None:
+        """Make the results readable."""
+        state = self._replica.state
+        if not self.is_saving:
+            return
+        await each(state.logged_results, self._store)
+        if self._writes_tag and (error := await replace_output_tag(state, self._ports)):
+            now = self._ports.wall_time()
+            await self._commit(
+                ResultsWithheld(error.message, now), JobEnded(JobPhase.DEAD, (), error, now)
+            )
+            return
+        if record.status.saved:
+            status = replace(record.status, results=state.results)
+            await self._archive.save_results(replace(record, status=status))
+        if state.is_withheld:
+            now = self._ports.wall_time()
+            await self._commit(JobEnded(JobPhase.READY, state.results, None, now))
+        self._has_saved = True
+        self._on_saved()
+
+    async def _leave(self, record: ArchivedJob, pins: InputPins) -> None:
+        status = record.status
+        if status.saved and status.status is JobPhase.KILLED and self._replica.state.complete:
+            # The write of withheld results may have taken effect during or after the kill.
+            await self._archive.drop_results(self._job)
+        if status.run is not None and self._ports.end_run is not None:
+            await self._ports.end_run(self._job, status.status)
+        await self._archive.write(record)
+        await pins.release()
+        if not await self._job_records.finish(self._job, RecordState.DONE):
+            await self._finished.drop(record.status)  # the job was purged meanwhile
+            await self._archive.delete(self._job)
+
+    async def _withhold(self) -> bool:
+        """Commit that no client has seen the job ready, if that is so; False when that failed."""
+        state = self._replica.state
+        is_unseen = self.is_saving and not self.is_unknown and not state.temporary.ready_at
+        # The job's output may be in place despite an error, so such a job must not be killed.
+        is_unseen = is_unseen and not (state.spec is not None and state.spec.output)
+        if is_unseen and not state.is_withheld and supports(state.wire, Feature.WITHHELD_RESULTS):
+            try:
+                await self._commit(ResultsWithheld(self.stall_reason, self._ports.wall_time()))
+            except RAFT_ERRORS as error:
+                logger.info("event=commit_failed job=%s error=%s", self._job, error)
+                return False
+        return True
+
+    async def _commit(self, *events: LogEvent) -> None:
+        for entry in self._replica.entries(events):
+            await self._group.propose(entry, timeout=self._config.commit_timeout_s)
+
+    async def _keep_storing(self, data: bytes) -> None:
+        while True:
+            try:
+                await self._store(data)
+            except STORAGE_ERRORS as error:
+                logger.info("event=storing_result_failed job=%s error=%s", self._job, error)
+            if data in self._stored or self._replica.state.ended:
+                return
+            await asyncio.sleep(self._config.archive_pause_s)
+
+    async def _store(self, data: bytes) -> None:
+        if data not in self._stored:
+            # The blob is vital: its node had free space, and the job cannot end without it.
+            await self._ports.blobs.put_bytes(data, owner=self._job, vital=True)
+            self._stored[data] = None
+            self._on_saved()
+
+    def _has_stored(self) -> bool:
+        return all(data in self._stored for data in self._replica.state.logged_results)
+
+    async def _is_active(self) -> bool:
+        """Whether the job record is active. Otherwise the job is archived, and maybe purged."""
+        record = await self._job_records.read(self._job)
+        return record is not None and record.state is RecordState.ACTIVE

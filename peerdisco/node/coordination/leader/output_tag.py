@@ -1,0 +1,110 @@
+"""Puts the parts that the tasks of a job have written into the tag of its output."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from peerdisco.messages import ErrorKind, JobSpec, TaskError
+from peerdisco.node.coordination.ports import Ports
+from peerdisco.node.coordination.state.parts.commit import stored_outputs
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.spec.table_changes import REPLACE, Misfit, Write
+from peerdisco.spec.written_output import PATHS, final_parts, part_names
+from peerdisco_common.codec import decode
+from peerdisco_common.rest.file_names import file_name, file_url
+from peerdisco_common.urls import blob_id, tag_name
+from peerdisco_dht import Caller, Tags
+from peerdisco_dht.errors import BadName, Conflict, Denied, Limit, NoSuchBlob, NoSuchTag
+
+PATHS_BYTES_MAX = 64 << 20
+RACES_MAX = 8
+"""How often a write tries at once to change a tag that others change; then it pauses."""
+
+Entries = Sequence[Sequence[str]]
+
+
+async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
+    """Change the tag in one step; return a permanent error, if any. Raises storage errors.
+
+    Every coordinator of the job sends the same operation, which the tag applies or refuses once. So
+    a repetition does not undo what others have written since. So do all jobs that resume one
+    append or rewrite, which its parts alone would not prevent once they are replaced.
+    """
+    spec = state.spec
+    assert spec is not None
+    written, committed = map(stored_outputs, state.stages[-2:])
+    urls = [part.urls[0] for part in final_parts(written, committed)]
+
+    def entries(names: Sequence[str]) -> Entries:
+        pairs = zip(urls, names, strict=True)
+        return [(url, file_url(blob_id(url), name, state.submitted_at)) for url, name in pairs]
+
+    try:
+        if spec.output_change is None:
+            names = part_names(spec.name, spec.output_format, len(urls))
+            await _replace(ports.tags, spec, entries(names), None, spec.name)
+            return None
+        (listing,) = (blob_id(one.urls[0]) for one in committed if one.label == PATHS)
+        paths = decode(await ports.blobs.read(listing, limit_bytes=PATHS_BYTES_MAX), list[str])
+        write = Write(spec.name, spec.output_change)
+        if write.applies_once and write.change.earlier:
+            with suppress(Denied, Limit):  # perhaps only remembered from an earlier job
+                await _change(ports.tags, spec, write, paths, entries, write.first_job)
+                return None
+        await _change(ports.tags, spec, write, paths, entries, spec.name)
+    except (BadName, Denied, Limit, NoSuchBlob, Misfit) as error:
+        return TaskError(ErrorKind.USER, f"cannot write the output {spec.output}: {error}")
+    return None
+
+
+async def _change(
+    tags: Tags,
+    spec: JobSpec,
+    write: Write,
+    paths: Sequence[str],
+    entries: Callable[[Sequence[str]], Entries],
+    session: str,
+) -> None:
+    """Replace the version of the tag that was read, so that no other write is lost or misfits."""
+    name = tag_name(spec.output)
+    for _ in range(RACES_MAX):
+        version, present = await tags.entries(name)
+        names = [file.name if (file := file_name(one)) else "" for one in present]
+        try:
+            removed, added = write.in_tag(names, paths)
+        except Misfit:
+            if await _has_written(tags, name, spec.name):
+                return  # an earlier coordinator has written it, before another job replaced it
+            raise
+        if not version:  # the tag would remember for good that a write of version 0 has lost
+            await tags.append(name, (), caller=Caller(name=spec.owner))
+            continue
+        kept = [one for one, path in zip(present, names, strict=True) if path not in removed]
+        new = entries(added) if added else ()
+        with suppress(Conflict):
+            await _replace(tags, spec, [*kept, *new], version, session)
+            return
+    raise Conflict(f"tag {name}: other writes keep changing it")
+
+
+async def _has_written(tags: Tags, name: str, job: str) -> bool:
+    try:
+        history = await tags.history(name)
+    except (NoSuchTag, Denied):
+        return False
+    return any(event.detail == job for event in history.events)
+
+
+async def _replace(
+    tags: Tags, spec: JobSpec, entries: Entries, version: int | None, session: str
+) -> None:
+    await tags.replace(
+        tag_name(spec.output),
+        entries,
+        if_version=version,
+        op_id=(session, 1),
+        caller=Caller(name=spec.rerun_by or spec.owner),
+        source=spec.name,
+        as_append=spec.output_change is not None and spec.output_change.mode != REPLACE,
+    )

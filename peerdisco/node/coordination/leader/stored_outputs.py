@@ -1,0 +1,101 @@
+"""`StoredOutputs`: reads the stored outputs that a job may take, for its coordinator.
+
+A cache that cannot be read in time is a miss. A job that resumes another one fails instead, since
+its user expects hours of work not to be repeated. Next: `scheduling/reuse.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+from peerdisco.messages import ErrorKind, JobSpec, Reuse, StoredTask, TaskError
+from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.scheduling.core import CoordinatorCore
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.output_cache.names import cache_tag, resume_tag
+from peerdisco.node.runner.stamps import Stamp
+from peerdisco_common.background import each
+from peerdisco_common.codec import BadMessage
+from peerdisco_dht.pacing import in_steps
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+
+class StoredOutputs:
+    """Reads and renews the entries that one coordinator's job may reuse."""
+
+    def __init__(self, core: CoordinatorCore, ports: Ports, config: CoordinationConfig) -> None:
+        self._core = core
+        self._ports = ports
+        self._config = config
+        self._entries = ports.entries
+
+    async def read(self, spec: JobSpec, reuse: Reuse, *, is_open: bool) -> None:
+        """Read the entries for the core. With `is_open`, the cache was opened before."""
+        core, stages = self._core, range(reuse.resumed_stages if reuse.resumes else 0)
+        try:
+            resumed = [await self._read(resume_tag(reuse.resumes, stage)) for stage in stages]
+        except STORAGE_ERRORS as error:
+            message = (
+                f"cannot read what job {reuse.resumes} has finished: {error}. Resume it again "
+                "when the cluster's storage is available"
+            )
+            core.end(JobPhase.DEAD, TaskError(ErrorKind.NODE, message), self._ports.wall_time())
+            return
+        for stage, entries in enumerate(resumed):
+            core.reusable.partitioned_into[stage] = await _partitioned_into(entries.values())
+        cached: list[dict[bytes, StoredTask]] = []
+        changes: list[str] = []
+        try:
+            for stage in range(len(reuse.recipes)):
+                if not is_open:
+                    changes.append(await self._retrying(partial(self._entries.open, spec, stage)))
+                cached.append(await self._read(cache_tag(spec, stage)))
+        except STORAGE_ERRORS as error:
+            changes.append(f"The cache could not be used: {error}")
+        if changes:
+            core.cache_opened([*dict.fromkeys(filter(None, changes))], self._ports.wall_time())
+        core.reusable.found(cached, resumed)
+
+    async def renew(self) -> None:
+        """Extend the life of the entries that were used. A failure only lets them expire sooner."""
+
+        async def renew(tag: str) -> None:
+            with suppress(*STORAGE_ERRORS):
+                await self._entries.used(tag, list(self._core.reusable.used[tag]))
+
+        await each(list(self._core.reusable.used), renew)
+
+    async def _read(self, tag: str) -> dict[bytes, StoredTask]:
+        return await self._retrying(partial(self._entries.read, tag))
+
+    async def _retrying(self, operation: Callable[[], Awaitable[T]]) -> T:
+        """Retry a read of the storage; raise its last error once `resolve_timeout_s` is over."""
+        loop, backoff = asyncio.get_running_loop(), self._config.backoff()
+        deadline = loop.time() + self._config.resolve_timeout_s
+        while True:
+            try:
+                return await operation()
+            except STORAGE_ERRORS as error:
+                if loop.time() >= deadline:
+                    raise
+                logger.info("event=entries_unavailable error=%s", error)
+            await asyncio.sleep(backoff.next())
+
+
+async def _partitioned_into(entries: Iterable[StoredTask]) -> int:
+    """The one number that these tasks have passed to `partitioned_output`; else 0."""
+    found = 0
+    async for one in in_steps(entries):
+        with suppress(BadMessage):  # the node that gets a bad stamp treats it as a miss
+            if number := Stamp.decoded(one.outcome.stamp).partitioned_into:
+                found = number if found in (0, number) else -1
+    return max(0, found)

@@ -1,0 +1,223 @@
+"""`LeaderClient`: finds the leader of a job's group and calls it.
+
+It tries the last known leader, then the voters, in rounds with growing pauses until a deadline.
+When a whole round has failed, the job record is read: it may list new voters, or say that the job
+is over. A job is *lost* when most of its voters were removed, or have been down for
+`voters_lost_s`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from peerdisco.node.coordination.calls import HEARTBEAT, J, unpack_body
+from peerdisco.node.coordination.catalog.job_records import PREFIX, JobRecords
+from peerdisco.node.coordination.errors import (
+    JobLost,
+    JobOver,
+    JobRefused,
+    JobUnreachable,
+    NoSuchJob,
+)
+from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.state.messages import (
+    Heartbeat,
+    HeartbeatResponse,
+    RecordState,
+    Response,
+    ResponseCode,
+)
+from peerdisco_common.codec import BadMessage, decode, encode
+from peerdisco_dht.calls import A, Method
+
+logger = logging.getLogger(__name__)
+
+HOPS_MAX = 3
+"""Redirects followed within one round."""
+
+
+@dataclass(slots=True)
+class Route:
+    """The last known leader and voters of a job's group, and why the leader did not serve."""
+
+    leader: str = ""
+    voters: tuple[str, ...] = ()
+    reason: str = ""
+
+    def targets(self) -> list[str]:
+        """The nodes to call, best first, each once."""
+        return [node for node in dict.fromkeys((self.leader, *self.voters)) if node]
+
+
+class LeaderClient:
+    """Calls coordinators, and updates the `route` from their responses."""
+
+    def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
+        self._ports = ports
+        self._config = config
+        self._job_records = JobRecords(ports.registers, config.wire)
+        self._started_at = asyncio.get_running_loop().time()
+
+    async def call(
+        self,
+        method: Method[J, A],
+        request: J,
+        route: Route | None = None,
+        *,
+        timeout_s: float = 0.0,
+        call_timeout_s: float = 0.0,
+    ) -> A:
+        """Call a method of a job's coordinator, and return its response.
+
+        The nodes of `route` are tried first; without one, those in the job record. `timeout_s`
+        covers all attempts, and defaults to `ask_timeout_s`. `call_timeout_s` covers one, and
+        defaults to half of that, which leaves time for another coordinator.
+
+        Raises:
+            JobOver: The job has ended and is archived.
+            NoSuchJob: The job has no record, or was purged.
+            JobLost: Most of its voters are lost.
+            JobRefused: The coordinator refused the request.
+            JobUnreachable: No response in time; the call may have taken effect.
+        """
+        body, timeout_s = encode(request), timeout_s or self._config.ask_timeout_s
+        return await self._rounds(
+            request.job,
+            method,
+            lambda: body,
+            route or Route(),
+            timeout_s,
+            call_timeout_s or timeout_s / 2,
+        )
+
+    async def heartbeat(
+        self, job: str, request: Callable[[], Heartbeat], route: Route
+    ) -> HeartbeatResponse:
+        """Like `call`, but each attempt sends a new heartbeat, so that none is outdated."""
+        timeouts = self._config.ask_timeout_s, 2 * self._config.commit_timeout_s
+        return await self._rounds(job, HEARTBEAT, lambda: encode(request()), route, *timeouts)
+
+    async def _rounds(
+        self,
+        job: str,
+        method: Method[J, A],
+        request: Callable[[], bytes],
+        route: Route,
+        timeout_s: float,
+        call_timeout_s: float,
+    ) -> A:
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + timeout_s
+        backoff = self._config.backoff()
+        while True:
+            if not route.voters:
+                await self._look_up(job, route)
+            body = await self._round(method.name, request, route, call_timeout_s)
+            if body is not None:
+                return unpack_body(body, method)
+            await self._look_up(job, route)
+            if loop.time() + backoff.pause_s > deadline or self.is_lost(route.voters):
+                raise self.unreachable(job, route)
+            await asyncio.sleep(backoff.next())
+
+    def is_lost(self, voters: Sequence[str]) -> bool:
+        return 2 * len(self._lost(voters)) > len(voters)
+
+    def _lost(self, voters: Sequence[str]) -> list[str]:
+        members, limit_s = self._ports.members, self._config.voters_lost_s
+        alive = members.alive()
+        away = [node for node in voters if node not in alive]
+        if not away:
+            return []
+        # A node that has just started cannot know for how long others have been away.
+        knows_absences = asyncio.get_running_loop().time() - self._started_at >= limit_s
+        awaited, removed = members.recent(limit_s) if knows_absences else away, members.removed()
+        return [node for node in away if node in removed or node not in awaited]
+
+    def unreachable(self, job: str, route: Route) -> JobUnreachable:
+        """The error that says why no coordinator responds, as far as this node knows."""
+        if self.is_lost(route.voters):
+            return JobLost(self._loss(job, route.voters))
+        if route.reason:
+            return JobUnreachable(f"job {job!r}: {route.reason}")
+        alive = self._ports.members.alive()
+        away = sum(node not in alive for node in route.voters)
+        if not route.voters:
+            return JobUnreachable(
+                f"cannot look up job {job!r}: too few nodes with its record are reachable; "
+                "retry when more are back"
+            )
+        reason = f"the coordinator of job {job!r} is not responding"
+        if 2 * away >= len(route.voters) > 0:
+            reason += (
+                f": {away} of the {len(route.voters)} nodes in its Raft group are down, and the "
+                "job is paused until a majority is back; it can be killed or purged when they "
+                f"have been down for {self._config.voters_lost_s:.0f} s"
+            )
+        return JobUnreachable(reason)
+
+    def _loss(self, job: str, voters: Sequence[str]) -> str:
+        members, lost = self._ports.members, self._lost(voters)
+        remedies = "It continues if they are started again"
+        if left := [node for node in voters if node in members.alive()]:
+            keep = members.name_of(left[0])
+            remedies += f", or after `peerdisco raft recover {PREFIX}{job} --keep {keep}`"
+        return (
+            f"job {job!r} is lost: {len(lost)} of the {len(voters)} nodes that hold its log were "
+            f"removed or have been down for {self._config.voters_lost_s:.0f} s: "
+            f"{', '.join(map(members.name_of, lost))}. {remedies}. "
+            f"Otherwise remove it with `peerdisco job purge {job}`"
+        )
+
+    async def _round(
+        self, method: str, request: Callable[[], bytes], route: Route, timeout_s: float
+    ) -> bytes | None:
+        """Call each possible leader once; return the response's body, or None if none served."""
+        alive = self._ports.members.alive()
+        targets = sorted(route.targets(), key=lambda node: node not in alive)
+        hops = 0
+        while targets:
+            target = targets.pop(0)
+            response = await self._call(target, method, request(), timeout_s)
+            if response is None:
+                continue
+            if response.leader == target:
+                route.reason = response.reason
+            if response.code is ResponseCode.OK:
+                route.leader, route.voters = target, response.voters or route.voters
+                return response.body
+            if response.code is ResponseCode.REFUSED:
+                raise JobRefused(response.reason)
+            if response.leader and response.leader != target and hops < HOPS_MAX:
+                hops += 1
+                route.leader, route.voters = response.leader, response.voters
+                targets = [response.leader, *(node for node in targets if node != response.leader)]
+        route.leader = ""
+        return None
+
+    async def _call(
+        self, target: str, method: str, body: bytes, timeout_s: float
+    ) -> Response | None:
+        try:
+            response = await self._ports.rpc.call(target, method, body, timeout=timeout_s)
+            return decode(response, Response)
+        except (OSError, BadMessage) as error:
+            logger.debug("event=call_failed method=%s node=%s error=%s", method, target, error)
+            return None
+
+    async def _look_up(self, job: str, route: Route) -> None:
+        """Update the voters from the job record, if it can be read."""
+        try:
+            record = await self._job_records.read(job)
+        except STORAGE_ERRORS as error:
+            logger.debug("event=job_record_unreadable job=%s error=%s", job, error)
+            return
+        if record is None or record.state is RecordState.PURGED:
+            raise NoSuchJob(job)
+        if record.state is RecordState.DONE:
+            raise JobOver(job)
+        route.voters = record.voters

@@ -1,0 +1,140 @@
+"""`Needed`: finds the jobs that a bulk purge must spare, since something still reads them.
+
+A purge keeps the blobs that other tags name, so saved results, outputs and cache entries need no
+care. What it would break are references that hold no blob: the inputs of a job that is not archived
+yet, the job that it resumes, and entries of tags that are links to a job.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from urllib.parse import unquote
+
+from peerdisco import jobpack
+from peerdisco.node.coordination.catalog.listing import blobs_of
+from peerdisco.node.coordination.errors import JobUnreachable, NoSuchJob
+from peerdisco.node.coordination.jobs import Jobs
+from peerdisco.node.coordination.ports import Ports
+from peerdisco_common.background import each
+from peerdisco_common.urls import (
+    BLOB,
+    DIR,
+    DISCO,
+    INPUT_TAG,
+    JOB,
+    JOB_TAG,
+    OOB_TAG,
+    REUSE_TAG,
+    RUN_TAG,
+    TAG,
+    WEB,
+    blob_id,
+)
+from peerdisco_dht.pacing import in_steps
+
+DELETED_WITH_JOB = (OOB_TAG, JOB_TAG, INPUT_TAG)
+"""The prefixes of the tags that a purge deletes."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Reads:
+    """What a job reads of others: jobs by name, and blobs that it does not hold itself."""
+
+    jobs: frozenset[str] = frozenset()
+    blobs: frozenset[str] = frozenset()
+
+
+class Needed:
+    """One search for needed jobs; it reads the pack of each job once.
+
+    Methods give the reason for each needed job. They raise JobUnreachable and storage failures
+    when anything cannot be read, since that might be what needs a job.
+    """
+
+    def __init__(self, ports: Ports, jobs: Jobs) -> None:
+        self._ports = ports
+        self._jobs = jobs
+        self._reads: dict[str, _Reads] = {}
+
+    async def by_tags(self, names: Sequence[str]) -> dict[str, str]:
+        """The jobs among these that a tag links to. This reads all tags of users."""
+        wanted, tags = frozenset(names), self._ports.tags
+        needed: dict[str, str] = {}
+
+        async def read(tag: str) -> None:
+            async for url in in_steps(await tags.links(tag)):
+                for job in _jobs_in(url):
+                    if job in wanted:
+                        needed.setdefault(job, f"the tag {tag} links to it")
+
+        after: str | None = "" if names else None
+        while after is not None:
+            page = await tags.list(after=after)
+            if page.missing:
+                raise JobUnreachable("cannot list all tags, since not all nodes respond")
+            own = (*DELETED_WITH_JOB, REUSE_TAG, RUN_TAG)
+            await each([tag for tag in page.names if not tag.startswith(own)], read)
+            after = page.next
+        return needed
+
+    async def by_jobs(self, names: Sequence[str]) -> dict[str, str]:
+        """Find the given jobs that another job reads or resumes, unless that one is given too."""
+        live, whole = await self._jobs.listing.live_names()
+        if not whole:
+            raise JobUnreachable("cannot list all active jobs, since not all nodes respond")
+        every = dict.fromkeys(live)
+        await each([name for name in every if name not in self._reads], self._read)
+        needed: dict[str, str] = {}
+        going = frozenset(names)
+        readers = [name for name in every if name not in going and name in self._reads]
+        while readers:
+            more = await self._read_by(readers, [name for name in names if name not in needed])
+            needed |= {name: f"job {reader} needs it" for name, reader in more.items()}
+            readers = [name for name in more if name in every and name in self._reads]
+        return needed
+
+    async def _read_by(self, readers: Sequence[str], names: Sequence[str]) -> Mapping[str, str]:
+        """Map each of the named jobs that a reader needs to one such reader."""
+        found: dict[str, str] = {}
+        wanted = frozenset(names)
+        for reader in readers:
+            found |= dict.fromkeys(sorted(self._reads[reader].jobs & wanted), reader)
+        of_blobs = [reader for reader in readers if self._reads[reader].blobs]
+
+        async def compare(name: str) -> None:
+            blobs = frozenset(await blobs_of(self._ports, name))
+            for reader in of_blobs:
+                if not blobs.isdisjoint(self._reads[reader].blobs):
+                    found.setdefault(name, reader)
+
+        await each(names if of_blobs else (), compare)
+        return found
+
+    async def _read(self, name: str) -> None:
+        try:
+            pack = await self._jobs.pack(name)
+            if not pack:
+                return
+            spec = jobpack.parse(pack, python=None).spec
+        except NoSuchJob:  # purged, or not accepted yet
+            return
+        except (ValueError, JobUnreachable) as error:
+            raise JobUnreachable(f"cannot tell what job {name} reads: {error}") from None
+        jobs = [spec.reuse.resumes] if spec.reuse else []
+        blobs = []
+        async for urls in in_steps((*spec.inputs, *(block.urls for block in spec.blocks or ()))):
+            jobs += [job for url in urls for job in _jobs_in(url)]
+            blobs += [blob_id(url) for url in urls if url.startswith(BLOB)]
+        uploaded = await self._ports.tags.contents(INPUT_TAG + name) if blobs else None
+        held = uploaded[1] if uploaded else ()
+        self._reads[name] = _Reads(frozenset(jobs), frozenset(blobs).difference(held))
+
+
+def _jobs_in(url: str) -> Iterator[str]:
+    """The parts of a URL that may be the name of a job whose purge would break it."""
+    if url.startswith(TAG):
+        tag = url.rpartition("/")[2]
+        yield from (tag.removeprefix(kind) for kind in DELETED_WITH_JOB if tag.startswith(kind))
+    elif url.startswith((JOB, DIR, DISCO, *WEB)):
+        yield from map(unquote, url.split("/")[3:])

@@ -1,0 +1,131 @@
+"""`OutputFolders`: removes what a job that has not committed its output has left in the folder.
+
+A node that could have run the job's writing tasks does that (`runner/discarding.py`). If none
+can, the purge goes on: a store that is gone must not keep a job forever, and the next commit into
+that folder removes the files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from peerdisco.messages import JobSpec
+from peerdisco.node.coordination import calls
+from peerdisco.node.coordination.catalog.job_records import JobRecords
+from peerdisco.node.coordination.errors import NoSuchJob
+from peerdisco.node.coordination.finished_work import FinishedWork
+from peerdisco.node.coordination.ports import Ports
+from peerdisco.node.coordination.scheduling.placement import suitable
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.coordination.state.messages import (
+    ArchivedJob,
+    Discard,
+    JobStatus,
+    RecordState,
+    Response,
+    ResponseCode,
+)
+from peerdisco.spec.resources import resources_of
+from peerdisco.spec.written_output import is_folder, resumed_writers
+from peerdisco_common.background import Spawn
+from peerdisco_common.codec import BadMessage
+from peerdisco_common.urls import FILE, JOB_TAG
+
+logger = logging.getLogger(__name__)
+
+NODES_MAX = 3
+"""How many nodes are asked in turn: one may lack a library, or be of an earlier release."""
+WAIT_S = 10.0
+"""How long a purge waits for the removal, which then goes on without it."""
+CALL_S = 2 * WAIT_S
+
+ReadJob = Callable[[str], Awaitable[tuple[JobSpec | None, bytes]]]
+"""Reads the spec and the pack of an archived job."""
+
+
+class OutputFolders:
+    """Asks nodes to clear folders, and does so on request."""
+
+    def __init__(self, ports: Ports, job_records: JobRecords, read_job: ReadJob) -> None:
+        self._ports = ports
+        self._job_records = job_records
+        self._finished = FinishedWork(ports, job_records)
+        self._read_job = read_job
+        self._spawn: Spawn | None = None
+
+    def serve(self, spawn: Spawn) -> None:
+        """Take requests from now on."""
+
+        async def respond(_node: str, request: Discard) -> Response:
+            has_failed = asyncio.Event()
+            await asyncio.wait([spawn(self._discard(request, has_failed))], timeout=WAIT_S)
+            return Response(ResponseCode.REFUSED if has_failed.is_set() else ResponseCode.OK)
+
+        self._spawn = spawn
+        calls.serve(self._ports.rpc, calls.DISCARD, respond)
+
+    async def clear(self, job: ArchivedJob) -> None:
+        """Remove what only this job holds, once its entries are dropped. Raises storage failures.
+
+        That includes the parts written by purged jobs that this job has resumed.
+        """
+        spec = job.spec
+        if spec is None or not is_folder(spec.output):
+            return
+        names = list(resumed_writers(spec))
+        if job.status.status is JobPhase.READY or not (names or job.status.stages[-2].opened):
+            return
+        unneeded = [one for one in (spec.name, *names) if await self._is_unneeded(one, job)]
+        if unneeded:
+            await self._ask(spec, Discard(spec.name, tuple(unneeded)))
+
+    def ended(self, spec: JobSpec | None, phase: JobPhase) -> None:
+        """Abort an archived job's unfinished uploads, which an object store would bill."""
+        if spec is None or self._spawn is None or phase is JobPhase.READY:
+            return
+        if is_folder(spec.output) and not spec.output.startswith(FILE):
+            self._spawn(self._ask(spec, Discard(spec.name)))
+
+    async def _ask(self, spec: JobSpec, request: Discard) -> None:
+        members, me = self._ports.members, self._ports.me
+        need = resources_of(spec, len(spec.stages) - 2)
+        nodes = suitable(need, members.alive(), members.capacities()) or [me]
+        for node in sorted(nodes, key=lambda node: node != me)[:NODES_MAX]:
+            with suppress(OSError, BadMessage):
+                response = await calls.call(self._ports.rpc, node, calls.DISCARD, request, CALL_S)
+                if response.code is ResponseCode.OK:
+                    return
+        logger.warning("event=output_not_cleared job=%s output=%s", spec.name, spec.output)
+
+    async def _is_unneeded(self, name: str, purged: ArchivedJob) -> bool:
+        record, is_own = await self._job_records.read(name), name == purged.status.name
+        if record is None:
+            return not is_own and await self._is_forgotten(name, purged.status)
+        if not is_own and record.state is not RecordState.PURGED:
+            return False
+        return not await self._finished.needed_until(record)
+
+    async def _is_forgotten(self, writer: str, resumer: JobStatus) -> bool:
+        """Whether a writer without a record was purged here, and is not another cluster's job.
+
+        It ran here if its resumer did, which a restored one has not, and found its parts here.
+        """
+        return (
+            resumer.stages[-2].reused > 0
+            and await self._job_records.read(resumer.name) is not None
+            and not await self._ports.tags.exists(JOB_TAG + writer)
+        )
+
+    async def _discard(self, request: Discard, has_failed: asyncio.Event) -> None:
+        try:
+            spec, pack = await self._read_job(request.job)
+            if spec is not None:
+                await self._ports.execution.discard(spec, pack, request.jobs)
+        except NoSuchJob:  # the job was purged meanwhile
+            pass
+        except Exception as error:  # any error of the storage, an environment or the worker
+            logger.warning("event=discard_failed job=%s error=%r", request.job, error)
+            has_failed.set()

@@ -1,0 +1,327 @@
+"""`OutputReader`: lets attempts read the outputs that other jobs keep on their nodes.
+
+The URL of such an output identifies its version, but not its node: its job's coordinator knows the
+node, and recomputes a lost output. An attempt that misses one ends, to free its slot for the
+recomputation. If the output comes back in another version, reading it fails: the reader may have
+had part of the first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+import msgspec
+
+from peerdisco.functions.task import ANY, SIDE_BYTES_MAX
+from peerdisco.messages import (
+    RECOMPUTING,
+    Assignment,
+    ErrorKind,
+    Failed,
+    Input,
+    InputsLost,
+    Outcome,
+    Output,
+    TaskError,
+)
+from peerdisco.node.coordination import calls
+from peerdisco.node.coordination.catalog.archive import Archive
+from peerdisco.node.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
+from peerdisco.node.coordination.leader_client import LeaderClient
+from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.state.kept_outputs import (
+    KeptOutput,
+    KeptOutputs,
+    OutputAddress,
+    OutputsRequest,
+    addresses_of,
+    ended_by,
+    output_address,
+)
+from peerdisco.node.coordination.state.messages import (
+    BundleRequest,
+    SideResultsRequest,
+    StatusRequest,
+)
+from peerdisco.node.coordination.state.side_results import urls_among
+from peerdisco.node.runner.shuffle.client import OutputsMissing
+from peerdisco.spec.bundle_messages import BundleContents, Member
+from peerdisco.spec.contributions import MARK, Wanted, version_of
+from peerdisco.spec.output_index import count_of, entry_at
+from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco_common.background import each
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.codec import BadMessage, encode
+from peerdisco_common.urls import JOB, blob_id
+
+STORED_BYTES_MAX = 3 * SIDE_BYTES_MAX // 2
+"""Maximum size of a task's side results with their keys: what a worker accepts as one frame."""
+TOO_LARGE = f"those with this prefix take more than {STORED_BYTES_MAX >> 20} MiB together"
+JOINED_MAX = 4
+"""For how many prefixes a node remembers the side results, since each of its workers asks."""
+CONTRIBUTIONS_MAX = 64
+"""For how many names a node remembers the blobs with their contributions."""
+
+
+class OutputReader:
+    """Finds outputs of jobs for this node."""
+
+    def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
+        self._execution = ports.execution
+        self._blobs = ports.blobs
+        self._archive = Archive(ports.blobs, ports.tags, 0)
+        self._config = config
+        self._leader_client = LeaderClient(ports, config)
+        self._joined: BoundedDict[tuple[str, ...], bytes] = BoundedDict(JOINED_MAX)
+        self._contributions: BoundedDict[str, Sequence[str]] = BoundedDict(CONTRIBUTIONS_MAX)
+
+    async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
+        """Run an attempt on these GPUs, first locating any inputs that other jobs keep."""
+        if not any(map(_is_kept, assignment.inputs)):
+            return await self._execution.run(assignment, devices)
+        try:
+            return await self._run_on_kept(assignment, devices)
+        except LookupError as error:
+            return Failed(TaskError(ErrorKind.INPUT, str(error.args[0])))
+
+    async def _run_on_kept(self, assignment: Assignment, devices: tuple[int, ...]) -> Outcome:
+        known = await self._places([one.urls[0] for one in assignment.inputs if _is_kept(one)])
+        if known is None:
+            return RECOMPUTING
+        places: dict[str, list[Input]] = {}
+        for url, place in known:
+            places.setdefault(url, []).append(place)
+        inputs = [
+            msgspec.structs.replace(place, label=one.label, name=one.name)
+            for one in assignment.inputs
+            for place in (places.get(one.urls[0], ()) if _is_kept(one) else (one,))
+        ]
+        here = msgspec.structs.replace(assignment, inputs=tuple(inputs))
+        outcome = await self._execution.run(here, devices)
+        if not isinstance(outcome, InputsLost):
+            return outcome
+        for number in outcome.producers:
+            await self.report(*known[number], is_gone=number not in outcome.unreached)
+        return RECOMPUTING
+
+    async def locate(self, url: str, *, recomputes: bool = True) -> Input | None:
+        """Find where an output is now; None while it is lost. Raises LookupError."""
+        places = await self._places([url], recomputes=recomputes)
+        if places and len(places) > 1:  # only jobs below wire version 3 have several
+            raise LookupError(f"{url} stands for {len(places)} files, which only a job can read")
+        return places[0][1] if places else None
+
+    async def outputs(
+        self,
+        job: str,
+        stage: int,
+        tasks: Sequence[int] = (),
+        lost: Sequence[str] = (),
+        *,
+        recomputes: bool = True,
+    ) -> KeptOutputs:
+        """The outputs of a stage. Raises LookupError and JobUnreachable."""
+        found = await self._ask(OutputsRequest(job, stage, tuple(tasks), tuple(lost), recomputes))
+        listed: dict[int, list[KeptOutput]] = {}
+        gone: dict[int, str] = {}
+        unreached: list[int] = []
+
+        async def read_index(one: KeptOutput) -> None:
+            member = Member.of(0, one.task, one.output.url, one.digest)
+            try:
+                index = await self._execution.shuffle.index(one.node, member)
+                listed[one.task] = _outputs_in(index, one)
+            except OutputsMissing:
+                gone[one.task] = one.output.url
+            except OSError:  # the output is recomputed once its node is known to be dead
+                unreached.append(one.task)
+
+        unlisted = [one for one in found.outputs if one.output.count]
+        await each(unlisted, read_index)
+        if recomputes and (gone or unreached):
+            await self._ask(OutputsRequest(job, stage, (*gone, *unreached), tuple(gone.values())))
+        outputs = tuple(
+            output
+            for one in found.outputs
+            for output in (listed.get(one.task, ()) if one.output.count else (one,))
+        )
+        is_complete = found.complete and len(listed) == len(unlisted)
+        return msgspec.structs.replace(found, outputs=outputs, complete=is_complete)
+
+    async def bundle(self, job: str, stage: int, bundle: str) -> BundleContents | None:
+        """Ask a job's coordinator what a bundle contains; None if it does not say."""
+        with suppress(JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
+            request = BundleRequest(job, stage, bundle)
+            if (contents := await self._leader_client.call(calls.BUNDLE, request)).members:
+                return contents
+        return None
+
+    async def _ask(self, request: OutputsRequest) -> KeptOutputs:
+        job = request.job
+        try:
+            return await self._leader_client.call(calls.OUTPUTS, request)
+        except JobOver:
+            why = await self._why_deleted(job)
+            raise LookupError(f"job {job} no longer keeps its outputs, since {why}") from None
+        except NoSuchJob:
+            raise LookupError(f"job {job} does not exist: it may have been purged") from None
+        except JobRefused:
+            raise LookupError(f"job {job} keeps no outputs of this stage") from None
+
+    async def side_result(self, assignment: Assignment, key: str) -> bytes | None:
+        """Read the `records` of a `SideResultFound`. Raises the errors of the storage."""
+        if key.startswith(MARK):
+            return await self._contribution(assignment, Wanted.of(key))
+        try:
+            urls = await self._side_result_urls(assignment, key)
+        except (JobOver, NoSuchJob):
+            return None
+        if not key.endswith(ANY):
+            return await self._read(urls[0]) if urls else None
+        if (joined := self._joined.use(urls)) is None:
+            joined = self._joined[urls] = await self._read_all(urls)
+        return joined
+
+    async def _contribution(self, assignment: Assignment, wanted: Wanted) -> bytes:
+        """Read one blob of the very version that the task was told of, and that its key has."""
+        if (urls := self._contributions.use(wanted.version)) is None:
+            urls = await self._side_result_urls(assignment, MARK + wanted.name)
+            if version_of(urls) != wanted.version:
+                raise LookupError("its tasks have run again")
+            self._contributions[wanted.version] = urls
+        return await self._execution.read_shared(assignment.job, urls[wanted.place])
+
+    async def _side_result_urls(self, assignment: Assignment, key: str) -> tuple[str, ...]:
+        job, stage = assignment.job, assignment.stage
+        if supports(assignment.wire, Feature.SIDE_RESULT_LOOKUPS):
+            request = SideResultsRequest(job, stage, key)
+            return (await self._leader_client.call(calls.SIDE_RESULTS, request)).urls
+        status = await self._leader_client.call(calls.STATUS, StatusRequest(job))
+        return urls_among(status.side_results, stage, key)
+
+    async def _read_all(self, urls: Sequence[str]) -> bytes:
+        streams: dict[str, bytes] = {}
+        size = 0
+
+        async def read(url: str) -> None:
+            nonlocal size
+            stream = streams[url] = await self._read(url)
+            if (size := size + len(stream)) > STORED_BYTES_MAX:
+                raise ValueError(TOO_LARGE)
+
+        await each(urls, read)
+        return encode([streams[url] for url in urls])
+
+    async def _read(self, url: str) -> bytes:
+        return await self._blobs.read(blob_id(url), limit_bytes=STORED_BYTES_MAX)
+
+    async def report(self, url: str, place: Input, *, is_gone: bool) -> None:
+        """Report an unreadable output to its job. Raises LookupError unless it may come back.
+
+        An output that is only unreachable is recomputed once its node is known to be dead.
+        """
+        address = output_address(url)
+        try:
+            found = await self.outputs(
+                address.job, address.stage, [address.task], place.urls if is_gone else ()
+            )
+        except JobUnreachable:
+            return  # the next attempt reports the output again
+        is_kept = is_gone and any(one.output.url in place.urls for one in found.outputs)
+        if found.ended_by or is_kept:
+            what = "is lost or damaged" if is_gone else "is on a node that cannot be reached"
+            raise _lost(address.job, f"{url} {what}", found.ended_by or ended_by(None))
+
+    async def _places(
+        self, urls: Sequence[str], *, recomputes: bool = True
+    ) -> list[tuple[str, Input]] | None:
+        """Locate outputs, and pair each place with its URL; None while one is being recomputed.
+
+        A place's producer number is its position, so that an attempt can report which it could not
+        read. Raises LookupError.
+        """
+        wanted: dict[tuple[str, int], dict[str, OutputAddress]] = {}
+        for url in urls:
+            address = output_address(url)
+            wanted.setdefault(address[:2], {})[url] = address
+        places: list[tuple[str, Input]] = []
+        for addresses in wanted.values():
+            if (found := await self._find(addresses, recomputes=recomputes)) is None:
+                await asyncio.sleep(self._config.pause_max_s)
+                return None
+            for url, one in found:
+                output, number = one.output, len(places)
+                place = Input(
+                    (output.url,), 0, output.size, number, output.records, url, one.digest
+                )
+                places.append((url, place))
+        return places
+
+    async def _find(
+        self, addresses: Mapping[str, OutputAddress], *, recomputes: bool
+    ) -> list[tuple[str, KeptOutput]] | None:
+        """The outputs of one stage that these URLs name, in exactly their versions."""
+        job, stage, *_ = next(iter(addresses.values()))
+        tasks = dict.fromkeys(address.task for address in addresses.values())
+        try:
+            found = await self.outputs(job, stage, list(tasks), recomputes=recomputes)
+        except JobUnreachable:
+            return None
+        kept: dict[OutputAddress, list[KeptOutput]] = {}
+        for address, one in zip(
+            addresses_of(job, stage, found.outputs), found.outputs, strict=True
+        ):
+            kept.setdefault(address, []).append(one)
+        missing = next((url for url, address in addresses.items() if address not in kept), None)
+        if missing is None:
+            return [(url, one) for url, address in addresses.items() for one in kept[address]]
+        # A reader that learns of a change asks for new URLs, so wait until those exist.
+        if not found.ended_by and (found.is_unfinished or not found.complete):
+            return None
+        if not found.complete:
+            raise _lost(job, f"{missing} is lost", found.ended_by)
+        if not addresses[missing].digest:
+            raise LookupError(
+                f"{missing} is not among the outputs that job {job} keeps. If it has started again "
+                "after an upgrade, start again with the URLs that it returns now"
+            )
+        raise LookupError(changed(job))
+
+    async def _why_deleted(self, job: str) -> str:
+        with suppress(LookupError, *STORAGE_ERRORS):
+            archived = await self._archive.read(job)
+            if archived.status.error is None and archived.spec and archived.spec.temporary:
+                return "it was killed"
+            return ended_by(archived.status.error)
+        return ended_by(None)
+
+
+def changed(job: str) -> str:
+    """The message for a URL whose version of an output no longer exists."""
+    return (
+        f"the outputs of job {job} have changed: some were lost, and its functions wrote other "
+        "records when they ran again. Ask the job for its results again, and read them from the "
+        "beginning. Results that are stored, not temporary, never change"
+    )
+
+
+def _outputs_in(index: bytes, summary: KeptOutput) -> list[KeptOutput]:
+    """List all outputs of a task from its index; the job's log has only a summary."""
+    directory = summary.output.url.rpartition("/")[0]
+    entries = (entry_at(index, position) for position in range(count_of(index)))
+    outputs = (
+        Output(one.label, f"{directory}/{position}", one.size, one.records, one.by_url)
+        for position, one in enumerate(entries)
+    )
+    return [msgspec.structs.replace(summary, output=output) for output in outputs]
+
+
+def _lost(job: str, what: str, why: str) -> LookupError:
+    return LookupError(f"{what}, and job {job} cannot recompute it, since {why}")
+
+
+def _is_kept(one: Input) -> bool:
+    return bool(one.urls) and one.urls[0].startswith(JOB)

@@ -1,0 +1,76 @@
+"""Cleans up after a run: stops its attempts and its jobs, and applies the purges that waited."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from contextlib import suppress
+
+import msgspec
+
+from peerdisco.node.coordination.catalog.job_records import JobRecords
+from peerdisco.node.coordination.errors import JobUnreachable, NoSuchJob
+from peerdisco.node.coordination.jobs import Jobs
+from peerdisco.node.coordination.ports import Ports
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.coordination.state.messages import JobRecord, RecordState
+from peerdisco.spec import run_logs
+from peerdisco_common.background import each
+from peerdisco_common.rest.runs import PurgedJob
+from peerdisco_common.rest.space import PURGES_MAX
+
+SUMMARIES_MAX = 100
+"""For how many of its newest purged jobs a run keeps a summary."""
+_OUTCOMES = {JobPhase.READY: "done", JobPhase.DEAD: "failed"}
+
+
+async def end_run(ports: Ports, jobs: Jobs, run: str, phase: JobPhase) -> None:
+    """Clean up after a run that has ended. This is idempotent, and raises storage failures."""
+    tag = run_logs.journal_tag(run)
+    if not await ports.tags.exists(tag):
+        return
+    # After this append, no attempt can announce another job.
+    await ports.tags.append(tag, [[run_logs.CLOSED]], unique=True, owner=run)
+    entries = [urls[0] for urls in (await ports.tags.get(tag)).urls]
+    records = JobRecords(ports.registers)
+    purges: list[str] = []
+
+    async def end_job(job: str) -> None:
+        record = await records.read(job)
+        if record is None:
+            # The submission may still be in transit. Taking its name makes it fail.
+            record = await records.create(job, JobRecord(RecordState.PURGED, (), b""))
+        if record.is_purge_due and record.state is not RecordState.PURGED:
+            purges.append(job)
+        elif record.state is RecordState.ACTIVE and phase is not JobPhase.READY:
+            with suppress(NoSuchJob):
+                await jobs.kill(job, cause=f"because its run {run} has ended")
+
+    try:
+        newest_first = run_logs.find_markers(entries, run_logs.JOB)
+        await each(newest_first, end_job)
+        due = set(purges)
+        await _keep_summaries(ports, jobs, run, [job for job in newest_first if job in due])
+        for start in range(0, len(purges), PURGES_MAX):
+            await jobs.purge_all(purges[start : start + PURGES_MAX], has_run_ended=True)
+    except JobUnreachable as error:
+        raise TimeoutError(f"cannot end the jobs of the run {run}: {error}") from error
+
+
+async def _keep_summaries(ports: Ports, jobs: Jobs, run: str, names: list[str]) -> None:
+    """Add summaries of jobs that are about to be purged to the journal, for the run's page."""
+    markers: list[list[str]] = []
+
+    async def summarize(name: str) -> None:
+        with suppress(NoSuchJob):
+            job = await jobs.status(name)
+            summary = PurgedJob(
+                name=name,
+                outcome=_OUTCOMES.get(job.status, ""),
+                submitted_at=job.submitted,
+                finished_at=job.ended,
+            )
+            markers.append([run_logs.PURGED + b64encode(msgspec.json.encode(summary)).decode()])
+
+    await each(names[:SUMMARIES_MAX], summarize)
+    if markers:
+        await ports.tags.append(run_logs.journal_tag(run), markers, unique=True, owner=run)

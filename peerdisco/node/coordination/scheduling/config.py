@@ -1,0 +1,211 @@
+"""Every limit and interval of coordination, in one frozen value. Times are in seconds. Pure."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass, field, fields
+
+from msgspec.structs import replace
+
+from peerdisco.messages import WIRE, RunOptions
+from peerdisco.node.coordination.scheduling.scheduler import SchedulerConfig
+from peerdisco.node.coordination.state.forecasts import SizeConfig
+from peerdisco.node.coordination.state.giving_up import RETRIES
+from peerdisco_common.backoff import Backoff
+
+RUNS_MAX = 8
+
+
+class Policy(enum.StrEnum):
+    """Which job gets a free slot."""
+
+    PRIORITY = "priority"
+    """Jobs of the highest priority; those of the same priority share."""
+    FAIR = "fair"
+    """All jobs share."""
+    FIRST_COME = "first-come"
+    """The oldest job, as many as it can use."""
+
+    def place(self, priority: int, submitted: float) -> float:
+        """A job with a smaller number goes first; jobs with the same number share."""
+        if self is Policy.PRIORITY:
+            return -priority
+        return submitted if self is Policy.FIRST_COME else 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class JobDefaults:
+    """Defaults for options that a job does not set; see `RunOptions`. 0 means no limit.
+
+    Attributes:
+        retries: The default number of times that a failed task is retried.
+        timeout_s: The default time limit of a task. A task that takes longer is stopped and counts
+            as failed. 0 means no limit.
+        memory_bytes: The default memory limit of a task's process. Unlike a job's `memory` option,
+            this default does not reserve memory. 0 means no limit.
+        max_failed_inputs: The default fraction of a job's inputs that may fail permanently.
+    """
+
+    retries: int = RETRIES
+    timeout_s: float = 0.0
+    memory_bytes: int = 0
+    max_failed_inputs: float = 0.0
+
+    def fill_in(self, options: RunOptions) -> RunOptions:
+        """The options of a job, with these defaults for those that it does not set."""
+        values = {field.name: getattr(self, field.name) for field in fields(self)}
+        missing = {name: value for name, value in values.items() if getattr(options, name) is None}
+        is_default = bool(missing.get("memory_bytes"))
+        return replace(options, **missing, has_default_memory=is_default)
+
+
+@dataclass(frozen=True, slots=True)
+class CoordinationConfig:
+    """Timeouts, intervals and limits.
+
+    Attributes:
+        scheduler: Settings of each job's scheduler.
+        policy: Which job gets a free slot of this node.
+        runs_max: How many runs, which are whole programs, this node executes at a time. Runs take
+            no task slot. Further runs start on other nodes, or wait.
+        job_turn_s: How long a job goes first among jobs that have the same priority and the same
+            number of slots on this node. Running tasks are not interrupted when a turn ends.
+        job_turn_max_s: The maximum length to which a turn is extended for a job that uses GPUs or
+            reserves memory, so that loading its model pays off.
+        stage_gap_s: How long this node keeps a slot free for a job's next stage during the job's
+            turn. A slot is kept only if another job with longer tasks than this would take it.
+        job: Defaults for jobs that this node accepts.
+        sizes: From which sizes on a job is warned.
+        voters: The number of nodes in a job's Raft group. With 0, jobs tolerate as many node
+            failures as tags do.
+        call_timeout_s: Timeout of one call to another node.
+        commit_timeout_s: Timeout of one proposal, barrier or change of voters.
+        submissions_max: Submissions that a node handles at a time; further ones wait.
+        submit_timeout_s: Timeout of a whole submission.
+        ask_timeout_s: Timeout of finding and calling a coordinator.
+        status_timeout_s: Timeout of a status request, in addition to its wait for changes. Clients
+            time out after ten seconds, and need the reason before that.
+        list_timeout_s: Timeout of reading archived jobs for a list, which is marked as incomplete
+            if some take longer.
+        status_wait_max_s: The longest that a status request may wait for changes.
+        status_pace_s: How long a status request waits for further changes, unless the job has
+            ended.
+        gather_s: How long the coordinator may delay recording finished tasks that nothing depends
+            on yet, in order to commit several at once.
+        run_ahead_s: How long a new job may run on its coordinator before the submission is
+            committed. A job that finishes in this time needs only one commit. Keep the value below
+            `raft.first_entry_delay` to avoid an extra disk sync.
+        slot_work_s: The maximum total duration of the short tasks that are queued for one slot.
+        queued_s_max: How long a task may be queued on a node before it is returned to the
+            coordinator. This applies to tasks that request resources or have no speculative
+            execution.
+        queued_backed_s_max: The same limit as `queued_s_max`, for tasks that have speculative
+            execution and request no resources.
+        inputs_wait_s: How long a task of a concurrent stage waits for more input before the node
+            checks whether other tasks need its slot.
+        settle_s: How long a call to a voter waits for an election to end, or for a majority to
+            confirm the leader.
+        pause_min_s: First pause between two rounds of finding a coordinator; it then doubles.
+        pause_max_s: Longest pause between two rounds of finding a coordinator.
+        rest_max_s: The maximum time for which a node stops requesting tasks of a job that keeps
+            failing on that node.
+        all_failing_s: How long a job goes on while its attempts fail on every node that may run it.
+        offer_interval_s: How often a coordinator repeats an offer of work to a node that has not
+            responded.
+        silence_s: How long a node that runs attempts may be silent before it is asked for a
+            heartbeat.
+        keepalive_s: Interval of the heartbeats of a node that runs attempts.
+        idle_check_s: Interval of the heartbeats of a node that knows a job but runs none of its
+            attempts.
+        give_up_s: How long a node keeps a job that has no coordinator.
+        unseen_grace_s: How long a new coordinator waits for nodes that it has not yet seen alive.
+            This is also how long a job waits for a node of its own release before it restarts on a
+            newer release.
+        upkeep_interval_s: Interval of the checks of a group's voters.
+        voter_missing_s: How long a voter may be absent before it is replaced.
+        voters_lost_s: How long a job's Raft group may be without a majority before waiting clients
+            receive an error and the job can be killed.
+        holder_missing_s: How long readers wait for the node that holds temporary results if no
+            other can recompute them, as during an upgrade.
+        abandoned_s: How long a new Raft group waits for its job to be submitted before the group is
+            dissolved.
+        resolve_timeout_s: Timeout of reading the tags among a job's inputs.
+        keep_inputs_after_s: Age at which a job's inputs get protected from garbage collection.
+        sweep_interval_s: Interval of the checks of groups that have no leader.
+        garbage_interval_s: Interval of the searches for files of ended jobs on the node.
+        offers_max: The maximum number of work offers that a coordinator sends in one scheduling
+            step.
+        turn_attempts_max: The maximum number of task reports and requests that a coordinator
+            handles in one scheduling step, so that the event loop is not blocked.
+        answer_inputs_max: The maximum total number of inputs of the tasks in one assignment
+            message. Each input takes at least 100 bytes. The remaining tasks are offered
+            separately.
+        unreached_max: How many times one node may fail to reach a task's inputs before those inputs
+            are recomputed.
+        sum_timeout_s: How long a node may take to sum the sizes of its outputs before they are
+            recomputed.
+        archive_pause_s: Pause between attempts to archive a job while DDFS is unavailable.
+        records_cached_max: Archived jobs that a node caches.
+        summaries_cached_max: Summaries and sizes of archived jobs that a node caches.
+        listen_s: Interval of collecting the lines that a job's tasks print.
+        wire: The highest wire version that this node uses; tests lower it to imitate older nodes.
+    """
+
+    scheduler: SchedulerConfig = field(default_factory=SchedulerConfig)
+    policy: Policy = Policy.PRIORITY
+    runs_max: int = RUNS_MAX
+    job_turn_s: float = 10.0
+    job_turn_max_s: float = 600.0
+    stage_gap_s: float = 1.0
+    job: JobDefaults = field(default_factory=JobDefaults)
+    sizes: SizeConfig = field(default_factory=SizeConfig)
+    voters: int = 0
+    call_timeout_s: float = 2.0
+    commit_timeout_s: float = 5.0
+    submissions_max: int = 8
+    submit_timeout_s: float = 20.0
+    ask_timeout_s: float = 10.0
+    status_timeout_s: float = 5.0
+    list_timeout_s: float = 5.0
+    status_wait_max_s: float = 30.0
+    status_pace_s: float = 0.1
+    gather_s: float = 0.25
+    run_ahead_s: float = 0.1
+    slot_work_s: float = 0.25
+    queued_s_max: float = 1.0
+    queued_backed_s_max: float = 10.0
+    inputs_wait_s: float = 2.0
+    settle_s: float = 1.0
+    pause_min_s: float = 0.05
+    pause_max_s: float = 0.5
+    rest_max_s: float = 10.0
+    all_failing_s: float = 40.0
+    offer_interval_s: float = 1.0
+    silence_s: float = 3.0
+    keepalive_s: float = 2.0
+    idle_check_s: float = 60.0
+    give_up_s: float = 3600.0
+    unseen_grace_s: float = 5.0
+    upkeep_interval_s: float = 1.0
+    voter_missing_s: float = 2.0
+    voters_lost_s: float = 600.0
+    holder_missing_s: float = 600.0
+    abandoned_s: float = 60.0
+    resolve_timeout_s: float = 60.0
+    keep_inputs_after_s: float = 60.0
+    sweep_interval_s: float = 10.0
+    garbage_interval_s: float = 600.0
+    offers_max: int = 64
+    turn_attempts_max: int = 500
+    answer_inputs_max: int = 50_000
+    unreached_max: int = 4
+    sum_timeout_s: float = 30.0
+    archive_pause_s: float = 0.5
+    records_cached_max: int = 128
+    summaries_cached_max: int = 20_000
+    listen_s: float = 1.0
+    wire: int = WIRE
+
+    def backoff(self) -> Backoff:
+        """The pauses between the retries of one operation."""
+        return Backoff(self.pause_min_s, self.pause_max_s)

@@ -1,0 +1,822 @@
+"""`CoordinatorCore`: the decisions of the leader of a job's group, without any I/O. Pure.
+
+Methods add requests; `turn` processes them together and returns the events to commit, the responses
+to send once they are committed, and the nodes to offer work to. The core keeps a *draft*: the
+replicated state with the events that are not committed yet. So one commit can hold a report, the
+stage that it completes, and that stage's first assignments. When a commit fails, the draft is
+invalid and with it the core: the driver creates a new one.
+
+Next: `leader/coordinator.py` (the driver), `scheduler.py` (who gets what) and `batching.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from peerdisco.messages import (
+    RETURNED,
+    YIELDED,
+    Assignment,
+    ErrorKind,
+    Failed,
+    Finished,
+    Input,
+    InputsLost,
+    JobSpec,
+    Outcome,
+    Resources,
+    TaskError,
+)
+from peerdisco.node.coordination.scheduling.absences import Absences
+from peerdisco.node.coordination.scheduling.batches import BatchCutter, checked_batch
+from peerdisco.node.coordination.scheduling.batching import CommitBatcher
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.scheduling.fitness import ALL_FIT, Fitness
+from peerdisco.node.coordination.scheduling.offers import Offers, Peer
+from peerdisco.node.coordination.scheduling.placement import Placement
+from peerdisco.node.coordination.scheduling.readiness import NodeReadiness
+from peerdisco.node.coordination.scheduling.reuse import Reusable
+from peerdisco.node.coordination.scheduling.scheduler import MACHINES, Choice, Scheduler
+from peerdisco.node.coordination.scheduling.starvation import Starvation
+from peerdisco.node.coordination.scheduling.turn import DueResponse, Turn
+from peerdisco.node.coordination.state.bundles import OUTPUTS_LISTED_MAX, Bundles
+from peerdisco.node.coordination.state.contributions import contributed_for
+from peerdisco.node.coordination.state.disks import Disks
+from peerdisco.node.coordination.state.forecasts import Forecasts
+from peerdisco.node.coordination.state.giving_up import (
+    NodeFaults,
+    is_unloadable_everywhere,
+    may_fail_all,
+)
+from peerdisco.node.coordination.state.history import PRINTED_MAX
+from peerdisco.node.coordination.state.log_events import (
+    Assigned,
+    AttemptEnded,
+    AttemptLost,
+    CacheOpened,
+    CallsCounted,
+    CoordinatorElected,
+    ForecastMade,
+    InputsListed,
+    InputsResolved,
+    ItemsAdded,
+    JobEnded,
+    JobPhase,
+    JobRestarted,
+    JobSubmitted,
+    LinesPrinted,
+    LogEvent,
+    NodeLost,
+    NodesLacking,
+    NodesPaused,
+    OutputsLost,
+    OutputsSummed,
+    Printed,
+    RangesFixed,
+    StageOpened,
+    StageRepeated,
+)
+from peerdisco.node.coordination.state.messages import (
+    AddItems,
+    Heartbeat,
+    HeartbeatResponse,
+    TaskReport,
+)
+from peerdisco.node.coordination.state.repetition import stage_to_repeat
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.tasks import (
+    BY_NODE,
+    LOSSES_MAX,
+    Attempt,
+    StageState,
+    TaskKey,
+    has_output,
+)
+from peerdisco.node.coordination.state.transitions.apply import apply
+from peerdisco.spec.bundle_messages import BundleContents, Sums
+from peerdisco.spec.call_limits import CallCounts
+from peerdisco.spec.resources import has_own_memory, memory_limit
+from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco_common.codec import encode
+from peerdisco_common.urls import blob_url
+
+ANY_BLOB = Input((blob_url(f"b3-{0:064}"),))
+"""A sample input, whose replicas are counted to learn how many a result gets."""
+
+
+@dataclass(slots=True)
+class _Request:
+    """A heartbeat that is being processed."""
+
+    node: str
+    request: Heartbeat
+    assignments: list[Assignment] = field(default_factory=list)
+    inputs: int = 0
+    needs: tuple[Resources, ...] | None = None
+
+
+class CoordinatorCore:
+    """Decides for one job, for as long as one node leads its group without a failed commit."""
+
+    def __init__(
+        self,
+        job: str,
+        draft: JobState,
+        locate: Callable[[Input], Sequence[str]],
+        config: CoordinationConfig,
+        now: float,
+        name_of: Callable[[str], str] = str,
+    ) -> None:
+        self._job = job
+        self._config = config
+        self._draft = draft
+        self._locate = locate
+        self._peers: dict[str, Peer] = {}
+        self._placement = Placement()
+        self.readiness = NodeReadiness(draft, self._peers, config, name_of)
+        self._starvation = Starvation(draft, name_of, self._placement)
+        self.reusable = Reusable(draft, locate)
+        self._begin_to_schedule()
+        self._heartbeats: dict[str, Heartbeat] = {}
+        self._batcher = CommitBatcher(draft, config)
+        self._began_at = now
+        self._seen: dict[str, None] = {}
+        self._present: dict[str, None] = {}
+        self._absences = Absences(draft, self._batcher, config)
+        self._check_dead_at = now
+        self._wall = 0.0
+        self._able: Collection[str] = ("",)
+        """The nodes that can run the job."""
+        self._is_paused = False
+        """Whether the job has warned that it waits for a paused node."""
+        self._stranded_since: float | None = None
+        """Since when the job has work that no node of its release can take."""
+        self._lines_left = 0
+        self._lines_left_until = now
+        """How many printed lines may still be committed, and when that budget is renewed."""
+        self._unreached: dict[str, dict[str, None]] = {}
+        """For each node that holds outputs, the nodes that failed to read them."""
+        self._faulty: dict[str, None] = {}
+        """Nodes that failed a task which then succeeded on another one."""
+        self._cutter = None if draft.items is None else BatchCutter(draft)
+        if self.wants_inputs and draft.lacks_inputs:  # an earlier coordinator's list is incomplete
+            self._record(InputsListed(encode(()), 0, (), True, False, draft.submitted_at))
+        self._adopt_attempts(now)
+
+    def _adopt_attempts(self, now: float) -> None:
+        for number, attempt in self._draft.attempts.items():
+            self._began(number, attempt.stage, now)
+
+    def _begin_to_schedule(self) -> None:
+        """Start without any knowledge of the job's tasks."""
+        self._scheduler = Scheduler(
+            self._config.scheduler, self._locate, self._placement, self.reusable
+        )
+        self._offers = Offers(self._job, self._draft, self._peers, self._scheduler, self._config)
+        self._faults = NodeFaults()
+        self._failed_sums = 0
+        self._bundles: dict[int, Bundles] = {}
+        """The bundles of the latest assignment of each stage."""
+        self._forecasts = Forecasts(self._draft, self._config.sizes)
+        self._disks = Disks(self._draft, self._config.sizes)
+        self._awaiting_inputs: dict[int, None] = {}
+        """Stages with attempts that lack inputs."""
+
+    @property
+    def ended(self) -> bool:
+        """Whether the job has ended, committed or about to be."""
+        return self._draft.ended
+
+    @property
+    def submitted(self) -> bool:
+        """Whether the job was received, committed or about to be."""
+        return self._draft.spec is not None
+
+    @property
+    def submitted_at(self) -> float:
+        return self._draft.submitted_at
+
+    @property
+    def priority(self) -> int:
+        return self._draft.spec.options.priority if self._draft.spec is not None else 0
+
+    @property
+    def wire(self) -> int:
+        """The job's wire version: the highest one of the nodes that run its tasks."""
+        return self._draft.wire
+
+    @property
+    def spec(self) -> JobSpec | None:
+        """The job's specification, as its tasks are placed; None until it was received."""
+        return self._draft.spec and self._draft.placed_spec
+
+    @property
+    def logged_pack(self) -> bytes:
+        return self._draft.logged_pack
+
+    @property
+    def attempts(self) -> Collection[int]:
+        """The attempts that run, committed or about to be."""
+        return self._draft.attempts
+
+    @property
+    def calls(self) -> Mapping[int, CallCounts]:
+        return self._draft.calls
+
+    @property
+    def wants_inputs(self) -> JobSpec | None:
+        """The spec whose inputs are to be resolved, if that is still to be done."""
+        draft = self._draft
+        is_open = draft.inputs is None or draft.lacks_inputs
+        return draft.spec if is_open and not draft.ended and draft.items is None else None
+
+    # Requests. Events take effect in the draft at once and are committed by the next turn.
+
+    def elected(self, event: CoordinatorElected) -> None:
+        """Record the first election of a new group, to be committed with the job if it comes."""
+        self._batcher.is_first = True
+        self._record(event)
+
+    def start(
+        self, spec: JobSpec, pack: str, wall: float, *, wire: int = 1, logged_pack: bytes = b""
+    ) -> None:
+        """Record the job's submission. Idempotent."""
+        if self._draft.spec is None:
+            spec = replace(spec, options=self._config.job.fill_in(spec.options))
+            self._record(JobSubmitted(spec, pack, wall, wire, logged_pack))
+            self._cutter = None if self._draft.items is None else BatchCutter(self._draft)
+
+    def add_items(self, request: AddItems, wall: float) -> None:
+        """Take further items, if the job is open and not full. Idempotent."""
+        draft, items = self._draft, self._draft.items
+        if items is None or not items.is_open or request.first != items.total:
+            return
+        if not draft.ended and not draft.complete:
+            is_full = items.is_full(len(draft.inputs or ()))
+            blocks = () if is_full else request.blocks
+            self._record(ItemsAdded(request.first, blocks, request.close or is_full, wall))
+
+    def resolved(self, inputs: Sequence[Input], nodes: Sequence[str], wall: float) -> None:
+        """Record all of the job's inputs at once. For jobs of wire version 1 only."""
+        if self._draft.inputs is None:
+            self._record(InputsResolved(tuple(inputs), tuple(nodes), wall))
+
+    @property
+    def groups_by_node(self) -> bool:
+        """Whether the job's first stage groups its inputs by node."""
+        spec = self._draft.spec
+        return bool(spec and spec.stages and spec.stages[0].grouping in BY_NODE)
+
+    def listed(
+        self, inputs: Sequence[Input], nodes: Sequence[str], wall: float, *, is_last: bool
+    ) -> None:
+        """Record more of the job's inputs; see `InputsListed`."""
+        if self.wants_inputs is not None:
+            data, is_first = encode(tuple(inputs)), self._draft.inputs is None
+            self._record(InputsListed(data, len(inputs), tuple(nodes), is_first, is_last, wall))
+
+    def cache_opened(self, changes: Sequence[str], wall: float) -> None:
+        """Record that the job has found its tags in the cache."""
+        if not self._draft.ended:
+            self._record(CacheOpened(tuple(changes), wall))
+
+    def count_calls(self, counts: CallCounts, wall: float, warning: str = "") -> None:
+        if not self._draft.ended:
+            self._record(CallsCounted(counts, wall, warning))
+
+    def end(self, phase: JobPhase, error: TaskError | None, wall: float, cause: str = "") -> None:
+        """End the job without results, unless it has ended already."""
+        if not self._draft.ended:
+            self._record(JobEnded(phase, (), error, wall, cause))
+
+    def delays_kill(self, wall: float) -> bool:
+        """Whether the job commits its output, which must not be stopped halfway."""
+        return not self.ended and self._draft.commit.delays_kill(self._draft.stages, wall)
+
+    def outputs_wanted(self, stage: int, tasks: Sequence[int], lost: Sequence[str]) -> bool:
+        """Have lost outputs of these tasks recomputed for a reader outside the job.
+
+        `lost` has the URLs that the reader could not read. Returns whether any output is lost.
+        """
+        self._disks.wanted(stage)
+        stages = self._draft.stages
+        known = stages[stage].tasks if 0 <= stage < len(stages) else []
+        done = {one: known[one] for one in tasks if 0 <= one < len(known) and known[one].done}
+        gone = tuple(
+            number
+            for number, task in done.items()
+            if (not task.available and self._draft.serves_readers(stage))
+            or any(has_output(task, url) for url in lost)
+        )
+        if not gone or self._draft.ended:
+            return False
+        self._record(OutputsLost(stage, gone, self._wall))
+        return True
+
+    @property
+    def wants_sums(self) -> tuple[int, StageState] | None:
+        """The stage whose outputs are to be summed now, with its number."""
+        stages = () if self._draft.ended else enumerate(self._draft.stages)
+        return next(((n, stage) for n, stage in stages if stage.lacks_sums and stage.is_done), None)
+
+    def summed(self, stage: int, changes: int, sums: Sums, lost: Sequence[int]) -> None:
+        """Record the sums of a stage's outputs, or the loss of the tasks that were unreadable."""
+        self._failed_sums = self._failed_sums + 1 if lost else 0
+        if self._failed_sums >= LOSSES_MAX:
+            name = self._draft.task_name(stage, lost[0])
+            message = (
+                f"the outputs of tasks such as {name} could not be read {LOSSES_MAX} times in "
+                "a row: check the disk and the network of their node"
+            )
+            node = self._draft.task((stage, lost[0])).holder
+            self.end(JobPhase.DEAD, TaskError(ErrorKind.NODE, message, node=node), self._wall)
+        elif lost:
+            self._record(OutputsLost(stage, tuple(lost), self._wall))
+        else:
+            self._record(OutputsSummed(stage, changes, sums, self._wall))
+
+    def bundle(self, stage: int, bundle: str) -> BundleContents:
+        """The contents of a bundle that a stage reads; empty if there is no such bundle."""
+        if not self._draft.reads_bundles(stage):
+            return BundleContents((), ())
+        return self._given_bundles(stage).contents(bundle)
+
+    def _given_bundles(self, stage: int) -> Bundles:
+        return self._bundles.get(stage) or self._draft.bundles(stage)
+
+    def heartbeat(self, node: str, request: Heartbeat, now: float) -> bool:
+        """Queue a node's heartbeat for the next turn; False if a later one arrived first."""
+        peer = self._peers.setdefault(node, Peer())
+        if peer.session == request.session and request.number <= peer.number:
+            return False
+        peer.session, peer.number, peer.heard_at = request.session, request.number, now
+        if request.slots:
+            peer.unserved = 0
+        self._heartbeats.pop(node, None)
+        self._heartbeats[node] = request
+        if self._cutter is not None:
+            self._cutter.has_slots(node, request.slots + len(request.running), request.need)
+        self._disks.reported(node, request.usable_bytes)
+        self.readiness.heard(node, request.readiness, now)
+        self._starvation.heard(node, request)
+        return True
+
+    # The turn.
+
+    def prepare(self) -> bool:
+        """Take a step of what would make the next turn long; return whether more are left."""
+        return self._draft.prepare_bundles()
+
+    def turn(
+        self, alive: Sequence[str], now: float, wall: float, fitness: Fitness = ALL_FIT
+    ) -> Turn:
+        """Decide everything that can be decided now."""
+        able = dict.fromkeys(node for node in alive if node not in fitness.unfit)
+        self._wall, self._able, self._placement.stages = wall, able, fitness.stages
+        pulls, known_faulty = self._take_heartbeats(), len(self._faulty)
+        self._remove_dead(alive, now)
+        waits = self._check_readiness(pulls, fitness, now) if fitness.candidates else ()
+        for pull in pulls:
+            self._reconcile(pull, fitness, now)
+        self._check_faults(able, fitness, now)
+        retry_at = self._check_stranded(fitness, now)
+        self._advance(now)
+        to_delete = self._check_disks(now)
+        self._assign([pull for pull in pulls if pull.node not in fitness.unfit], able, now)
+        if not self._draft.ended:
+            self._report_needs(pulls if fitness.stages else (), waits, now)
+            self._check_deadlock(fitness)
+        offers, again_at = self._offers.choose(alive, able, now)
+        offers += tuple(node for node in to_delete if node not in offers)
+        offers += self.readiness.to_ask(fitness.candidates, now)
+        events = self._batcher.take_due(now)
+        if self._heartbeats:
+            again_at = now
+        elif not self._draft.ended:
+            cut_at = None if self._cutter is None else self._cutter.trial_until
+            dues = (again_at, retry_at, cut_at, self._check_dead_at, self._batcher.due_at)
+            again_at = min(due for due in dues if due is not None)
+        faulty, responses = tuple(self._faulty)[known_faulty:], tuple(map(self._respond, pulls))
+        return Turn(events, responses, offers, again_at, faulty, self._batcher.is_first)
+
+    def _check_readiness(
+        self, pulls: Sequence[_Request], fitness: Fitness, now: float
+    ) -> tuple[str, ...]:
+        """Record the nodes' readiness, end a job that none can run, and return why it waits."""
+        for event in self.readiness.events((pull.request for pull in pulls), now, self._wall):
+            self._record(event)
+        for pull in pulls:
+            if pull.node in fitness.unfit:  # the node is offered work as soon as it is fit
+                self._peers[pull.node].unserved = pull.request.slots
+        error, waits = self.readiness.verdict(fitness.candidates, now)
+        if error is not None and not fitness.may_restart:
+            self.end(JobPhase.DEAD, error, self._wall)
+        return waits
+
+    def _report_needs(self, pulls: Sequence[_Request], waits: tuple[str, ...], now: float) -> None:
+        """Announce to nodes what the next tasks need, and warn the user if no node has that."""
+        for pull in pulls:
+            is_refused = len(pull.assignments) < pull.request.slots
+            refused = pull.request.need if is_refused else None
+            pull.needs = self._offers.next_needs(pull.node, refused, self._able, now)
+        starved = self._starvation.warnings(self._able, now)
+        lacks = waits or self._placement.lacks(self._draft.idle) or starved
+        if self.reusable.is_queued and self.reusable.queue_reason:
+            lacks = (self.reusable.queue_reason,)
+        if lacks != self._draft.lacks:
+            self._record(NodesLacking(lacks, self._wall))
+
+    def _check_deadlock(self, fitness: Fitness) -> None:
+        """End a job that waits for runs which cannot end, unless another node may return."""
+        may_gain_node = fitness.has_paused or fitness.has_absent
+        if not may_gain_node and (deadlock := self._starvation.find_deadlock()):
+            self.end(JobPhase.DEAD, TaskError(ErrorKind.USER, deadlock), self._wall)
+
+    def _check_faults(self, able: Collection[str], fitness: Fitness, now: float) -> None:
+        """End a job that all nodes keep failing, unless another node or an attempt may succeed."""
+        able = self._placement.nodes(self._faults.stage, able)
+        error = self._faults.verdict(able, now, self._config.all_failing_s)
+        if error is None or fitness.has_paused or fitness.has_absent or fitness.may_restart:
+            return
+        oldest = next(iter(self._draft.attempts.values()), None)
+        if oldest is None or self._wall - oldest.at < self._config.rest_max_s:
+            self.end(JobPhase.DEAD, error, self._wall)
+
+    def _check_disks(self, now: float) -> Collection[str]:
+        """Release outputs or warn if disks are short; return the nodes that must delete some."""
+        draft = self._draft
+        is_exempt = draft.ended or not supports(draft.wire, Feature.FORECASTS)
+        if is_exempt or draft.sampling.is_active or not self._disks.may_matter:
+            return ()
+        replicas = len(self._locate(ANY_BLOB)) or 1
+        if (release := self._disks.release(self._able, replicas, now, self._wall)) is not None:
+            self._record(release)
+            return draft.segments_on
+        if (usable_bytes := self._disks.usable_bytes(self._able, now)) is not None:
+            self._warn(self._forecasts.disks(usable_bytes, replicas))
+        return ()
+
+    def _warn(self, forecasts: Sequence[str]) -> None:
+        for text in forecasts if supports(self._draft.wire, Feature.FORECASTS) else ():
+            self._record(ForecastMade(text, self._wall))
+
+    def _check_stranded(self, fitness: Fitness, now: float) -> float | None:
+        """Restart or warn if no node may take the job's tasks; return when to check again."""
+        draft = self._draft
+        if self._able or draft.ended:
+            self._is_paused, self._stranded_since = False, None
+            return None
+        if fitness.has_paused and not fitness.may_restart and not self._is_paused:
+            self._is_paused = True
+            if supports(draft.wire, Feature.LIVE_EVENTS):
+                self._record(NodesPaused(self._wall))
+        for event in self._absences.take_back(self._present, self._wall):
+            self._record(event)
+        if draft.attempts or draft.complete or draft.fatal_error or self._absences.may_return(now):
+            self._stranded_since = None
+            return None
+        if self._stranded_since is None:
+            self._stranded_since = now
+        is_due = now >= self._stranded_since + self._config.unseen_grace_s
+        if is_due and fitness.may_restart and draft.wire < self._config.wire:
+            self._record(JobRestarted(self._config.wire, self._wall))
+            self._begin_to_schedule()
+        return now + self._config.offer_interval_s
+
+    def _take_heartbeats(self) -> list[_Request]:
+        """Take as many queued heartbeats as one turn may process, oldest first."""
+        pulls, attempts = [], 0
+        while self._heartbeats and attempts < self._config.turn_attempts_max:
+            node = next(iter(self._heartbeats))
+            request = self._heartbeats.pop(node)
+            pulls.append(_Request(node, request))
+            attempts += len(request.reports) + request.slots
+        return pulls
+
+    def needs_slot(self, node: str, stage: int, now: float) -> bool:
+        """Whether a node's attempt of a stage that waits for inputs must leave its slot."""
+        return self._offers.needs_slot(node, stage, self._present, now)
+
+    def knows(self, node: str) -> bool:
+        """Whether this core offered work to a node, or got a heartbeat from it."""
+        return node in self._peers
+
+    def _record(self, event: LogEvent) -> None:
+        apply(self._draft, event)
+        self._batcher.events.append(event)
+
+    def _remove_dead(self, alive: Sequence[str], now: float) -> None:
+        """Record the loss of dead nodes that have attempts or segments of the job.
+
+        A node that the coordinator has not seen alive yet gets some time: the job's log or a
+        heartbeat may have named it before gossip has.
+        """
+        present = dict.fromkeys(alive)
+        if present == self._present and now < self._check_dead_at:
+            return
+        for node in present:
+            if node not in self._present and node in self._peers:
+                self._peers[node].offered_at = float("-inf")  # it may have restarted
+        self._present, self._check_dead_at = present, now + self._config.unseen_grace_s
+        self._seen.update(present)
+        self._absences.note(present, now)
+        if not self._able and self._draft.complete and self._absences.may_return(now):
+            return
+        for node in self._draft.holders():
+            if self._is_dead(node) or (node not in present and self._overdue(node, now)):
+                self._record(NodeLost(node, self._wall))
+
+    def _is_dead(self, node: str) -> bool:
+        """Whether a node that was alive before is dead by gossip."""
+        return node in self._seen and node not in self._present
+
+    def _overdue(self, node: str, now: float) -> bool:
+        peer = self._peers.get(node)
+        heard_at = self._began_at if peer is None else max(peer.heard_at, self._began_at)
+        return now - heard_at >= self._config.unseen_grace_s
+
+    def _reconcile(self, pull: _Request, fitness: Fitness, now: float) -> None:
+        """Process a node's reports, and record as lost the attempts that it does not know."""
+        request = pull.request
+        self._take_lines(request.printed, now)
+        self._scheduler.progressed(pull.node, {one.attempt: one.records_in for one in request.live})
+        draft = self._draft
+        for report in request.reports:
+            number, outcome = report.attempt, report.outcome
+            attempt = draft.attempts.get(number) or draft.lost_attempts.get(number)
+            stage, size, records = None, None, 0
+            batch = self._unfinished_batch(attempt)
+            if batch is not None and isinstance(outcome, Finished):
+                outcome = checked_batch(outcome, draft.item_range(batch)[1])
+            if attempt is not None and isinstance(outcome, Finished):
+                stage, size = attempt.stage, None if outcome.made_by else outcome.bytes_in
+                if draft.reads_job_inputs((stage, attempt.task)):
+                    records = outcome.records_in
+                self._compare(attempt)
+                self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
+                if not (draft.ended or draft.sampling.is_active or draft.items):
+                    self._warn(self._forecasts.task_finished(stage, outcome))
+            elif attempt is not None:
+                if not draft.reads_job_inputs((attempt.stage, attempt.task)):
+                    outcome = self._without_doubtful(attempt, self._unbundled(attempt, outcome))
+                self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
+                self._check_hopeless(attempt, outcome)
+                if may_fail_all(outcome) and not fitness.has_absent:
+                    self._scheduler.failed(draft, (attempt.stage, attempt.task), now)
+            if attempt is not None:
+                self._faults.note(pull.node, outcome, now, attempt.stage)
+                self._disks.ended(attempt.stage, outcome)
+            if batch is not None and self._cutter is not None and draft.task((0, batch)).done:
+                self._cutter.done(batch, outcome, self._able)
+            self._scheduler.ended(number, stage, now, size, records)
+        known = dict.fromkeys(request.running)
+        for number in list(draft.attempts_on.get(pull.node, ())):
+            if number not in known:
+                self._record(AttemptLost(number, "its node does not know this attempt", self._wall))
+
+    def _unfinished_batch(self, attempt: Attempt | None) -> int | None:
+        """The task of an attempt, if it has a batch and is not done."""
+        if attempt is None or self._cutter is None or self._draft.task((0, attempt.task)).done:
+            return None
+        return attempt.task
+
+    def _times(self, report: TaskReport) -> tuple[float, float]:
+        """When an attempt began and ended, by this node's clock."""
+        if not report.began_s:
+            return 0.0, 0.0
+        return self._wall - report.began_s, self._wall - report.ended_s
+
+    def _compare(self, attempt: Attempt) -> None:
+        """Note as faulty the nodes that failed a task which has now succeeded elsewhere."""
+        task = self._draft.task((attempt.stage, attempt.task))
+        if task.failures and not task.done and all(kind in MACHINES for kind in task.failures):
+            self._faulty.update((node, None) for node in task.failed_on if node != attempt.node)
+
+    def _take_lines(self, printed: Sequence[Printed], now: float) -> None:
+        """Record new printed lines, at most PRINTED_MAX a second; the others are only counted."""
+        draft, new_lines = self._draft, []
+        if now >= self._lines_left_until:
+            self._lines_left, self._lines_left_until = PRINTED_MAX, now + 1.0
+        is_live = supports(draft.wire, Feature.LIVE_EVENTS)
+        for one in filter(draft.has_new_lines, printed if is_live else ()):
+            lines = one.lines[max(0, len(one.lines) - self._lines_left) :]
+            self._lines_left -= len(lines)
+            new_lines.append(Printed(one.attempt, one.first + len(one.lines) - len(lines), lines))
+        if new_lines:
+            self._record(LinesPrinted(tuple(new_lines), self._wall))
+
+    def _check_hopeless(self, attempt: Attempt, outcome: Outcome) -> None:
+        """End the job when no node has the memory or the libraries that a task needs."""
+        if not isinstance(outcome, Failed):
+            return
+        draft, error, reason = self._draft, outcome.error, None
+        able = self._placement.nodes(attempt.stage, self._able)
+        self.readiness.is_changed |= error.reserve_bytes > 0  # other nodes may fit the stage now
+        if error.out_of_memory:
+            reason = draft.out_of_memory(attempt, error, len(able))
+        elif is_unloadable_everywhere(draft.task((attempt.stage, attempt.task)), error, able):
+            reason = draft.attributed(attempt, error)
+        if reason is not None:
+            self.end(JobPhase.DEAD, reason, self._wall)
+
+    def _unbundled(self, attempt: Attempt, outcome: Outcome) -> Outcome:
+        """Replace an outcome's unreached bundles by their tasks, except those known as lost."""
+        draft = self._draft
+        if not isinstance(outcome, InputsLost) or not draft.reads_bundles(attempt.stage):
+            return outcome
+        before, bundles = draft.stages[attempt.stage - 1].tasks, self._given_bundles(attempt.stage)
+        unreached = [number for one in outcome.bundles for number in bundles.held(one, before)]
+        lost = (n for n in outcome.producers if 0 <= n < len(before) and before[n].available)
+        return InputsLost((*lost, *unreached), (*outcome.unreached, *unreached))
+
+    def _without_doubtful(self, attempt: Attempt, outcome: Outcome) -> Outcome:
+        """Remove from an outcome the lost inputs that only this node may be unable to reach.
+
+        Recomputing them can cost as much as the whole stage, so it takes a second node that cannot
+        reach their holder, or a task that keeps failing. If the holder died, gossip reports it.
+        """
+        if not isinstance(outcome, InputsLost) or not outcome.unreached:
+            return outcome
+        if outcome in (YIELDED, RETURNED):
+            return outcome
+        before = self._draft.stages[attempt.stage - 1].tasks
+        task = self._draft.task((attempt.stage, attempt.task))
+        may_retry = task.starved < self._config.unreached_max
+        doubtful: dict[int, None] = {}
+        for number in outcome.unreached:
+            if 0 <= number < len(before):
+                missed_by = self._unreached.setdefault(before[number].holder, {})
+                missed_by[attempt.node] = None
+                if may_retry and len(missed_by) == 1:
+                    doubtful[number] = None
+        return InputsLost(tuple(one for one in outcome.producers if one not in doubtful))
+
+    def _began(self, attempt: int, stage: int, now: float) -> None:
+        """Start an attempt's clock for backups, unless it still waits for inputs."""
+        if self._draft.gains_inputs(stage):
+            self._awaiting_inputs[stage] = None
+        else:
+            self._scheduler.started(attempt, now)
+
+    def _advance(self, now: float) -> None:
+        """Open the stages that can be opened, and end the job if it is complete or has failed."""
+        draft = self._draft
+        for number in [one for one in self._awaiting_inputs if not draft.gains_inputs(one)]:
+            del self._awaiting_inputs[number]
+            self._scheduler.inputs_complete(draft, number, now)
+        if draft.ended:
+            return
+        if draft.inputs is None:
+            self._cut_batches(now)
+        if draft.fatal_error is None and (stage := stage_to_repeat(draft)) is not None:
+            self._record(StageRepeated(self._wall, stage))
+            self._begin_to_schedule()
+            self._adopt_attempts(now)
+        while draft.fatal_error is None and (stage := draft.next_stage) is not None:
+            self._record(StageOpened(stage, self._wall))
+        self._cut_batches(now)
+        if draft.fatal_error is None and (ranges := draft.sampling.found(draft.stages)) is not None:
+            self._record(RangesFixed(ranges, self._wall))
+            self._begin_to_schedule()
+            self._advance(now)
+            return
+        if draft.fatal_error is not None:
+            self._record(JobEnded(JobPhase.DEAD, (), draft.fatal_error, self._wall))
+        elif draft.complete and not draft.keeps_results:
+            self._record(JobEnded(JobPhase.READY, draft.final_results(), None, self._wall))
+
+    def _cut_batches(self, now: float) -> None:
+        if self._cutter is not None and self._draft.fatal_error is None:
+            event = self._cutter.next_event(self._able, now, self._wall)
+            if event is not None:
+                self._record(event)
+
+    def _assign(self, pulls: Sequence[_Request], alive: Collection[str], now: float) -> None:
+        """Assign tasks to the nodes that request some, one to each per round.
+
+        A node that is dead by gossip gets none, since they would count as lost at once; it is
+        offered some when it is back.
+        """
+        asking = []
+        for pull in pulls:
+            if self._is_dead(pull.node):
+                self._peers[pull.node].unserved = pull.request.slots
+            elif pull.request.slots > 0 and pull.request.wire == self._draft.wire:
+                asking += [pull] if self.readiness.allows(pull.request) else []
+        while asking and not self._draft.ended:
+            served = []
+            for pull in asking:
+                choice = self._scheduler.choose(
+                    self._draft, pull.node, alive=alive, now=now, need=pull.request.need
+                )
+                if choice.task is None or self._has_enough(pull, choice.task[0]):
+                    missing = pull.request.slots - len(pull.assignments)
+                    self._peers[pull.node].unserved = missing
+                    continue
+                given = self._assignment(choice, choice.task, pull.node, now)
+                self._cut_batches(now)
+                pull.assignments.append(given)
+                pull.inputs += len(given.inputs)
+                missing = pull.request.slots - len(pull.assignments)
+                if pull.inputs >= self._config.answer_inputs_max:
+                    self._peers[pull.node].unserved = missing
+                elif missing:
+                    served.append(pull)
+            asking = served
+
+    def _has_enough(self, pull: _Request, stage: int) -> bool:
+        """Whether a node has a task for each slot, and the stage's tasks may be long."""
+        has_grown = stage in self._draft.reservations.by_stage
+        if has_grown and pull.request.need != self._draft.need(stage):
+            return True  # it has asked before the stage needed more, and would not reserve that
+        width, running = max(1, pull.request.width), len(pull.request.running)
+        if self._draft.gains_inputs(stage):  # such attempts wait in their slots and block others
+            return len(pull.assignments) >= (pull.request.slots + running) // width - running
+        slots = -(-pull.request.slots // width)
+        return len(pull.assignments) >= slots and not self._scheduler.knows_pace(stage)
+
+    def _assignment(self, choice: Choice, key: TaskKey, node: str, now: float) -> Assignment:
+        draft = self._draft
+        assert draft.spec is not None
+        stage, task = key
+        number = self._batcher.next_attempt
+        given = draft.first_inputs(key)
+        if draft.reads_bundles(stage):
+            self._bundles[stage] = draft.bundles(stage)
+        self._record(Assigned(stage, task, number, node, self._wall, choice.backup))
+        self._began(number, stage, now)
+        stored, cache = self.reusable.for_attempt(key)
+        return Assignment(
+            job=self._job,
+            pack=draft.pack,
+            stage=stage,
+            stage_name=draft.spec.stages[stage].name,
+            task=task,
+            attempt=number,
+            label=draft.task(key).label,
+            inputs=given.inputs if self._cutter is None else (),
+            partitions=draft.partitions,
+            final=draft.is_final(stage),
+            wire=draft.wire,
+            timeout_s=draft.spec.options.timeout_s or 0.0,
+            memory_bytes=memory_limit(draft.spec, stage),
+            missing=given.missing,
+            logged_bytes_max=draft.logged_bytes_max(stage),
+            indexed=supports(draft.wire, Feature.CHECKSUMS) and not draft.is_final(stage),
+            sample_keys=draft.sample_keys,
+            ranges="" if stage else draft.sampling.ranges or "",
+            bundled=draft.bundled(key),
+            outputs_listed_max=OUTPUTS_LISTED_MAX if draft.may_bundle(stage) else 0,
+            batch=None if self._cutter is None else self._cutter.batch(task),
+            resources=draft.need(stage),
+            has_own_memory=has_own_memory(draft.spec, stage),
+            queued_s_max=self._queued_s_max(stage),
+            stored=stored,
+            cache=cache,
+            partitioned_into=self.reusable.partitioned_into.get(stage, 0),
+            writes_output=bool(draft.spec.output) and draft.is_final(stage),
+            findings=draft.findings_for(stage),
+            is_repeated=bool(draft.stages[stage].findings),
+            is_scan=draft.task(key).is_scan,
+            is_alone=draft.is_alone(key),
+            share=draft.task(key).share,
+            contributed=contributed_for(draft, stage),
+            env=draft.spec.options.env,
+            secrets=draft.spec.options.secrets,
+            put_version=max((one.put_version for one in draft.stages[:stage]), default=0),
+        )
+
+    def _queued_s_max(self, stage: int) -> float:
+        if not supports(self._draft.wire, Feature.RESOURCES):
+            return 0.0
+        is_backed = self._draft.has_backups(stage) and not self._placement.stages
+        return self._config.queued_backed_s_max if is_backed else self._config.queued_s_max
+
+    def _respond(self, pull: _Request) -> DueResponse:
+        draft = self._draft
+        unwanted = [
+            number
+            for number in pull.request.running
+            if number not in draft.attempts and number not in draft.lost_attempts
+        ]
+        keep = bool(self._batcher.events and (pull.request.reports or pull.request.printed))
+        is_over = draft.ended and not (draft.keeps_stages or draft.resumable_until)
+        released = tuple(
+            (n, stage.released) for n, stage in enumerate(draft.stages) if stage.released
+        )
+        response = HeartbeatResponse(
+            tuple(pull.assignments),
+            tuple(unwanted),
+            is_over,
+            keep,
+            released,
+            draft.stages_over,
+            pull.needs,
+            self.readiness.requirements_for(pull.node),
+            draft.ended and not is_over,
+            self._starvation.blocked_run,
+        )
+        return DueResponse(pull.node, pull.request.session, pull.request.number, response)

@@ -1,0 +1,108 @@
+"""`Starvation`: warns of a job that gets no slot, with what its nodes say holds them. Pure.
+
+It also detects when runs and their jobs wait for each other. A job that fits beside the runs on no
+node tells the nodes that its own run is *blocked*. If every node then reports that blocked runs
+alone leave too little for the job, the job fails.
+
+The wait is not in the log, so a new coordinator counts anew. Part of `core.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+
+from peerdisco.messages import NO_SLOT
+from peerdisco.node.coordination.scheduling.placement import Placement
+from peerdisco.node.coordination.state.messages import Heartbeat
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.spec.wire_versions import Feature, supports
+
+STARVED_S = 60.0
+RUN_STARVED_S = 3.0
+"""A run normally starts at once, so its wait is explained sooner."""
+NODES_SHOWN_MAX = 3
+
+
+class Starvation:
+    """Measures how long one job has had tasks to run and no attempt."""
+
+    def __init__(
+        self, draft: JobState, name_of: Callable[[str], str], placement: Placement
+    ) -> None:
+        self._placement = placement
+        self._waits_for_runs: dict[str, bool] = {}
+        self._is_deadlocked: dict[str, bool] = {}
+        self._draft = draft
+        self._name_of = name_of
+        self._holders: dict[str, str] = {}
+        self._since: float | None = None
+        self._warnings: tuple[str, ...] = ()
+        """The text stays the same while the job waits, since each change is an event."""
+
+    def heard(self, node: str, heartbeat: Heartbeat) -> None:
+        self._holders[node] = heartbeat.holders
+        self._waits_for_runs[node] = heartbeat.waits_for_runs
+        self._is_deadlocked[node] = heartbeat.is_deadlocked
+
+    @property
+    def blocked_run(self) -> str:
+        """The job's run, if the job is starved because it fits beside the runs on no node."""
+        spec = self._draft.spec
+        is_blocked = self._warnings and self._is_true_of_all_nodes(self._waits_for_runs)
+        return spec.parent_run if spec and is_blocked and not self._draft.ended else ""
+
+    def find_deadlock(self) -> str:
+        """Return an error message if the job waits for runs that cannot end, or else ""."""
+        if not self.blocked_run or not self._is_true_of_all_nodes(self._is_deadlocked):
+            return ""
+        nodes = self._fitting_nodes()[:NODES_SHOWN_MAX]
+        held = "; ".join(f"on {self._name_of(node)} by {self._holders[node]}" for node in nodes)
+        return (
+            "the job can never start, because runs reserve the memory or GPUs that it needs while "
+            f"they wait for their own jobs. These are held {held}. Ask for less for the runs or "
+            "for the job, start the runs at different times, or add a node"
+        )
+
+    def _fitting_nodes(self) -> list[str]:
+        stages = zip(self._placement.stages, self._draft.idle, strict=False)
+        return list(dict.fromkeys(node for fit, idle in stages if idle for node in fit.nodes))
+
+    def _is_true_of_all_nodes(self, reports: dict[str, bool]) -> bool:
+        nodes = self._fitting_nodes()
+        return bool(nodes) and all(map(reports.get, nodes))
+
+    def warnings(self, able: Collection[str], now: float) -> tuple[str, ...]:
+        """Return the warning while it is due. Call this in every turn."""
+        draft = self._draft
+        starved_s = RUN_STARVED_S if draft.spec and draft.spec.run else STARVED_S
+        if draft.attempts or not any(len(idle) > len(idle.pausing) for idle in draft.idle):
+            self._since, self._warnings = None, ()
+        elif self._since is None:
+            self._since = now
+        elif now >= self._since + starved_s and supports(draft.wire, Feature.HOLDERS):
+            self._warnings = self._warnings or self._describe(able)
+        return self._warnings
+
+    def _describe(self, able: Collection[str]) -> tuple[str, ...]:
+        full = [(node, text) for node, text in self._holders.items() if text and node in able]
+        if not full:
+            return ()
+        parts = [f"on {self._name_of(node)} by {text}" for node, text in full[:NODES_SHOWN_MAX]]
+        if len(full) > len(parts):
+            parts.append(f"and on {len(full) - len(parts)} more")
+        spec = self._draft.spec
+        assert spec is not None
+        if spec.run is not None:
+            warning = (
+                "the run waits, because each node has reached `coordination.runs_max` or lacks "
+                f"free memory or GPUs. These are held {'; '.join(parts)}"
+            )
+            return (warning,)
+        advice = "Wait for these jobs, kill one, or add a node"
+        if spec.options.is_nested:
+            advice = (
+                "A task that waits for it lends it only its own slots, and keeps its GPUs. If this "
+                "job needs more than is left, the wait cannot end: give the outer job as many "
+                "cpus and no gpus, or limit it with max_cores"
+            )
+        return (f"the job {NO_SLOT}. Slots are held {'; '.join(parts)}. {advice}",)

@@ -1,0 +1,48 @@
+"""`Coordination`: all parts of this package, wired together for one node."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+from peerdisco.node.coordination.agent.agent import Agent
+from peerdisco.node.coordination.details.reader import DetailReader
+from peerdisco.node.coordination.item_jobs import ItemJobs
+from peerdisco.node.coordination.job_groups import JobGroups
+from peerdisco.node.coordination.jobs import Jobs
+from peerdisco.node.coordination.outputs import OutputReader
+from peerdisco.node.coordination.ports import Ports
+from peerdisco.node.coordination.runs import end_run
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+
+
+class Coordination:
+    """What a node needs to accept, coordinate and run jobs.
+
+    Attributes:
+        jobs: Submits, finds and stops jobs by name.
+        agent: Runs attempts on this node.
+        groups: The Raft groups of jobs on this node.
+        outputs: Reads outputs that jobs keep on the nodes that made them.
+        details: Reads the tasks and attempts of jobs.
+        items: Adds items to jobs, and reads which are done.
+    """
+
+    def __init__(self, ports: Ports, config: CoordinationConfig | None = None) -> None:
+        config = config or CoordinationConfig()
+        self.outputs = OutputReader(ports, config)
+        self.agent = Agent(ports, config, self.outputs)
+        self.groups = JobGroups(
+            ports, config, self.agent.over, lambda *ended: self.jobs.folders.ended(*ended)
+        )
+        self.jobs = Jobs(ports, self.groups, config)
+        self.end_run = partial(end_run, ports, self.jobs)
+        self.details = DetailReader(ports, config, self.jobs)
+        self.items = ItemJobs(ports, config, self.jobs)
+
+    async def run(self) -> None:
+        """Take part until cancelled. The rpc, groups and storage must be running."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self.groups.run())
+            group.create_task(self.agent.run())
+            group.create_task(self.jobs.run())

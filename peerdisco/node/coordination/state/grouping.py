@@ -1,0 +1,184 @@
+"""How the outputs of one stage become the tasks of the next (Disco's five groupings).
+
+Pure functions over *parts*, the labelled outputs of a stage's tasks (`TaskOutput`). Every part goes
+to exactly one group, and the order of the groups depends only on the parts, so that all voters of a
+job compute the same tasks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import assert_never
+
+import msgspec
+from msgspec.structs import replace
+
+from peerdisco.messages import WHOLE, FileGroups, Grouping, Input, StageSpec
+from peerdisco.node.coordination.state.partitions import label_ranges
+from peerdisco.node.coordination.state.tasks import BY_NODE, JobTask, StageState
+from peerdisco.spec.file_groups import group_files
+
+
+class TaskOutput(msgspec.Struct, frozen=True, gc=False):
+    """One output of one task of the stage before.
+
+    There may be a million at a time, so it is a Struct that the garbage collector ignores.
+
+    Attributes:
+        producer: The number of the task that made the output, or of the job's input.
+        node: The node that holds the output; empty when there is no particular one.
+    """
+
+    producer: int
+    label: int
+    node: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class InputGroup:
+    """The inputs of one task of the next stage.
+
+    Attributes:
+        label: The common label, 0 when the grouping ignores labels.
+        node: The common node, empty when the grouping ignores nodes.
+        sources: (producer, label) of each part; none if the stage before is bundled.
+        last_label: The last label, if the group has a range of labels that begins with `label`.
+        scanned, scanned_count, share: As in `JobTask`.
+    """
+
+    label: int
+    node: str
+    sources: tuple[tuple[int, int], ...]
+    last_label: int | None = None
+    scanned: int | None = None
+    share: tuple[int, int] = WHOLE
+    scanned_count: int = 1
+
+    def task(self) -> JobTask:
+        return JobTask(
+            self.label,
+            self.node,
+            self.sources,
+            last_label=self.last_label,
+            scanned=self.scanned,
+            share=self.share,
+            scanned_count=self.scanned_count,
+        )
+
+
+def group(
+    grouping: Grouping, parts: Sequence[TaskOutput], *, predecessors: int
+) -> list[InputGroup]:
+    """Group the outputs of one stage into the inputs of the next stage's tasks.
+
+    Args:
+        grouping: The stage's grouping.
+        parts: All outputs of the stage before.
+        predecessors: How many tasks the stage before had; the job's inputs count as one. It
+            matters only to `group_all`, which runs even without any part.
+    """
+    match grouping:
+        case Grouping.SPLIT:
+            return split(parts)
+        case Grouping.GROUP_LABEL:
+            return group_label(parts)
+        case Grouping.GROUP_NODE:
+            return group_node(parts)
+        case Grouping.GROUP_NODE_LABEL:
+            return group_node_label(parts)
+        case Grouping.GROUP_ALL:
+            return group_all(parts, predecessors=predecessors)
+        case _:
+            assert_never(grouping)
+
+
+def group_inputs(
+    grouping: Grouping,
+    parts: Sequence[TaskOutput],
+    inputs: Sequence[Input],
+    rules: Sequence[FileGroups],
+) -> list[InputGroup]:
+    """Group the job's inputs into the tasks of its first stage, combining small files."""
+    if grouping is not Grouping.SPLIT or not rules:
+        return group(grouping, parts, predecessors=1)
+    ranges = group_files((part.producer for part in parts), inputs, rules)
+    return [InputGroup(0, "", tuple((number, 0) for number in numbers)) for numbers in ranges]
+
+
+def group_bundles(step: StageSpec, before: StageState, *, auto: bool) -> list[InputGroup]:
+    """The groups of a stage that reads bundles; with `auto`, adjacent labels are joined."""
+    if step.grouping is Grouping.GROUP_ALL:
+        return group_all((), predecessors=sum(not task.is_void for task in before.tasks))
+    if auto:
+        ranges = label_ranges(before.sums, len(before.tasks), step)
+        return [InputGroup(first, "", (), last, share=share) for first, last, share in ranges]
+    return [InputGroup(label, "", ()) for label in before.sums.labels]
+
+
+def grow(
+    grouping: Grouping,
+    parts: Sequence[TaskOutput],
+    tasks: list[JobTask],
+    known: dict[tuple[int, str], int],
+) -> list[int]:
+    """Group the parts of one more producer into the tasks of a concurrent stage.
+
+    Args:
+        grouping: The stage's grouping.
+        parts: All outputs of the producer.
+        tasks: The stage's tasks; new ones are appended.
+        known: The numbers of the tasks by label and node; it is updated.
+
+    Returns: The numbers of the tasks that are new or have changed.
+    """
+    changed = []
+    for found in group(grouping, parts, predecessors=1):
+        place, number = (found.label, found.node), len(tasks)
+        if grouping is not Grouping.SPLIT:
+            number = known.setdefault(place, number)
+        if number == len(tasks):
+            tasks.append(JobTask(*place, found.sources))
+        elif grouping in BY_NODE:
+            sources = (*tasks[number].sources, *found.sources)
+            tasks[number] = replace(tasks[number], sources=sources)
+        else:
+            continue
+        changed.append(number)
+    return changed
+
+
+def split(parts: Sequence[TaskOutput]) -> list[InputGroup]:
+    """One group for each part, in the order of the parts."""
+    return [InputGroup(part.label, part.node, ((part.producer, part.label),)) for part in parts]
+
+
+def group_label(parts: Sequence[TaskOutput]) -> list[InputGroup]:
+    """One group for each label, in label order."""
+    return _gather(parts, lambda part: (part.label, ""))
+
+
+def group_node(parts: Sequence[TaskOutput]) -> list[InputGroup]:
+    """One group for each node, in node order; its label is 0."""
+    return _gather(parts, lambda part: (0, part.node))
+
+
+def group_node_label(parts: Sequence[TaskOutput]) -> list[InputGroup]:
+    """One group for each pair of label and node, in that order."""
+    return _gather(parts, lambda part: (part.label, part.node))
+
+
+def group_all(parts: Sequence[TaskOutput], *, predecessors: int) -> list[InputGroup]:
+    """A single group of all parts: even of none, if the stage before had a task at all."""
+    if predecessors == 0:
+        return []
+    return [InputGroup(0, "", tuple((part.producer, part.label) for part in parts))]
+
+
+def _gather(
+    parts: Sequence[TaskOutput], key: Callable[[TaskOutput], tuple[int, str]]
+) -> list[InputGroup]:
+    groups: dict[tuple[int, str], list[tuple[int, int]]] = {}
+    for part in parts:
+        groups.setdefault(key(part), []).append((part.producer, part.label))
+    return [InputGroup(label, node, tuple(groups[label, node])) for label, node in sorted(groups)]

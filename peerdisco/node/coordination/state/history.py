@@ -1,0 +1,204 @@
+"""`JobHistory`: the events of a job that users see, the latest of each kind. Pure.
+
+Events of the job itself, lines that its tasks print and warnings about its data have separate
+limits, so that a print loop cannot displace the reason why a task failed. All are numbered in one
+sequence: a missing number is an event that was omitted.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from heapq import merge
+from operator import attrgetter
+
+from peerdisco.messages import ALWAYS_SHOWN, FILES_LEFT, NO_SLOT
+from peerdisco.node.coordination.state.log_events import NodeChecked
+from peerdisco.node.coordination.state.messages import Event, JobStatus
+from peerdisco.spec.call_limits import SERVER_WARNING
+from peerdisco.spec.call_warnings import CALL_WARNING
+from peerdisco.spec.column_orders import Order, order_warnings
+from peerdisco.spec.counters import Counters
+from peerdisco.spec.error_groups import ErrorGroup, placed, with_group
+from peerdisco.spec.library_notes import PREPARING, VERSIONS_WARNINGS
+
+EVENTS_MAX = 200
+PRINTED_MAX = 200
+WARNINGS_MAX = 100
+"""Maximum number of distinct warnings; repetitions do not count."""
+CALL_WARNINGS_MAX = 50
+"""How many warnings may come from calls, so that these do not crowd out the others."""
+MORE_CALL_WARNINGS = f"{CALL_WARNING}too many different warnings; the others are omitted"
+LINE = re.compile(r"\bline \d+")
+MORE_WARNINGS = "WARNING: too many different warnings; the others are omitted"
+FORECAST = "WARNING: forecast: "
+"""Begins the warnings of `forecasts.py`, which a waiting client shows at once."""
+HEAVY_KEYS_MAX = 16
+REUSED = "Tasks: "
+"""Begins the event that says how much a job has reused."""
+
+
+@dataclass(slots=True)
+class JobHistory:
+    """The events of a job.
+
+    Attributes:
+        is_muted: Whether nothing is recorded, as in a draft, whose history is never read.
+        warnings: Warnings for the user, each once.
+        events_total: How many events there have been: the number of the last one.
+        column_orders: For each table, the first order of columns that a task has reported.
+        errors: The errors of attempts and items, which no limit of events displaces.
+        builds: When each node began to build the job's environment, and when it was done or 0.
+        heavy_keys: The most frequent keys that each stage has written, the heaviest first.
+    """
+
+    events: list[Event] = field(default_factory=list)
+    printed: list[Event] = field(default_factory=list)
+    warnings: list[Event] = field(default_factory=list)
+    events_total: int = 0
+    is_muted: bool = False
+    column_orders: dict[str, int] = field(default_factory=dict)
+    errors: tuple[ErrorGroup, ...] = ()
+    builds: dict[str, tuple[float, float]] = field(default_factory=dict)
+    heavy_keys: dict[int, Counters] = field(default_factory=dict)
+
+    def muted(self) -> JobHistory:
+        """A copy that records nothing."""
+        kinds = [*self.events], [*self.printed], [*self.warnings]
+        orders, errors = {**self.column_orders}, self.errors
+        return JobHistory(
+            *kinds,
+            self.events_total,
+            is_muted=True,
+            column_orders=orders,
+            errors=errors,
+            builds={**self.builds},
+            heavy_keys={**self.heavy_keys},
+        )
+
+    def merged(self) -> tuple[Event, ...]:
+        return tuple(merge(self.events, self.printed, self.warnings, key=attrgetter("number")))
+
+    def add_event(self, at: float, node: str, message: str, *values: object) -> None:
+        """Record an event. The message is a template for the values, if there are any."""
+        if not self.is_muted:
+            self._keep(self.events, at, node, message % values if values else message, EVENTS_MAX)
+
+    def add_printed(self, at: float, task: str, lines: Iterable[str], node: str) -> None:
+        """Record lines that a task has printed, formatted as in Disco."""
+        for line in () if self.is_muted else lines:
+            self._keep(self.printed, at, node, f"MSG: [{task}] {line}", PRINTED_MAX)
+
+    def add_errors(self, at: float, node: str, stage: str, groups: Iterable[ErrorGroup]) -> None:
+        for group in () if self.is_muted else groups:
+            self.errors = with_group(self.errors, placed(group, stage, node, at))
+
+    def withdraw_event(self) -> None:
+        """Remove the last event, which no client has seen."""
+        if not self.is_muted:
+            self.events.pop()
+            self.events_total -= 1
+
+    def omit(self, count: int) -> None:
+        """Count printed lines that are omitted."""
+        self.events_total += count
+
+    def warn(self, at: float, warnings: Sequence[str], node: str) -> None:
+        """Record new warnings; those that differ only in the line number count as the same."""
+        if self.is_muted or not warnings:
+            return
+        known = {LINE.sub("", event.message) for event in self.warnings}
+        for warning in warnings:
+            message = f"WARNING: {warning}"
+            if message.startswith(CALL_WARNING) and LINE.sub("", message) not in known:
+                is_over = sum(one.startswith(CALL_WARNING) for one in known) >= CALL_WARNINGS_MAX
+                message = MORE_CALL_WARNINGS if is_over else message
+            if len(self.warnings) > WARNINGS_MAX or LINE.sub("", message) in known:
+                continue
+            known.add(LINE.sub("", message))
+            is_full = len(self.warnings) == WARNINGS_MAX
+            origin, text = ("", MORE_WARNINGS) if is_full else (node, message)
+            self._keep(self.warnings, at, origin, text, WARNINGS_MAX + 1)
+
+    def add_forecast(self, at: float, text: str) -> None:
+        """Record a forecast, even if the limit of warnings is reached; forecasts are few."""
+        if not self.is_muted:
+            self._keep(self.warnings, at, "", FORECAST + text, WARNINGS_MAX + 1)
+
+    def add_check(self, event: NodeChecked) -> None:
+        """Record a node's check; the one warning about versions ignores the limit of warnings."""
+        if not event.is_warning:
+            self.add_event(event.at, event.node, event.text)
+            self._note_build(event)
+        elif not self.is_muted:
+            self._keep(self.warnings, event.at, "", f"WARNING: {event.text}", WARNINGS_MAX + 1)
+
+    def _note_build(self, event: NodeChecked) -> None:
+        since, until = self.builds.get(event.node, (event.at, 0.0))
+        if self.is_muted or until:
+            return
+        if event.text.startswith(PREPARING):
+            self.builds[event.node] = since, 0.0
+        elif event.node in self.builds:
+            self.builds[event.node] = since, event.at
+
+    def add_keys(self, stage: int, keys: Counters) -> None:
+        """Add the most frequent keys of a task to those of its stage."""
+        if keys and not self.is_muted:
+            counts = Counter(dict(self.heavy_keys.get(stage, ()))) + Counter(dict(keys))
+            self.heavy_keys[stage] = tuple(counts.most_common(HEAVY_KEYS_MAX))
+
+    def compare_orders(self, at: float, orders: Sequence[Order], node: str) -> None:
+        """Warn if a task's tables have their columns in another order than those before."""
+        if not self.is_muted:
+            self.warn(at, order_warnings(self.column_orders, orders), node)
+
+    def _keep(self, kind: list[Event], at: float, node: str, message: str, most: int) -> None:
+        self.events_total += 1
+        kind.append(Event(at, node, message, self.events_total))
+        if len(kind) > most:
+            del kind[0]
+
+
+def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
+    """The warnings among events that clients always show."""
+    texts = [one.message for one in events]
+    beginnings = (*VERSIONS_WARNINGS, *ALWAYS_SHOWN, f"WARNING: {SERVER_WARNING}")
+    doubts = [text for text in texts if text.startswith(beginnings)]
+    left = [text for text in texts if text.startswith(f"WARNING: {FILES_LEFT}")]
+    starved = [job for text in texts if is_active and NO_SLOT in text for job in _starved_in(text)]
+    waits = [
+        f"WARNING: a task has waited for job {job}, which {NO_SLOT}. If that lasts, "
+        f"`peerdisco job events {job}` says why"
+        for job in starved[-1:]
+    ]
+    return (*doubts, *left[:1], *waits)
+
+
+def _starved_in(text: str) -> list[str]:
+    """The job without slots of which a task's client has printed a warning, or passed one on."""
+    return re.findall(rf"job (\S+)(?:: WARNING: the job|, which) {NO_SLOT}", text)
+
+
+def preparing_in(job: JobStatus) -> str:
+    """The latest event of a node that still builds the environment, if the job waits for that."""
+    last: dict[str, str] = {}
+    for event in () if job.running or job.ended else reversed(job.events):
+        last.setdefault(event.node, event.message)
+    return next((text for text in last.values() if text.startswith(PREPARING)), "")
+
+
+def forecasts_in(events: Iterable[Event]) -> tuple[str, ...]:
+    """The texts of the forecasts among events."""
+    return tuple(one.message for one in events if not one.node and one.message.startswith(FORECAST))
+
+
+def numbered(status: JobStatus) -> list[tuple[int, Event]]:
+    """The events of a job with their numbers, also those that the first release recorded."""
+    following, found = status.events_total + 1, []
+    for event in reversed(status.events):
+        following = event.number or following - 1
+        found.append((following, event))
+    return found[::-1]

@@ -1,0 +1,108 @@
+"""`apply`: how each log event changes the state of a job. Pure.
+
+It reads no clock and draws no random number, so the same events give the same state on every voter.
+Repeated and late events are harmless: attempt numbers are used once, the first success of a task
+wins, and after `JobEnded` nothing changes any more, unless the results are withheld.
+
+The other files here have the transitions of one subject each; `log_events.py` describes the events.
+Which events happen is decided in `scheduling/core.py`.
+"""
+
+from __future__ import annotations
+
+from typing import assert_never
+
+from peerdisco.node.coordination.state.log_events import (
+    Assigned,
+    AttemptEnded,
+    AttemptLost,
+    CacheOpened,
+    CallsCounted,
+    CoordinatorElected,
+    ForecastMade,
+    InputsListed,
+    InputsResolved,
+    ItemsAdded,
+    JobEnded,
+    JobRestarted,
+    JobSubmitted,
+    LinesPrinted,
+    LogEvent,
+    NodeChecked,
+    NodeLost,
+    NodesLacking,
+    NodesPaused,
+    OutputsLost,
+    OutputsReleased,
+    OutputsSummed,
+    RangesFixed,
+    ResultsWithheld,
+    StageOpened,
+    StageRepeated,
+)
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.transitions import attempts, inputs, job, losses, stages
+
+
+def apply(state: JobState, event: LogEvent) -> None:
+    """Apply an event. One that is late, repeated or impossible changes nothing."""
+    if state.ended:
+        job.after_end(state, event)
+        return
+    state.version += 1
+    match event:  # frequent events come first, since each comparison takes time
+        case Assigned():
+            attempts.on_assigned(state, event)
+        case AttemptEnded():
+            attempts.on_ended(state, event)
+        case AttemptLost():
+            attempts.on_lost(state, event)
+        case LinesPrinted():
+            attempts.on_printed(state, event)
+        case InputsListed():
+            inputs.on_listed(state, event)
+        case ItemsAdded():
+            inputs.on_items_added(state, event)
+        case CoordinatorElected():
+            job.on_elected(state, event)
+        case JobSubmitted():
+            job.on_submitted(state, event)
+        case InputsResolved():
+            inputs.on_resolved(state, event)
+        case StageOpened():
+            stages.on_opened(state, event)
+        case RangesFixed():
+            inputs.on_ranges_fixed(state, event)
+        case StageRepeated():
+            stages.on_repeated(state, event)
+        case CacheOpened():
+            job.on_cache_opened(state, event)
+        case OutputsLost():
+            losses.on_outputs_lost(state, event)
+        case OutputsReleased():
+            losses.on_released(state, event)
+        case ForecastMade():
+            state.history.add_forecast(event.at, event.text)
+        case CallsCounted():
+            job.on_calls_counted(state, event)
+        case OutputsSummed():
+            stages.on_summed(state, event)
+        case NodeLost():
+            attempts.on_node_lost(state, event)
+        case NodesPaused():
+            state.history.add_event(event.at, "", job.ALL_PAUSED)
+        case NodesLacking():
+            state.lacks = event.texts
+            state.history.warn(event.at, event.texts, "")
+        case NodeChecked():
+            state.history.add_check(event)
+        case JobRestarted():
+            job.on_restarted(state, event)
+        case JobEnded():
+            job.on_ended(state, event)
+        case ResultsWithheld():
+            pass
+        case _:
+            assert_never(event)
+    job.check_bad_records(state)
+    job.offer_temporary_results(state, event.at)

@@ -1,0 +1,60 @@
+"""How a job learns what it reads: its inputs, its items, the ranges of its keys. Pure."""
+
+from __future__ import annotations
+
+from peerdisco.node.coordination.state.input_list import InputList
+from peerdisco.node.coordination.state.log_events import (
+    InputsListed,
+    InputsResolved,
+    ItemsAdded,
+    RangesFixed,
+)
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.transitions.stages import grow_first_stage
+
+
+def on_resolved(state: JobState, event: InputsResolved) -> None:
+    if state.inputs is None:
+        state.inputs, state.input_nodes = event.inputs, event.nodes
+
+
+def on_listed(state: JobState, event: InputsListed) -> None:
+    if state.inputs is not None and not state.lacks_inputs:
+        return
+    if event.is_first:
+        _forget_inputs(state)
+    if not isinstance(state.inputs, InputList):
+        return
+    state.inputs.add(event.data, event.count)
+    state.input_nodes += event.nodes
+    state.lacks_inputs = not event.is_last
+    if state.stages:
+        grow_first_stage(state, event.at)
+    check_failed_inputs(state)
+
+
+def _forget_inputs(state: JobState) -> None:
+    """Discard the inputs that an earlier coordinator has listed, and everything based on them.
+
+    The tags may have changed since.
+    """
+    state.forget_tasks()
+    state.inputs, state.input_nodes = InputList(), ()
+
+
+def on_items_added(state: JobState, event: ItemsAdded) -> None:
+    if state.items is not None:
+        state.items.extend(event.first, event.blocks, is_last=event.is_last)
+
+
+def on_ranges_fixed(state: JobState, event: RangesFixed) -> None:
+    if state.sampling.is_active:
+        state.forget_tasks()
+        state.sampling.fix(event.url)
+
+
+def check_failed_inputs(state: JobState) -> None:
+    """End the job if it lacks too many inputs, once their number is known."""
+    if state.spec is not None and not state.lacks_inputs and not state.fatal_error:
+        inputs = state.inputs or ()
+        state.fatal_error = state.failed_inputs.too_many(state.spec, inputs, state.stages)

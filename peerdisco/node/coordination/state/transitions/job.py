@@ -1,0 +1,183 @@
+"""The life of a job as a whole: its submission, its coordinators, a restart, its end. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import takewhile
+
+from peerdisco.messages import (
+    ErrorKind,
+    TaskError,
+)
+from peerdisco.node.coordination.state.history import REUSED
+from peerdisco.node.coordination.state.log_events import (
+    CacheOpened,
+    CallsCounted,
+    CoordinatorElected,
+    JobEnded,
+    JobPhase,
+    JobRestarted,
+    JobSubmitted,
+    LogEvent,
+    ResultsWithheld,
+)
+from peerdisco.node.coordination.state.messages import AttemptState
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.tasks import StageState
+from peerdisco.node.coordination.state.transitions.losses import close_reopened
+from peerdisco.spec.bad_records import COUNTER, Tally, add_to, over_count, over_share
+from peerdisco.spec.counters import unpacked
+from peerdisco.spec.wire_versions import Feature, supports
+
+COORDINATORS_MAX = 100
+"""How many changes of the coordinator are remembered."""
+ALL_PAUSED = "WARNING: all nodes that can run this job are paused; it waits until one is resumed"
+RESTARTED = (
+    "WARNING: no node of the job's release is left to run it; all tasks run again on the newer "
+    "release, so that the result is no mixture of both"
+)
+
+
+def on_submitted(state: JobState, event: JobSubmitted) -> None:
+    if state.spec is not None:
+        return
+    state.pack, state.logged_pack, state.submitted_at = event.pack, event.logged_pack, event.at
+    state.begin(event.spec, event.wire)
+    state.history.add_event(event.at, "", "New job initialized!")
+    if event.spec.rerun_by and supports(state.wire, Feature.AUTHORS):
+        spec = event.spec
+        state.history.add_event(event.at, "", "Rerun of %s by %s", spec.rerun_of, spec.rerun_by)
+    if state.items is not None and (resumed := state.items.about_taken()):
+        state.history.add_event(event.at, "", resumed)
+
+
+def on_elected(state: JobState, event: CoordinatorElected) -> None:
+    if state.coordinator and state.coordinator != event.node:
+        state.history.add_event(event.at, event.node, "Took over from %s", state.coordinator)
+    if state.coordinator != event.node:
+        state.coordinators = [*state.coordinators, (event.at, event.node)][-COORDINATORS_MAX:]
+    state.coordinator = event.node
+
+
+def on_cache_opened(state: JobState, event: CacheOpened) -> None:
+    state.recipe_changes = event.changes
+    for text in event.changes:
+        state.history.add_event(event.at, "", text)
+
+
+def on_calls_counted(state: JobState, event: CallsCounted) -> None:
+    state.calls[event.counts.step] = event.counts
+    if event.warning:
+        state.history.warn(event.at, (event.warning,), "")
+
+
+def on_restarted(state: JobState, event: JobRestarted) -> None:
+    if event.wire > state.wire:
+        if state.items is None:  # results of items do not depend on each other
+            state.forget_tasks()
+        state.wire, state.logged_results, state.results = event.wire, (), ()
+        state.temporary.start_over()
+        state.history.add_event(event.at, "", RESTARTED)
+
+
+def check_bad_records(state: JobState) -> None:
+    """Judge a count over all stages so far, and a share in each stage that is complete."""
+    if state.spec is None or not (limit := state.spec.options.max_bad_records):
+        return
+    is_discarded = state.sampling.is_active or any(one.has_findings for one in state.stages)
+    if state.fatal_error or is_discarded:
+        return
+    total = sum(_bad(stage, state.totals(n).counts) for n, stage in enumerate(state.stages))
+    problem = over_count(limit, total)
+    if total and limit < 1:
+        complete = takewhile(lambda number: state.stages[number].complete, range(len(state.stages)))
+        problem = over_share(state.spec, [_tally(state, number) for number in complete], state.wire)
+    if problem:
+        message = f"{problem}; `peerdisco job bad-records {state.spec.name}` lists them"
+        state.fatal_error = TaskError(ErrorKind.USER, message)
+
+
+def _bad(stage: StageState, counts: Mapping[int, int]) -> int:
+    names = stage.counter_names
+    return counts.get(names.index(COUNTER), 0) if COUNTER in names else 0
+
+
+def _tally(state: JobState, number: int) -> Tally:
+    stage, totals = state.stages[number], state.totals(number)
+    if totals.tally is None:
+        totals.tally = {}
+        for task in (*(one for one in stage.tasks if one.done), *totals.reopened.values()):
+            given = task.input_numbers if task.is_scan or not number else ()
+            name = state.inputs[given[0]].name if given and state.inputs else None
+            add_to(totals.tally, name, _bad(stage, unpacked(task.counters)), task.records_in)
+    return totals.tally
+
+
+def offer_temporary_results(state: JobState, at: float) -> None:
+    """Let a job with temporary results be ready, as soon as it is complete."""
+    if state.temporary.is_awaited and not (state.fatal_error or state.ended) and state.complete:
+        state.temporary.become_ready(at)
+        state.results = state.final_results()
+        _announce_ready(state, at)
+
+
+def on_ended(state: JobState, event: JobEnded) -> None:
+    # A job that cannot recompute its temporary results has failed; a killed one has not.
+    has_failed = event.error is not None and supports(state.wire, Feature.CHECKSUMS)
+    was_ready = state.keeps_results and not has_failed
+    state.phase = JobPhase.DEAD if event.phase is JobPhase.ACTIVE else event.phase
+    state.error, state.ended_at = event.error, event.at
+    for number in list(state.attempts):
+        state.retire(number, event.at, AttemptState.STOPPED, "the job ended")
+    state.lost_attempts.clear()
+    if was_ready or state.phase is JobPhase.READY:
+        close_reopened(state)
+    if event.cause and supports(state.wire, Feature.AUTHORS):
+        state.history.add_event(event.at, "", "Killed %s", event.cause)
+    if was_ready:  # clients have seen the job ready, so it stays ready
+        state.phase, state.ended_at = JobPhase.READY, state.temporary.ready_at
+        why = f": {event.error.message}" if event.error else ""
+        state.history.add_event(event.at, "", "The temporary results are deleted%s", why)
+        return
+    state.results = event.results
+    if state.phase is not JobPhase.READY:
+        _announce_reuse(state, event.at)
+    match state.phase:
+        case JobPhase.READY:
+            _announce_ready(state, event.at)
+        case JobPhase.KILLED:
+            state.history.add_event(event.at, "", "WARN: Job killed")
+        case _:
+            reason = event.error.message if event.error else "Job died"
+            state.history.add_event(event.at, "", "ERROR: %s", reason)
+
+
+def after_end(state: JobState, event: LogEvent) -> None:
+    if state.is_withheld and isinstance(event, JobEnded):
+        state.version, state.is_withheld = state.version + 1, False
+        on_ended(state, event)
+    elif state.phase is JobPhase.READY and isinstance(event, ResultsWithheld):
+        state.version += 1
+        if not state.is_withheld:
+            state.history.withdraw_event()  # the READY event
+        state.is_withheld = True
+        state.history.add_event(event.at, "", "WARNING: %s", event.why)
+
+
+def _announce_ready(state: JobState, at: float) -> None:
+    """Announce that the job has its results."""
+    _announce_reuse(state, at)
+    state.history.add_event(at, "", "READY: Job done in %.3f s", at - state.submitted_at)
+
+
+def _announce_reuse(state: JobState, at: float) -> None:
+    """Record how much a job has reused; at its end, so that no other event displaces it."""
+    if state.reuse is None or state.items is not None or state.is_draft or not state.stages:
+        return
+    counts = []
+    for number, stage in enumerate(state.stages):
+        totals, void = state.totals(number), sum(task.is_void for task in stage.tasks)
+        run = totals.tasks - void - totals.reused
+        counts.append(f"{state.stage_name(number)} {totals.reused} reused, {run} run")
+    text = ". ".join(("; ".join(counts), *(state.recipe_changes or ())))
+    state.history.add_event(at, "", REUSED + text)

@@ -1,0 +1,74 @@
+"""`StrayUploads`: deletes the tags of uploads that no purge will ever delete.
+
+A client tags its files just before it submits their job. If it dies in between, there is no job.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+from contextlib import suppress
+
+from peerdisco.node.coordination.catalog.job_records import JobRecords
+from peerdisco.node.coordination.ports import Ports
+from peerdisco.node.coordination.state.messages import RecordState
+from peerdisco_common.background import each
+from peerdisco_common.urls import INPUT_TAG, JOB_TAG
+from peerdisco_dht import Conflict
+
+logger = logging.getLogger(__name__)
+
+SUSPECTS_MAX = 10_000
+"""Tags that one check remembers for the next; further ones wait for a later check."""
+_GENERATED = re.compile(r".+@[0-9a-f]+:[0-9a-f]+:[0-9a-f]+")
+"""The names that clients and nodes give to jobs."""
+
+
+class StrayUploads:
+    """Checks every `interval_s` of this node's running time, which no calendar shortens."""
+
+    def __init__(self, ports: Ports, interval_s: float) -> None:
+        self._tags = ports.tags
+        self._job_records = JobRecords(ports.registers)
+        self._interval_s = interval_s
+        self._checked_at: float | None = None
+        self._suspects: dict[str, int] = {}
+        """The versions of the tags that had no job at the last check."""
+
+    async def sweep(self) -> None:
+        """Delete what was stray at the last check too, if one is due. Raises storage failures."""
+        loop = asyncio.get_running_loop()
+        if self._checked_at is None:
+            self._checked_at = loop.time()
+        if loop.time() < self._checked_at + self._interval_s:
+            return
+        earlier, self._suspects = self._suspects, {}
+
+        async def check(tag: str) -> None:
+            with suppress(LookupError, PermissionError, Conflict):
+                if not await self._is_stray(tag.removeprefix(INPUT_TAG)):
+                    return
+                version = (await self._tags.get(tag, brief=True)).version
+                if earlier.get(tag) == version:
+                    await self._tags.delete(tag, if_version=version)  # it can be restored
+                    logger.info("event=stray_upload_deleted tag=%s", tag)
+                elif len(self._suspects) < SUSPECTS_MAX:
+                    self._suspects[tag] = version
+
+        try:
+            after: str | None = ""
+            while after is not None:
+                page = await self._tags.list(INPUT_TAG, after=after)
+                await each(page.names, check)
+                after = page.next
+        finally:
+            self._checked_at = loop.time()
+
+    async def _is_stray(self, job: str) -> bool:
+        if _GENERATED.fullmatch(job) is None:  # users may have tags with the same prefix
+            return False
+        record = await self._job_records.read(job)
+        if record is not None and record.state is not RecordState.PURGED:
+            return False
+        return not await self._tags.exists(JOB_TAG + job)  # a restored job has no record

@@ -1,0 +1,113 @@
+"""`VoterlessJobs`: active jobs that no group reports, since most of their voters are down.
+
+Only the job record is left of such a job, so the nodes that have a replica of it report the job, in
+lists and in the status of the cluster. It continues when its voters return. Once these are lost
+(`leader_client.py`), requests about it fail with `JobLost`, and a kill ends it without its group.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+
+from peerdisco.node.coordination import calls
+from peerdisco.node.coordination.catalog.archive import Archive
+from peerdisco.node.coordination.catalog.job_records import PREFIX, JobRecords, active_record
+from peerdisco.node.coordination.inputs.pins import InputPins
+from peerdisco.node.coordination.ports import Ports
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.coordination.state.messages import (
+    ArchivedJob,
+    Event,
+    JobRecord,
+    JobStatus,
+    JobSummaries,
+    ListedJob,
+    Over,
+    RecordState,
+)
+from peerdisco_common.background import each
+
+logger = logging.getLogger(__name__)
+
+KILLED = "WARN: Job killed; its events and tasks were lost with the nodes that held its log"
+
+
+class VoterlessJobs:
+    """Finds voterless jobs among the records on this node, and ends lost ones."""
+
+    def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
+        self._ports = ports
+        self._config = config
+        self._job_records = JobRecords(ports.registers, config.wire)
+        self._archive = Archive(ports.blobs, ports.tags, records_cached_max=0)
+        self._active = ports.registers.watch(PREFIX, active_record)
+
+    async def run(self) -> None:
+        """Refresh the local records of voterless jobs, which may be stale, until cancelled."""
+        await self._active.load()
+        changed = asyncio.Event()
+        self._ports.members.subscribe(lambda _change: changed.set())
+        while True:
+            changed.clear()
+            await each([*self._found()], self._active.refresh)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._config.sweep_interval_s):
+                    await changed.wait()
+
+    def groups(self) -> list[str]:
+        """The names of the Raft groups of the jobs without voters."""
+        return sorted(PREFIX + job for job in self._found())
+
+    def summaries(self) -> JobSummaries:
+        """What the records say about the jobs without voters."""
+        jobs = (
+            ListedJob(job, record.owner, JobPhase.ACTIVE, record.submitted, is_voterless=True)
+            for job, record in self._found().items()
+        )
+        return JobSummaries(tuple(jobs), whole=self._active.is_complete)
+
+    def _found(self) -> dict[str, JobRecord]:
+        active = self._active.found
+        alive = dict.fromkeys(self._ports.members.alive() if active else ())
+        return {
+            job: record
+            for job, record in active.items()
+            if 2 * sum(node in alive for node in record.voters) < len(record.voters)
+        }
+
+    async def kill(self, job: str, record: JobRecord) -> None:
+        """Archive a lost job as killed. Raises storage failures, and can be repeated.
+
+        Voters that return after all read in the record that the job is over.
+        """
+        try:
+            await self._archive.read(job)  # the job may have ended just before its voters were lost
+        except LookupError:
+            await self._archive.write(ArchivedJob(self._killed(job, record), None, ""))
+        await InputPins(job, self._ports, is_new=False).release()
+        if not await self._job_records.finish(job, RecordState.DONE):
+            await self._archive.delete(job)  # the job was purged meanwhile
+        logger.info("event=lost_job_killed job=%s", job)
+
+        async def notify(node: str) -> None:  # a node that misses the notice sweeps later
+            timeout_s = self._config.call_timeout_s
+            await calls.notify(self._ports.rpc, node, calls.OVER, Over(job), timeout_s)
+
+        await each(self._ports.members.alive(), notify)
+
+    def _killed(self, job: str, record: JobRecord) -> JobStatus:
+        now = self._ports.wall_time()
+        return JobStatus(
+            job,
+            record.owner,
+            JobPhase.KILLED,
+            version=1,
+            voters=record.voters,
+            submitted=record.submitted,
+            ended=now,
+            events=(Event(now, "", KILLED, 1),),
+            events_total=1,
+        )

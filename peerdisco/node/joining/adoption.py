@@ -1,0 +1,115 @@
+"""Which cluster a data directory belongs to, and how an empty one moves to another.
+
+A node whose cluster is empty may join another one. It then deletes all state of its own cluster,
+since the agreed state of two clusters must not mix. The intent is saved first, so that the next
+start can complete a change that a power failure interrupted. How a secret is obtained is in
+`joining.py`; how members find each other, in `entrance.py`.
+"""
+
+from __future__ import annotations
+
+from peerdisco.errors import ConfigurationError, JoinRefused
+from peerdisco.machine import Disk, Machine, MetadataStore
+from peerdisco.node.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
+from peerdisco.node.joining.identity import GENERATION_PATH, KEY_PATH, load_secret, save_secret
+from peerdisco.security.secrets import ClusterSecret
+from peerdisco.security.tokens import Token
+from peerdisco_common.addresses import Address
+from peerdisco_common.codec import BadMessage, Message, decode, encode
+
+INTENT_PATH = "identity/adopting"
+JOINED_PATH = "identity/joined"
+"""The fingerprint in the token that the node joined by; it outlives a change of the secret."""
+STORES = ("log", "index")
+BATCH_ROWS = 1000
+END = b"\xff"
+AGREEMENT = (b"dht/collection/", b"dht/layout", b"dht/scrub", b"raft/layout/")
+"""Prefixes of rows about nodes and maintenance, sorted; all other rows are data or jobs."""
+
+
+class Intent(Message, frozen=True, array_like=True):
+    """The cluster that the data directory is about to belong to: its secret and its seeds."""
+
+    secret: bytes
+    seeds: tuple[Address, ...]
+
+
+async def adopt(machine: Machine, secret: ClusterSecret, seeds: tuple[Address, ...]) -> None:
+    """Make the data directory belong to the cluster of the secret.
+
+    Raises JoinRefused, and changes nothing, when it holds data of another cluster.
+    """
+    if await load_secret(machine.disk) is not None and await holds_data(machine):
+        raise JoinRefused(
+            "this node holds data of another cluster, and joining would abandon it. Start it "
+            "with a new --data directory, or move its data first: `peerdisco backup` here, "
+            "`peerdisco restore` there."
+        )
+    await machine.disk.write(INTENT_PATH, encode(Intent(secret.raw, seeds)))
+    await finish_adoption(machine)
+
+
+async def finish_adoption(machine: Machine) -> None:
+    """Complete an interrupted adoption, if there is one; call before every start."""
+    disk = machine.disk
+    if await disk.size(INTENT_PATH) is None:
+        return
+    try:
+        intent = decode(await disk.read(INTENT_PATH), Intent)
+    except BadMessage as error:
+        raise ConfigurationError(
+            f"{INTENT_PATH} in the data directory is corrupt: {error}. Start with an empty data "
+            "directory as a new node."
+        ) from None
+    for name in STORES:
+        store = machine.open_store(name)
+        try:
+            await _clear(store)
+        finally:
+            await store.close()
+    await disk.remove(ROSTER_PATH)
+    await disk.remove(JOINED_PATH)
+    # Machines cloned from one image would otherwise all have the same node id.
+    await disk.remove(KEY_PATH)
+    await disk.remove(GENERATION_PATH)
+    await disk.write(SEEDS_PATH, encode(Seeds(intent.seeds)))
+    await save_secret(disk, ClusterSecret(intent.secret))
+    await disk.remove(INTENT_PATH)
+
+
+async def has_joined_by(disk: Disk, token: Token) -> bool:
+    """Whether this node joined by a token of the same cluster, even if the secret has changed."""
+    if await disk.size(JOINED_PATH) is None or await load_secret(disk) is None:
+        return False
+    return await disk.read(JOINED_PATH) == token.fingerprint.encode()
+
+
+async def note_joined_by(disk: Disk, token: Token) -> None:
+    """Remember that the token is from this node's cluster."""
+    await disk.write(JOINED_PATH, token.fingerprint.encode())
+
+
+async def holds_data(machine: Machine) -> bool:
+    """Whether the data directory holds data that would be lost by leaving the cluster."""
+    for name in STORES:
+        store = machine.open_store(name)
+        try:
+            if _holds_data(store):
+                return True
+        finally:
+            await store.close()
+    return False
+
+
+def _holds_data(store: MetadataStore) -> bool:
+    start = b""
+    while rows := store.scan(start, END, limit=BATCH_ROWS):
+        if any(not key.startswith(AGREEMENT) for key, _ in rows):
+            return True
+        start = rows[-1][0] + b"\0"
+    return False
+
+
+async def _clear(store: MetadataStore) -> None:
+    while rows := store.scan(b"", END, limit=BATCH_ROWS):
+        await store.commit([(key, None) for key, _ in rows])

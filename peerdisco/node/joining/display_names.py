@@ -1,0 +1,89 @@
+"""The display names of nodes, also of those that gossip has forgotten or has not met again.
+
+Operators name a lost node in commands, perhaps days and restarts later, so the names of the
+layout's nodes are saved. Jobs show where their attempts ran, so recent others stay in memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from peerdisco.machine import Disk
+from peerdisco.node.status.facts import FACTS_KEY, facts_of
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_dht import Layout
+from peerdisco_gossip import MemberChanged, Membership
+
+logger = logging.getLogger(__name__)
+
+PATH = "identity/names"
+INTERVAL_S = 2.0
+RECENT_MAX = 4096
+
+
+class SavedNames(Message, frozen=True, array_like=True):
+    """The saved display names, by node id."""
+
+    names: dict[str, str]
+
+
+class Names:
+    """The names that this node has heard."""
+
+    def __init__(self, disk: Disk, membership: Membership, layout: Callable[[], Layout]) -> None:
+        self._disk = disk
+        self._membership = membership
+        self._layout = layout
+        self._recent: BoundedDict[str, str] = BoundedDict(RECENT_MAX)
+        self._saved: dict[str, str] = {}
+        self._epoch = 0
+        """The epoch of the layout whose names were saved last; 0 when a name has changed since."""
+        membership.subscribe(self._on_member)
+
+    def of(self, node: str) -> str:
+        """The name of a node, or the beginning of its id if the name is unknown."""
+        return self._known(node) or node[:8]
+
+    async def load(self) -> None:
+        if await self._disk.size(PATH) is None:
+            return
+        try:
+            self._saved = decode(await self._disk.read(PATH), SavedNames).names
+        except BadMessage as error:
+            logger.warning("names_unreadable path=%s error=%s", PATH, error)
+
+    async def run(self) -> None:
+        """Save the names of the layout's nodes when they change, until cancelled."""
+        while True:
+            await asyncio.sleep(INTERVAL_S)
+            layout = self._layout()
+            if layout.epoch == self._epoch:
+                continue
+            self._epoch = layout.epoch
+            placed = (one.id for each in (layout.placement, *layout.previous) for one in each.nodes)
+            nodes = (*placed, *layout.voters, *layout.lost)
+            names = {node: name for node in nodes if (name := self._known(node))}
+            if names != self._saved:
+                self._saved = names
+                try:
+                    await self._disk.write(PATH, encode(SavedNames(names)))
+                except OSError as error:  # the file is optional
+                    logger.warning("names_not_saved path=%s error=%s", PATH, error)
+
+    def _known(self, node: str) -> str:
+        if name := self._recent.get(node):
+            return name
+        member = self._membership.member(node)
+        name = facts_of(member.metadata.get(FACTS_KEY)).name if member else ""
+        return name or self._saved.get(node, "")
+
+    def _on_member(self, change: MemberChanged) -> None:
+        member = change.member
+        name = facts_of(member.metadata.get(FACTS_KEY)).name
+        if name and name != self._recent.get(member.id):
+            self._recent[member.id] = name
+            if not member.is_ephemeral:
+                self._epoch = 0

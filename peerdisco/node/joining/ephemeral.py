@@ -1,0 +1,117 @@
+"""The life of an ephemeral node: where it may start, and when it ends by itself.
+
+Such a node only runs tasks, so any number of them may vanish at once. It says so in its facts
+(`status/facts.py`). Other nodes then choose it for no vote and no copy, and gossip forgets it soon.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Callable, Sequence
+
+from peerdisco.config import NodeConfig
+from peerdisco.errors import ConfigurationError
+from peerdisco.machine import Disk
+from peerdisco.node.joining.entrance import known_addresses
+from peerdisco.node.joining.identity import KEY_PATH
+from peerdisco.node.status.pauses import Pauses
+
+logger = logging.getLogger(__name__)
+
+MARK_PATH = "identity/ephemeral"
+"""Exists while the node of a data directory has only ever been ephemeral."""
+CHECK_INTERVAL_S = 1.0
+CLOSING_SHARE = 0.1
+"""A node takes no new tasks during this last share of its lifetime."""
+CLOSING_S_MAX = 300.0
+"""The longest time for which a node takes no new tasks before its end."""
+
+
+async def check_directory(disk: Disk, config: NodeConfig) -> None:
+    """Note in the data directory which kind of node uses it; call before the identity is loaded.
+
+    Raises ConfigurationError, and changes nothing, if an ephemeral node would found a cluster, or
+    take the place of a node on which the cluster may rely.
+    """
+    is_marked = await disk.size(MARK_PATH) is not None
+    if not config.is_ephemeral:
+        if is_marked:
+            await disk.remove(MARK_PATH)
+        return
+    if not is_marked and await disk.size(KEY_PATH) is not None:
+        raise ConfigurationError(
+            "this data directory belongs to a lasting node, and may hold data or votes of its "
+            "cluster. Give an ephemeral node a new directory with --data, or start this one "
+            "without --ephemeral, --exit-when-idle and --exit-after."
+        )
+    if not config.seeds and not await known_addresses(disk):
+        raise ConfigurationError(
+            "an ephemeral node stores nothing, so it cannot found a cluster. Start a permanent "
+            "node first, and give this one its `peerdisco token join` with --join-file."
+        )
+    if not is_marked:
+        await disk.write(MARK_PATH, b"")
+
+
+class Lifetime:
+    """Ends a node by `exit_after_s` and `exit_when_idle_s`; without them it lives until cancelled.
+
+    Args:
+        needed_by: The jobs that need this node now.
+        attempts: How many attempts have ended here; it reveals short ones between two checks.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        pauses: Pauses,
+        needed_by: Callable[[], Sequence[str]],
+        attempts: Callable[[], int],
+    ) -> None:
+        self._config = config
+        self._pauses = pauses
+        self._needed_by = needed_by
+        self._attempts = attempts
+
+    @contextlib.asynccontextmanager
+    async def limit(self) -> AsyncIterator[None]:
+        """Leave the block when the time is up, also if the node has not found its cluster."""
+        after_s = self._config.exit_after_s
+        if after_s is None:
+            yield
+            return
+        open_s = after_s - min(CLOSING_SHARE * after_s, CLOSING_S_MAX)
+        closing = asyncio.get_running_loop().call_later(
+            open_s, self._pauses.close, "its time is almost up"
+        )
+        try:
+            async with asyncio.timeout(after_s) as timeout:
+                yield
+        except TimeoutError:
+            if not timeout.expired():
+                raise
+            logger.info("stopping reason=time_is_up after_s=%.0f", after_s)
+        finally:
+            closing.cancel()
+
+    async def until_idle(self) -> None:
+        """Return when no job has needed this node for long enough."""
+        loop, idle_s = asyncio.get_running_loop(), self._config.exit_when_idle_s
+        if idle_s is None:
+            await loop.create_future()
+            return
+        needed_at = worked_at = loop.time()
+        attempts = self._attempts()
+        while loop.time() - needed_at < idle_s:
+            await asyncio.sleep(min(CHECK_INTERVAL_S, idle_s))
+            now, before, attempts = loop.time(), attempts, self._attempts()
+            if attempts != before:
+                needed_at = worked_at = now
+            elif jobs := self._needed_by():
+                needed_at = now
+                if now - worked_at >= idle_s:
+                    worked_at = float("inf")  # log only once until the next attempt
+                    logger.info("not_idle needed_by=%s jobs=%d", jobs[0], len(jobs))
+        logger.info("stopping reason=idle idle_s=%.0f", idle_s)

@@ -1,0 +1,720 @@
+"""The composition root: reads from top to bottom as the list of a node's components.
+
+`run_node` is the whole daemon except for its process: the same coroutine runs under
+`startup/daemon.py` on a real machine and in the simulator on a simulated one. Only this module
+knows all components; it passes each one what it needs from the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from peerdisco import __version__
+from peerdisco.config import DiscoClients, NodeConfig, UdpLibrary
+from peerdisco.errors import PeerdiscoError, StoreFailed
+from peerdisco.jobpack import PYTHON, read_spec
+from peerdisco.machine import C, Machine, MetadataStore, with_overrides
+from peerdisco.node.access.client_access import ClientAccess, is_left_open
+from peerdisco.node.access.secret_store import SecretStore
+from peerdisco.node.access.token_list import TokenList
+from peerdisco.node.api import Api
+from peerdisco.node.api.client_ports import client_ports
+from peerdisco.node.api.cluster.settings import SettingsApi
+from peerdisco.node.api.masking import masked
+from peerdisco.node.coordination import Coordination, CoordinationConfig, Policy, Ports
+from peerdisco.node.coordination.catalog.job_records import is_over, owner_of
+from peerdisco.node.coordination.limits.tag_shelf import TagShelf
+from peerdisco.node.coordination.retention import Retention, RetentionConfig
+from peerdisco.node.joining.address_watch import stop_if_duplicate, watch
+from peerdisco.node.joining.clocks import ClockCheck, differing
+from peerdisco.node.joining.display_names import Names
+from peerdisco.node.joining.entrance import ClusterMembers, Entrance, PermanentMembers, keep_roster
+from peerdisco.node.joining.ephemeral import Lifetime, check_directory
+from peerdisco.node.joining.founding import Founding
+from peerdisco.node.joining.identity import Identity, load_identity
+from peerdisco.node.joining.joining import GRANT_LIFE_S, join_routes, with_addresses
+from peerdisco.node.joining.layout_group import LayoutGroup
+from peerdisco.node.joining.reachability import Reachability
+from peerdisco.node.notifications.core import NotificationsConfig
+from peerdisco.node.notifications.notifier import Notifier
+from peerdisco.node.notifications.sender import Sender
+from peerdisco.node.notifications.store import NotificationStore
+from peerdisco.node.output_cache.entries import EntryTags
+from peerdisco.node.output_cache.sweeper import ReuseConfig, Sweeper
+from peerdisco.node.peers import Peers
+from peerdisco.node.runner import ExecutionConfig, JobServices, Runner
+from peerdisco.node.runner.job_variables import JobVariables
+from peerdisco.node.schedules.scheduler import Scheduler
+from peerdisco.node.status import schedule_alerts, webhook_alerts
+from peerdisco.node.status.exempt_tags import announce_exempt_tags
+from peerdisco.node.status.facts import (
+    BUILD_KEY,
+    FACTS_KEY,
+    LAYOUT_GROUP,
+    NodeFacts,
+    all_keep_versions,
+    facts_of,
+    facts_of_workers,
+    says_ephemeral,
+)
+from peerdisco.node.status.feed import Feed
+from peerdisco.node.status.hoard import Hoard
+from peerdisco.node.status.load import Loads, Weakest
+from peerdisco.node.status.lookout import Lookout
+from peerdisco.node.status.member_log import MemberLog
+from peerdisco.node.status.pauses import Pauses
+from peerdisco.node.status.reports import Outlook, Reports
+from peerdisco.node.status.slots import Slots
+from peerdisco.node.status.usage import UsageReader
+from peerdisco.spec.moves import MoversConfig
+from peerdisco_common.addresses import Address, format_address, is_loopback
+from peerdisco_common.codec import encode
+from peerdisco_common.rest.tokens import TokenKind
+from peerdisco_common.urls import is_internal_tag
+from peerdisco_dht import PlannerConfig, Site, Storage, StorageConfig, StorageError, StorageNode
+from peerdisco_election import (
+    Groups,
+    Inspector,
+    Network,
+    RaftConfig,
+    RaftError,
+    is_damaged,
+)
+from peerdisco_gossip import (
+    Datagrams,
+    GossipConfig,
+    KeyRing,
+    Member,
+    MemberChanged,
+    Membership,
+    MemberState,
+    Seal,
+    open_aioudp_port,
+    open_asyncio_port,
+)
+
+logger = logging.getLogger(__name__)
+
+EXCHANGE = "gossip/exchange"
+BACK_BY_S = 600.0
+"""A stopping node announces that it returns within this time; until then its data stays."""
+
+STOP_GRACE_S = 2.0
+RUN_GRANT_LIFE_S = 90 * 86400.0
+"""How long one attempt of a run can use a cluster that requires tokens."""
+STORE_CHECK_INTERVAL_S = 1.0
+UDP_PORTS = {UdpLibrary.AIOUDP: open_aioudp_port, UdpLibrary.ASYNCIO: open_asyncio_port}
+JOIN_AFTER_S = {True: 2.0, False: 30.0}
+"""How long a node must be alive before it stores data, on one machine and on a network."""
+
+
+async def run_node(
+    machine: Machine,
+    config: NodeConfig,
+    on_ready: Callable[[Node], None] = lambda _: None,
+    *,
+    observe: Callable[[Node], None] = lambda _: None,
+) -> None:
+    """Run a node until cancelled, or until an ephemeral one ends by itself.
+
+    `on_ready` is called once the node is a member, has a layout and serves clients; `observe`
+    before, when it is wired but not running. Raises ConfigurationError or JoinFailed
+    when it cannot become a node, StoreFailed when its disk refuses a write, and OSError when the
+    peer port is taken.
+    """
+    await check_directory(machine.disk, config)
+    identity = await load_identity(machine.disk, machine.entropy)
+    log, index = machine.open_store("log"), machine.open_store("index")
+    try:
+        seal = Seal(KeyRing([identity.secret.gossip_key]), identity.node_id, machine.entropy(8))
+        datagrams = await Datagrams.open(
+            identity.node_id, seal, config.udp_host, config.peer_port, UDP_PORTS[config.udp]
+        )
+        try:
+            node = Node(machine, config, identity, log, index, datagrams)
+            observe(node)
+            await node.run(on_ready)
+        except ExceptionGroup as group:
+            if (cause := _first(group) or _store_failed(config.name, (log, index))) is None:
+                raise
+            logger.debug("node_failed", exc_info=group)
+            raise cause from None
+        finally:
+            await datagrams.aclose()
+    finally:
+        await log.close()
+        await index.close()
+
+
+async def _stop(services: list[asyncio.Task[None]]) -> None:
+    """Cancel services and wait: a cancellation takes some turns to reach their innermost tasks."""
+    for service in services:
+        if not service.cancelling():
+            service.cancel()
+    if services:
+        await asyncio.wait(services, timeout=STOP_GRACE_S)
+
+
+class Node:
+    """All parts of one node, wired."""
+
+    def __init__(
+        self,
+        machine: Machine,
+        config: NodeConfig,
+        identity: Identity,
+        log: MetadataStore,
+        index: MetadataStore,
+        datagrams: Datagrams,
+    ) -> None:
+        self.config = config
+        self.identity = identity
+        self._machine = machine
+        self._stores = (log, index)
+        self.settings = SettingsApi(machine, config)
+        self._hosts = [config.http_host, config.advertise[0], *config.names]
+        me = identity.node_id
+        self._security = machine.transport_security(identity.secret.raw, identity.private_key)
+
+        self.peers = Peers(
+            me,
+            self._security,
+            self._address_of,
+            self._on_frame,
+            self._on_link_lost,
+            failures=(RaftError, StorageError, OSError),
+            movers=lambda at: machine.movers(at, self._with_overrides("movers", MoversConfig())),
+        )
+        self.membership = self._make_membership(datagrams)
+        self._connect_membership()
+        self._names = Names(machine.disk, self.membership, lambda: self.storage.layout)
+        self._name_of = self._names.of
+        self._members = ClusterMembers(self.membership, lambda: self.storage.layout, self._name_of)
+        self.reachability = Reachability(datagrams)
+        self._founding = Founding(me, self.peers, self.reachability, lambda: self.storage.layout)
+
+        self.groups = self._make_groups(log, datagrams)
+        self.storage = self._make_storage(log, index, datagrams)
+        self._make_access()
+        self.entries = EntryTags(self.storage, machine.wall_time, machine.entropy)
+        self.layout_group = LayoutGroup(
+            StorageNode(me, config.zone, config.capacity),
+            config.stores,
+            self.groups,
+            self.peers,
+            self.membership,
+            self.storage,
+            self._with_overrides("layout", PlannerConfig(join_after_s=JOIN_AFTER_S[config.local])),
+            is_ephemeral=config.is_ephemeral,
+        )
+        self.entrance = Entrance(machine.disk, self.membership, self.reachability)
+
+        self.pauses = Pauses(me, machine.disk, self.peers, self.membership, machine.wall_time)
+        self.slots = Slots(config.slots, machine.disk, self.peers, self.membership, self._on_slots)
+        self._clock = ClockCheck(me, self.peers, self.membership, machine.wall_time)
+        self.runner = self._make_runner()
+        coordination = self._coordination_config()
+        self._wire = coordination.wire
+        ports = self._coordination_ports()
+        self.coordination = Coordination(ports, coordination)
+        self.retention = self._make_retention(ports)
+        self.scheduler = self._make_scheduler(ports)
+        self.notifier = self._make_notifier()
+        rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
+        alive, damaged = self.membership.alive, partial(is_damaged, log)
+        self._raft = Inspector(self.groups, self.peers, alive, damaged, rebuilders)
+        self._make_observers(datagrams)
+        self.api = self._make_api()
+
+    def _make_access(self) -> None:
+        """Create the components that hold the tokens of clients and the secrets of jobs."""
+        machine, registers = self._machine, self.storage.registers
+        cluster_secret = self.identity.secret
+        tokens = TokenList(registers, machine.disk, machine.wall_time)
+        self.access: ClientAccess = ClientAccess(machine, self.config, cluster_secret, tokens)
+        self._secrets = SecretStore(
+            registers, cluster_secret.job_secrets_key, machine.entropy, machine.wall_time
+        )
+        self._variables = JobVariables(self._secrets.values, machine.program_environment)
+
+    def _make_observers(self, datagrams: Datagrams) -> None:
+        """Create the components that report on this node and the others to monitoring and pages."""
+        machine, me, jobs = self._machine, self.identity.node_id, self.coordination.groups
+
+        def outlook() -> Outlook:
+            return Outlook(tuple(self.membership.permanent()), self.storage.layout.epoch)
+
+        self.usage = UsageReader(machine, self.runner, self.storage, jobs, self.groups)
+        self._reports = Reports(machine, self.peers, self.runner, jobs, self.usage, outlook)
+        self.loads = Loads(
+            me,
+            self.membership,
+            datagrams,
+            self.runner,
+            self.storage,
+            self._weakest,
+            self._needs_zone,
+            self._reports.memory_used,
+        )
+        self._lookout = Lookout(
+            me, self.peers, self.membership, machine.wall_time, outlook, self._name_of
+        )
+        self._feed = Feed(me, machine.wall_time, self._name_of)
+        self.membership.subscribe(self._feed.on_member)
+        self.storage.subscribe(self._feed.on_layout)
+
+    def _connect_membership(self) -> None:
+        self.peers.serve(EXCHANGE, self.membership.serve_exchange)
+        self.membership.subscribe(self._on_member)
+        self.membership.subscribe(MemberLog(self.identity.node_id, self._machine.log).on_change)
+
+    def _coordination_config(self) -> CoordinationConfig:
+        defaults = CoordinationConfig(policy=Policy(self.config.policy))
+        return self._with_overrides("coordination", defaults)
+
+    def _with_overrides(self, component: str, config: C) -> C:
+        return with_overrides(self.settings.look_up, component, config)
+
+    def _make_membership(self, datagrams: Datagrams) -> Membership:
+        return Membership(
+            self.identity.node_id,
+            self.identity.generation,
+            self.config.advertise,
+            datagrams,
+            self._exchange,
+            self._with_overrides(
+                "gossip", GossipConfig.local() if self.config.local else GossipConfig()
+            ),
+            self._machine.rng("gossip"),
+            says_ephemeral,
+        )
+
+    def _make_groups(self, log: MetadataStore, datagrams: Datagrams) -> Groups:
+        return Groups(
+            self.identity.node_id,
+            log,
+            Network(self.peers.links, datagrams, self._address_of),
+            self._machine.rng("election"),
+            self._with_overrides("raft", RaftConfig()),
+            generation=self.identity.generation,
+        )
+
+    def _make_storage(
+        self, log: MetadataStore, index: MetadataStore, datagrams: Datagrams
+    ) -> Storage:
+        site = Site(
+            me=self.identity.node_id,
+            log=log,
+            index=index,
+            disk=self._machine.disk,
+            rpc=self.peers,
+            members=PermanentMembers(self.membership),
+            rng=self._machine.rng("storage"),
+            entropy=self._machine.entropy,
+            config=self._with_overrides("storage", StorageConfig()),
+            wall_time=self._machine.wall_time,
+            token_key=self.identity.secret.tag_token_key,
+            is_ephemeral=self.config.is_ephemeral,
+            is_internal_tag=is_internal_tag,
+            all_keep_versions=lambda: all_keep_versions(
+                self.membership.members(), self.storage.layout
+            ),
+        )
+        for_lookups = None if site.is_ephemeral else datagrams  # stay out of routing tables
+        return Storage(
+            site,
+            datagrams=for_lookups,
+            owner_of=owner_of,
+            is_over=lambda key, value: is_over(key, value, self._machine.wall_time()),
+            busy=lambda: bool(self.runner.running()),
+        )
+
+    def _make_runner(self) -> Runner:
+        config = self.config
+        execution = ExecutionConfig(
+            slots=config.slots,
+            memory_bytes_max=config.task_memory_bytes,
+            memory_bytes_shared=config.record_memory_bytes,
+        )
+        # The runner must exist before coordination, so these lambdas look coordination up late.
+        services = JobServices(
+            side_result=lambda *args: self.coordination.outputs.side_result(*args),
+            more_inputs=lambda *args: self.coordination.agent.more_inputs(*args),
+            logged_pack=lambda *args: self.coordination.jobs.logged_pack(*args),
+            find_bundle=lambda *args: self.coordination.outputs.bundle(*args),
+            add_entries=self.entries.add,
+            lend=lambda *args: self.coordination.agent.lend(*args),
+            calls=lambda *args: self.coordination.agent.ask_for_calls(*args),
+            variables=self._variables,
+            client_of_run=self._client_of_run,
+        )
+        return Runner(
+            self.identity.node_id,
+            config.name,
+            self._machine,
+            self.storage.blobs,
+            self.peers,
+            services,
+            self._with_overrides("execution", execution),
+            memory_bytes=config.memory_bytes,
+            gpus=config.gpus,
+            labels=config.labels,
+            client=format_address(self.http_address) if is_loopback(config.http_host) else "",
+        )
+
+    def _make_sweeper(self) -> Sweeper:
+        config = self._with_overrides("reuse", ReuseConfig())
+        return Sweeper(
+            self.entries, self.storage.collector.is_first, self._machine.wall_time, config
+        )
+
+    def _make_retention(self, ports: Ports) -> Retention:
+        def wrong_clocks() -> tuple[str, ...]:
+            return differing(
+                [*filter(None, map(self.membership.member, self.membership.permanent()))]
+            )
+
+        config = self._with_overrides("retention", RetentionConfig())
+        is_first, hoard = self.storage.collector.is_first, Hoard(self.storage, self.membership)
+        return Retention(ports, self.coordination.jobs, is_first, wrong_clocks, config, hoard.watch)
+
+    def _make_scheduler(self, ports: Ports) -> Scheduler:
+        return Scheduler(
+            ports,
+            self.coordination.jobs,
+            self.access.tokens,
+            lambda: self.storage.layout,
+            self._machine.entropy,
+            partial(self.membership.set_metadata, schedule_alerts.KEY),
+        )
+
+    def _make_notifier(self) -> Notifier:
+        config = self._with_overrides("notifications", NotificationsConfig())
+        store = NotificationStore(self.storage.registers)
+        return Notifier(
+            store,
+            Sender(self._machine, store, self._secrets, self.identity.secret.cluster_id, config),
+            self.scheduler,
+            lambda: self.storage.layout,
+            lambda: self.api.cluster.health(),
+            masked,
+            partial(self.membership.set_metadata, webhook_alerts.KEY),
+            config,
+        )
+
+    def _coordination_ports(self) -> Ports:
+        return Ports(
+            me=self.identity.node_id,
+            rpc=self.peers,
+            members=self._members,
+            groups=self.groups,
+            registers=self.storage.registers,
+            blobs=self.storage.blobs,
+            tags=self.storage.tags,
+            usage=self.storage.usage,
+            entries=self.entries,
+            execution=self.runner,
+            pauses=self.pauses,
+            wall_time=self._machine.wall_time,
+            rng=self._machine.rng("coordination"),
+            read_spec=lambda pack: read_spec(pack, self._pythons),
+            usable_bytes=self.storage.health.usable_bytes,
+            shelf=self._machine.shelf or partial(TagShelf, self.storage),
+            is_ephemeral=self.config.is_ephemeral,
+            on_forgetting=self.storage.on_forgetting,
+            admit=self._variables.admit,
+            end_run=lambda *args: self.coordination.end_run(*args),
+        )
+
+    def _weakest(self) -> Weakest:
+        """The Raft groups that can lose the fewest voters, including jobs that have lost all."""
+        spare, groups = self._raft.weakest()
+        if voterless := self.coordination.groups.voterless.groups():
+            return -1, sorted({*voterless, *(groups if spare < 0 else ())})
+        return spare, groups
+
+    def _needs_zone(self) -> bool:
+        """Whether a Raft group that this node leads would lose its majority with some zone."""
+        zones = {node.id: node.zone for node in self.storage.layout.nodes}
+
+        def zone_of(node: str) -> str:
+            member = None if node in zones else self.membership.member(node)
+            facts = facts_of(member.metadata.get(FACTS_KEY) if member else None)
+            return zones.get(node) or facts.zone or node
+
+        return any(zones.values()) and self._raft.needs_zone(zone_of)
+
+    def _make_api(self) -> Api:
+        return Api(
+            machine=self._machine,
+            config=self.config,
+            identity=self.identity,
+            membership=self.membership,
+            raft=self._raft,
+            storage=self.storage,
+            peers=self.peers,
+            entries=self.entries,
+            layout_group=self.layout_group,
+            pauses=self.pauses,
+            slots=self.slots,
+            runner=self.runner,
+            coordination=self.coordination,
+            retention=self.retention,
+            loads=self.loads,
+            usage=self.usage,
+            lookout=self._lookout,
+            feed=self._feed,
+            settings=self.settings,
+            invitations=self,
+            name_of=self._name_of,
+            access=self.access,
+            secrets=self._secrets,
+            scheduler=self.scheduler,
+            notifier=self.notifier,
+        )
+
+    async def run(self, on_ready: Callable[[Node], None]) -> None:
+        """Start all components in the order of their dependencies, and keep them running."""
+        routes = join_routes(
+            self.identity.secret, self._machine.wall_time, self.access.tokens.check
+        )
+        me = self.identity.node_id
+        await self._announce_facts()
+        await self.pauses.load()
+        await self.slots.load()
+        await self._names.load()
+        needed_by, runner = self.coordination.agent.needed_by, self.runner
+        lifetime = Lifetime(self.config, self.pauses, needed_by, lambda: sum(runner.ended))
+        async with (
+            self.peers.listening(self.config.listen_host, self.config.peer_port, routes),
+            asyncio.TaskGroup() as tasks,
+        ):
+            services = [
+                tasks.create_task(service)
+                for service in (
+                    self.membership.run(),
+                    self.groups.run(),
+                    self.storage.run(),
+                    self.layout_group.run(),
+                    self.loads.run(),
+                    self._machine.meter.run(),
+                    self._reports.run(),
+                    self._lookout.run(),
+                    announce_exempt_tags(self.storage, self.membership),
+                    self.pauses.run(),
+                    self.access.tokens.run(),
+                    watch(me, self.membership, self._machine.own_host, self._on_moved),
+                    stop_if_duplicate(self.membership),
+                    self._watch_stores(),
+                    self.entrance.run(lambda: self.storage.layout.epoch > 0),
+                )
+            ]
+            users: list[asyncio.Task[None]] = []
+            try:
+                async with lifetime.limit():
+                    users = await self._enter(tasks)
+                    async with self._clients():
+                        on_ready(self)
+                        try:
+                            await lifetime.until_idle()
+                        finally:
+                            self._abandon(users)
+            finally:
+                await self._announce_stop()
+                await _stop(users)  # before the storage, or they would report it as failing
+                for service in services:
+                    service.cancel()
+
+    async def _enter(self, tasks: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
+        """Join the existing cluster or found a new one, and wait until its layout is known.
+
+        Then starts the services that need membership and storage, and returns their tasks.
+        """
+        await self.storage.wait_started()
+        reopened = self.layout_group.reopen()
+        may_found = self.config.may_found and not reopened
+        seeds, while_slow = self.config.seeds, self._machine.while_slow
+        if may_found and await while_slow(seeds, lambda _: self._founding.is_my_task(seeds)):
+            await self.layout_group.found()
+        await while_slow(seeds, lambda _: self.entrance.enter(seeds))
+        if not reopened and not self.entrance.knows_others and self.storage.layout.epoch == 0:
+            await self.layout_group.found()
+        await self.layout_group.known()
+        self._feed.begin(self.storage.layout)
+        return [
+            tasks.create_task(service)
+            for service in (
+                keep_roster(self._machine.disk, self.membership),
+                self._names.run(),
+                self._clock.run(),
+                self.runner.serve(),
+                self.coordination.run(),
+                self._make_sweeper().run(),
+                self.retention.run(),
+                self.scheduler.run(),
+                self.notifier.run(),
+                self.storage.forgetter.run(self.layout_group.change, self.layout_group.can_forget),
+            )
+        ]
+
+    def _clients(self) -> contextlib.AbstractAsyncContextManager[None]:
+        """Serve REST and pages within the block."""
+        private = is_loopback(self.config.http_host)
+        context = None if private else self._security.browser_context(self._hosts)
+        return client_ports(self.api, self.config, self._hosts, self.access, context)
+
+    def _abandon(self, users: list[asyncio.Task[None]]) -> None:
+        """Cancel an ephemeral node's services at once: it must not report its workers' deaths."""
+        for service in users if self.config.is_ephemeral else ():
+            service.cancel()
+
+    async def _announce_stop(self) -> None:
+        """Announce that this node stops, and will return unless it is ephemeral."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(STOP_GRACE_S):
+                if self.config.is_ephemeral:
+                    await self.membership.leave()
+                else:
+                    await self.membership.stopping(BACK_BY_S)
+
+    # -- what others can ask for
+
+    @property
+    def web_address(self) -> str:
+        scheme = "http" if is_loopback(self.config.http_host) else "https"
+        return f"{scheme}://{format_address(self.http_address)}/"
+
+    @property
+    def http_address(self) -> Address:
+        host = self.config.http_host
+        if host in ("0.0.0.0", "::"):  # noqa: S104 - a comparison
+            host = self._address[0]
+        return host, self.config.http_port
+
+    @property
+    def _address(self) -> Address:
+        return self._address_of(self.identity.node_id) or self.config.advertise
+
+    def join_command(self, grant: str = "") -> str:
+        """The command that joins another machine; by default with a fresh grant."""
+        addresses = self._seed_addresses()
+        grant = grant or self.access.issue(TokenKind.JOIN, GRANT_LIFE_S)[0]
+        return f"peerdisco --join {with_addresses(self.identity.secret, grant, addresses[:3])}"
+
+    def client_string(self, grant: str = "") -> str:
+        """A value for PEERDISCO; by default with a fresh grant."""
+        return self.access.client_string(self.http_address, grant, self._others())
+
+    def _client_of_run(self) -> str:
+        return self.client_string(self.access.issue(TokenKind.CLIENT, RUN_GRANT_LIFE_S)[0])
+
+    def _pythons(self) -> list[str]:
+        living = filter(None, map(self.membership.member, self.membership.alive()))
+        return [facts.python for facts in facts_of_workers(living)]
+
+    async def _announce_facts(self) -> None:
+        space = await self._machine.disk.space()
+        facts = NodeFacts(
+            name=self.config.name,
+            version=__version__,
+            python=PYTHON,
+            http=format_address(self.http_address),
+            slots=self.slots.count,
+            stores=self.config.stores,
+            zone=self.config.zone,
+            capacity=self.config.capacity,
+            total_bytes=space.total_bytes,
+            wire=(1, self._wire),
+            left_open=is_left_open(self.config),
+            trusts_network=self.config.disco_clients is DiscoClients.TRUSTED_NETWORK,
+            memory_bytes=self.config.memory_bytes,
+            gpus=len(self.config.gpus),
+            labels=self.config.labels,
+            platform=self._machine.platform,
+            revokes=True,
+            is_ephemeral=self.config.is_ephemeral,
+            has_tls=not is_loopback(self.config.http_host),
+        )
+        self.membership.set_metadata(FACTS_KEY, encode(facts))
+        if build := self._machine.build:
+            self.membership.set_metadata(BUILD_KEY, build.encode())
+
+    async def _on_slots(self) -> None:
+        self.runner.resize(self.slots.count)
+        self.coordination.agent.adapt()
+        await self._announce_facts()
+
+    async def _on_moved(self) -> None:
+        """Accept the new address in requests, and announce it."""
+        if self._address[0] not in self._hosts:
+            self._hosts.append(self._address[0])
+        await self._announce_facts()
+
+    async def _watch_stores(self) -> None:
+        """Stop the node once a store has failed: it can no longer guarantee durability."""
+        while True:
+            await asyncio.sleep(STORE_CHECK_INTERVAL_S)
+            if failed := _store_failed(self.config.name, self._stores):
+                raise failed
+
+    # -- events between components
+
+    def _on_member(self, change: MemberChanged) -> None:
+        member = change.member
+        if member.id != self.identity.node_id and member.state is not change.previous:
+            self.groups.failure_hint(member.id, suspected=member.state is not MemberState.ALIVE)
+
+    async def _exchange(self, address: Address, request: bytes, *, timeout: float) -> bytes:
+        """Exchange member lists with an address, reusing the connection if its node is known."""
+        resident = self.membership.resident(address)
+        if resident is not None:
+            return await self.peers.call(resident, EXCHANGE, request, timeout=timeout)
+        return await self.peers.call_address(address, EXCHANGE, request, timeout=timeout)
+
+    def _on_frame(self, peer: str, frame: bytes) -> None:
+        self.groups.receive(peer, frame)
+
+    def _on_link_lost(self, peer: str) -> None:
+        """A refused connection is a failure hint, for elections and for gossip."""
+        self.groups.link_lost(peer)
+        self.membership.suspect(peer, "its TCP port refuses connections")
+
+    def _address_of(self, node: str) -> Address | None:
+        return self.membership.address_of(node)
+
+    def _others(self) -> list[Member]:
+        """The other living nodes that are not ephemeral."""
+        me = self.identity.node_id
+        return [
+            member
+            for member in self.membership.members()
+            if member.state is MemberState.ALIVE and member.id != me and not member.is_ephemeral
+        ]
+
+    def _seed_addresses(self) -> tuple[Address, ...]:
+        """The addresses of the living nodes that are not ephemeral, this one first."""
+        others = [member.address for member in self._others()]
+        return tuple(others) if others and self.config.is_ephemeral else (self._address, *others)
+
+
+def _first(group: ExceptionGroup[Exception]) -> PeerdiscoError | None:
+    """Find the first PeerdiscoError in a possibly nested exception group."""
+    for error in group.exceptions:
+        found = _first(error) if isinstance(error, ExceptionGroup) else error
+        if isinstance(found, PeerdiscoError):
+            return found
+    return None
+
+
+def _store_failed(node: str, stores: Iterable[MetadataStore]) -> StoreFailed | None:
+    """Return a StoreFailed if any store has failed, whichever component noticed it."""
+    for failure in filter(None, (store.failure for store in stores)):
+        return StoreFailed(
+            f"node {node} stopped because its disk failed a write ({failure}). Acknowledged data "
+            "is safe. Free space or replace the disk, then restart the node."
+        )
+    return None

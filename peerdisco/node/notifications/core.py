@@ -1,0 +1,208 @@
+"""Decides which notifications the cluster owes to its webhook. Pure.
+
+The state has a *cursor* for each schedule, which records what was already reported. `observe`
+advances the cursors and fills the outbox in one step, and the result is stored by one
+compare-and-set. Each event therefore enters the outbox exactly once, whichever node fails.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import takewhile
+from typing import NamedTuple
+
+from msgspec import field
+from msgspec.structs import replace
+
+from peerdisco.node.notifications import outbox
+from peerdisco.node.notifications.outbox import Outbox, Report
+from peerdisco_common.codec import Message
+from peerdisco_common.rest.schedules import RunState, ScheduledRunView, ScheduleView
+from peerdisco_common.rest.webhook import Event
+
+CURSOR_RUNS = 3
+"""A cursor names several runs, so that it keeps its place if one of them leaves the history."""
+DETAIL_BYTES_MAX = 600
+_FINISHED = (RunState.DONE, RunState.FAILED, RunState.KILLED)
+
+
+@dataclass(frozen=True, slots=True)
+class NotificationsConfig:
+    """How a node reports to the webhook that `peerdisco webhook set` configures.
+
+    Attributes:
+        check_interval_s: The interval between checks for events to report.
+        overdue_after_s: How long a schedule must stay overdue before that is reported.
+        tolerance_after_s: How long the cluster must be unable to lose a node before that is
+            reported.
+        timeout_s: How long the webhook may take to respond.
+        retry_for_s: How long a message is retried before it is dropped.
+    """
+
+    check_interval_s: float = 5.0
+    overdue_after_s: float = 60.0
+    tolerance_after_s: float = 300.0
+    timeout_s: float = 10.0
+    retry_for_s: float = 86400.0
+
+    def __post_init__(self) -> None:
+        """Raises ValueError for values that would keep the node busy, or waiting forever."""
+        if min(self.check_interval_s, self.timeout_s) <= 0:
+            raise ValueError("invalid check_interval_s or timeout_s: they must be more than 0")
+
+
+class Webhook(Message, frozen=True, array_like=True):
+    """The settings of the webhook. See `WebhookView` for the fields."""
+
+    secret: str
+    successes: bool
+    changed_at: float
+    changed_by: str
+
+
+class Alarm(Message, frozen=True, array_like=True):
+    """A condition that is reported once it has lasted. `since` is 0 while it does not hold."""
+
+    since: float = 0.0
+    is_reported: bool = False
+
+
+class Cursor(Message, frozen=True, array_like=True):
+    """What has been reported about one schedule.
+
+    Attributes:
+        runs: The names of the newest finished runs.
+        held_after: The newest finished run when a hold was reported, or None without a hold.
+        is_troubled: Whether a problem was reported, and no recovery yet.
+    """
+
+    runs: tuple[str, ...] = ()
+    held_after: str | None = None
+    overdue: Alarm = Alarm()
+    is_troubled: bool = False
+
+
+class State(Message, frozen=True, array_like=True):
+    """The whole state of the notifications.
+
+    Attributes:
+        had_tolerance: Whether the cluster has ever had enough nodes to survive a failure.
+    """
+
+    webhook: Webhook | None = None
+    outbox: Outbox = Outbox()
+    cursors: dict[str, Cursor] = field(default_factory=dict)
+    had_tolerance: bool = False
+    intolerance: Alarm = Alarm()
+
+
+class Health(NamedTuple):
+    """The cluster's fault tolerance, and the sentence with which `status` describes it."""
+
+    can_lose_node: bool
+    has_enough_nodes: bool
+    headline: str
+
+
+def set_webhook(
+    state: State, webhook: Webhook, schedules: Sequence[ScheduleView], prefix: str
+) -> State:
+    """Set the webhook. A replacement receives the waiting messages, but a new one no old runs."""
+    if state.webhook is not None:
+        cleared = replace(state.outbox, error="", dropped=0, last_dropped=())
+        return replace(state, webhook=webhook, outbox=cleared)
+    cursors = {view.name: Cursor(_newest_names(_finished_runs(view))) for view in schedules}
+    return State(webhook, Outbox(prefix), cursors)
+
+
+def observe(
+    state: State,
+    schedules: Sequence[ScheduleView],
+    health: Health,
+    now: float,
+    config: NotificationsConfig,
+) -> State:
+    """Add a message for everything that has happened since the state was last advanced.
+
+    The schedules must have been read after the state, or old events would be reported again.
+    """
+    assert state.webhook is not None
+    reports: list[Report] = []
+    cursors = {}
+    for view in schedules:
+        cursor = _follow_runs(state.cursors.get(view.name, Cursor()), view, reports)
+        cursors[view.name] = _follow_state(cursor, view, now, config, reports)
+    state = _follow_health(state, health, now, config, reports)
+    wanted = [
+        replace(report, detail=_shorten(report.detail))
+        for report in reports
+        if report.event != Event.SUCCEEDED or (state.webhook and state.webhook.successes)
+    ]
+    return replace(state, cursors=cursors, outbox=outbox.add(state.outbox, wanted, now))
+
+
+def _follow_runs(cursor: Cursor, view: ScheduleView, reports: list[Report]) -> Cursor:
+    """Report each run that has finished since the cursor, oldest first."""
+    finished = _finished_runs(view)
+    is_troubled = cursor.is_troubled
+    for run in reversed(list(takewhile(lambda run: run.name not in cursor.runs, finished))):
+        has_failed = run.state is not RunState.DONE
+        event = Event.FAILED if has_failed else Event.SUCCEEDED
+        reports.append(Report(event, view.name, run.name, run.error, run.is_backfill))
+        if not run.is_backfill:  # A backfill says nothing about the schedule's own intervals.
+            if is_troubled and not has_failed:
+                reports.append(Report(Event.RECOVERED, view.name, run.name))
+            is_troubled = has_failed
+    return replace(cursor, runs=_newest_names(finished), is_troubled=is_troubled)
+
+
+def _follow_state(
+    cursor: Cursor,
+    view: ScheduleView,
+    now: float,
+    config: NotificationsConfig,
+    reports: list[Report],
+) -> Cursor:
+    """Report that a schedule has become held or overdue."""
+    reported_before = len(reports)
+    # A hold is identified by its run, because one may follow another between two observations.
+    held_after = "".join(cursor.runs[:1]) if view.held else None
+    if held_after not in (None, cursor.held_after):
+        reports.append(Report(Event.HELD, view.name, held_after or "", view.held))
+    overdue = _advance_alarm(cursor.overdue, view.state == "overdue", now, config.overdue_after_s)
+    if overdue.is_reported and not cursor.overdue.is_reported:
+        reports.append(Report(Event.OVERDUE, view.name, detail=view.problem))
+    is_troubled = cursor.is_troubled or len(reports) > reported_before
+    return Cursor(cursor.runs, held_after, overdue, is_troubled)
+
+
+def _follow_health(
+    state: State, health: Health, now: float, config: NotificationsConfig, reports: list[Report]
+) -> State:
+    had_tolerance = state.had_tolerance or health.has_enough_nodes
+    is_lost = had_tolerance and not health.can_lose_node
+    alarm = _advance_alarm(state.intolerance, is_lost, now, config.tolerance_after_s)
+    if alarm.is_reported != state.intolerance.is_reported:
+        event = Event.TOLERANCE_LOST if alarm.is_reported else Event.TOLERANCE_RESTORED
+        reports.append(Report(event, detail=health.headline))
+    return replace(state, had_tolerance=had_tolerance, intolerance=alarm)
+
+
+def _advance_alarm(alarm: Alarm, holds: bool, now: float, delay_s: float) -> Alarm:
+    if not holds:
+        return Alarm()
+    since = min(alarm.since or now, now)  # The clocks may have been set back.
+    return Alarm(since, alarm.is_reported or now - since >= delay_s)
+
+
+def _finished_runs(view: ScheduleView) -> list[ScheduledRunView]:
+    return [run for run in view.runs if run.state in _FINISHED]
+
+
+def _newest_names(runs: Sequence[ScheduledRunView]) -> tuple[str, ...]:
+    return tuple(run.name for run in runs[:CURSOR_RUNS])
+
+
+def _shorten(detail: str) -> str:
+    return detail.encode(errors="replace")[:DETAIL_BYTES_MAX].decode(errors="ignore")

@@ -1,0 +1,96 @@
+"""`Sender` delivers the messages of the outbox to the webhook, in order and at least once.
+
+A message leaves the outbox only after the webhook has accepted it. If the sending node fails in
+between, its successor sends the message again, with the same ID.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from msgspec.structs import replace
+from yarl import URL
+
+from peerdisco.machine import Machine
+from peerdisco.node.access.secret_store import SecretStore
+from peerdisco.node.notifications import outbox
+from peerdisco.node.notifications.core import NotificationsConfig, State
+from peerdisco.node.notifications.outbox import Outbox, Report
+from peerdisco.node.notifications.posting import NotDelivered, parse_url, post
+from peerdisco.node.notifications.store import NotificationStore
+from peerdisco.node.notifications.wording import build_notification
+from peerdisco.spec.variables import MissingSecret
+
+logger = logging.getLogger(__name__)
+
+
+class Sender:
+    """Sends messages from this node. Its methods raise StorageError."""
+
+    def __init__(
+        self,
+        machine: Machine,
+        store: NotificationStore,
+        secrets: SecretStore,
+        cluster_id: str,
+        config: NotificationsConfig,
+    ) -> None:
+        self.cluster_id = cluster_id
+        self._machine = machine
+        self._store = store
+        self._secrets = secrets
+        self._config = config
+
+    async def find_url(self, secret: str) -> URL:
+        """Return the URL in a secret. Raises NotDelivered if it is missing or invalid."""
+        try:
+            ((_, text),) = await self._secrets.values(((secret, secret),))
+        except MissingSecret as error:
+            raise NotDelivered(str(error)) from None
+        return parse_url(text)
+
+    async def send(self, secret: str, report: Report) -> None:
+        """Send one message to the URL in a secret. Raises NotDelivered."""
+        message = build_notification(report, self.cluster_id)
+        url = await self.find_url(secret)
+        await post(url, message, self._machine.proxy_for, self._config.timeout_s)
+
+    async def send_waiting(self, now: float) -> bool:
+        """Try to deliver each waiting message once, and return True if none remains.
+
+        A failure ends the pass, which keeps the order. But a message that the webhook rejects is
+        passed over, because a filter may object to its text and must not block the others.
+        """
+        tried: set[str] = set()
+        state = await self._store.read()
+        for _ in range(outbox.WAITING_MAX):
+            report = next((each for each in state.outbox.waiting if each.id not in tried), None)
+            if report is None or state.webhook is None:
+                break
+            tried.add(report.id)
+            try:
+                await self.send(state.webhook.secret, report)
+            except NotDelivered as error:
+                state = await self._note_failure(str(error), state, now)
+                if not error.is_rejected:
+                    break
+            else:
+                state = await self._note_delivery(report, now)
+        return not state.outbox.waiting
+
+    async def _note_delivery(self, report: Report, now: float) -> State:
+        logger.info("event=notification_delivered id=%s kind=%s", report.id, report.event)
+        return await self._change(lambda old: outbox.note_delivery(old, report.id, now))
+
+    async def _note_failure(self, error: str, before: State, now: float) -> State:
+        if error != before.outbox.error:
+            logger.warning("event=notification_delayed error=%s", error)
+        oldest_time = now - self._config.retry_for_s
+        return await self._change(lambda old: outbox.note_failure(old, error, oldest_time))
+
+    async def _change(self, change: Callable[[Outbox], Outbox]) -> State:
+        async def change_outbox(state: State) -> State:
+            return replace(state, outbox=change(state.outbox)) if state.webhook else state
+
+        return await self._store.change(change_outbox)

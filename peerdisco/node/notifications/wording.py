@@ -1,0 +1,58 @@
+"""Formats a stored report as the JSON message that the webhook receives. Pure."""
+
+from __future__ import annotations
+
+from html import escape
+
+from peerdisco.node.notifications.outbox import Report
+from peerdisco_common.rest.webhook import Event, Notification
+
+_SHOW = "See `peerdisco schedule show {schedule}`."
+_SENTENCES: dict[str, tuple[str, str]] = {
+    Event.FAILED: (
+        "A {kind} of the schedule `{schedule}` has failed",
+        "For its output, run `peerdisco run --attach {run}`.",
+    ),
+    Event.HELD: (
+        "The schedule `{schedule}` is held, and starts no run until someone decides",
+        "Run `peerdisco schedule resolve {schedule}`.",
+    ),
+    Event.OVERDUE: ("The schedule `{schedule}` is overdue, and cannot start its next run", _SHOW),
+    Event.RECOVERED: ("The schedule `{schedule}` has recovered", "Its latest run has succeeded."),
+    Event.SUCCEEDED: ("A {kind} of the schedule `{schedule}` has succeeded", ""),
+    Event.TOLERANCE_LOST: (
+        "The cluster has lost its fault tolerance",
+        "Stop no other node, and see `peerdisco status`.",
+    ),
+    Event.TOLERANCE_RESTORED: ("The cluster has regained its fault tolerance", ""),
+    Event.TEST: ("This is a test of the cluster's webhook", ""),
+}
+"""What happened and what to do, for each event."""
+_UNKNOWN = ("The cluster reports an event", "See `peerdisco status`.")
+"""The sentences for an event that a node of a later release has stored."""
+
+
+def build_notification(report: Report, cluster: str) -> Notification:
+    """Return the message for a report of the cluster with this ID."""
+    kind = "backfill" if report.is_backfill else "run"
+    summary, advice = (
+        sentence.format(kind=kind, schedule=report.schedule, run=report.run)
+        for sentence in _SENTENCES.get(report.event, _UNKNOWN)
+    )
+    detail = f": {_quote(report.detail)}" if report.detail.strip() else ""
+    return Notification(
+        id=report.id,
+        event=str(report.event),
+        time=report.time,
+        cluster=cluster,
+        schedule=report.schedule,
+        run=report.run,
+        text=f"peerdisco: {summary}{detail}. {advice}".rstrip(),
+        detail=report.detail,
+    )
+
+
+def _quote(text: str) -> str:
+    """Format text as inline code, in which chat programs see no mentions, links or markup."""
+    line = " ".join(text.replace("`", "'").split())
+    return f"`{escape(line, quote=False)}`"

@@ -1,0 +1,348 @@
+"""`EntryTags`: the stored outputs of tasks, in one tag for each stage.
+
+A tag names the blobs of its entries, so garbage collection keeps them. It also *owns* them: purging
+a job leaves them, and removing an entry deletes them at once unless another owner has them too. So
+whoever stores a blob for an entry gives the tag's name as its owner.
+
+Writers only append (`rows.py`). Expired entries are never returned, and leave the tag when it is
+rewritten: by the sweep (`sweeper.py`), or by a reader who finds it mostly waste.
+
+A node has one `EntryTags`, which coordination gets as `Ports.entries`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from peerdisco.messages import JobSpec, StoredTask
+from peerdisco.node.output_cache.last_runs import note_run
+from peerdisco.node.output_cache.names import (
+    CUTS,
+    PROTECTED_CACHE_TAG,
+    RESUME_TAG,
+    cache_tag,
+    cuts_text,
+    plain_name,
+    resume_tag,
+)
+from peerdisco.node.output_cache.rows import EncodedEntry, Row, Table, characters, use_rows
+from peerdisco_common.background import each
+from peerdisco_common.urls import REUSE_TAG
+from peerdisco_dht import (
+    Caller,
+    Conflict,
+    Limit,
+    NoSuchTag,
+    OverQuota,
+    Storage,
+    StorageError,
+    Tag,
+    Unavailable,
+)
+from peerdisco_dht.pacing import in_steps
+from peerdisco_dht.tags.tags import ids_in
+
+ROWS_MAX = 250_000
+"""A tag with this many rows takes no more entries."""
+TAG_CHARACTERS_MAX = 256 << 20
+"""A tag refuses an entry if it would be larger than this with all its rows of that entry's size."""
+ROW_CHARACTERS_MAX = 1 << 20
+WASTE_CHARACTERS_MIN = 64 << 10
+"""The least waste for which a reader rewrites a tag that is mostly waste."""
+REWRITES_MAX = 8
+JOBS_MAX = 64
+"""How many of the latest names of jobs a tag remembers."""
+NAMES_PER_PAGE = 1000
+IDLE_S = 86400.0
+"""An empty tag stays this long, since a task may still run for it."""
+TOKEN_REGISTER = "reuse/token"  # noqa: S105 - a name
+TOKEN_BYTES = 16
+
+STAGE = "stage"  # the attribute of a tag that has the name of its stage
+JOB = "job:"
+"""The prefix of a tag's attribute for each job that uses it, which says how long entries stay."""
+
+
+class NotCached(StorageError):
+    """Entries were refused. The message is for users, and the same for all tasks of a stage."""
+
+
+@dataclass(frozen=True, slots=True)
+class Heading:
+    """What a tag says about its entries.
+
+    Attributes:
+        jobs: The plain names of the jobs that use a cache, or the full name of a failed job.
+        keep_s: How long entries stay after their last use: the longest that these jobs ask for.
+    """
+
+    tag: str
+    owner: str
+    stage: str
+    jobs: tuple[str, ...]
+    keep_s: float
+
+    @classmethod
+    def of(cls, tag: Tag) -> Heading:
+        jobs = {name[len(JOB) :]: text for name, text in tag.attrs.items() if name.startswith(JOB)}
+        keep_s = max(map(_seconds, jobs.values()), default=IDLE_S)
+        return cls(tag.name, tag.owner, tag.attrs.get(STAGE, ""), tuple(jobs), keep_s)
+
+
+@dataclass(frozen=True, slots=True)
+class TagContents:
+    """One version of a tag; `live` has its unexpired entries, newest first."""
+
+    tag: Tag
+    table: Table
+    live: list[EncodedEntry]
+
+
+class EntryTags:
+    """Reads and writes entries, from any node. Methods raise StorageError."""
+
+    def __init__(
+        self, storage: Storage, wall_time: Callable[[], float], entropy: Callable[[int], bytes]
+    ) -> None:
+        self._storage = storage
+        self._tags = storage.tags
+        self._wall_time = wall_time
+        self._entropy = entropy
+        self._token = ""
+
+    # For jobs.
+
+    async def open(self, spec: JobSpec, stage: int) -> str:
+        """Create the tag of a cached stage, unless a quota forbids it. It must precede `add`.
+
+        Returns a sentence on why the tasks of the last job of this name are not found, or "".
+        """
+        assert spec.reuse is not None
+        tag = cache_tag(spec, stage)
+        found = await self._head(tag)
+        with suppress(OverQuota, NoSuchTag):  # the tasks warn when they cannot cache
+            if found is None:
+                await self._storage.admit(tag, spec.owner)
+                await self._tags.append(tag, [], caller=await self._caller(tag, spec.owner))
+            await self._describe(tag, found, spec, stage, plain_name(spec.name), spec.reuse.cache_s)
+            if spec.reuse.resumes and not stage:
+                caller = await self._caller(tag, spec.owner)
+                with suppress(Limit):  # the cuts of hundreds of named inputs may be too long
+                    await self._tags.set_attribute(tag, CUTS, cuts_text(spec), caller=caller)
+        ends_at = found.modified + Heading.of(found).keep_s if found and found.entries else 0
+        is_empty = ends_at <= self._wall_time()
+        return await note_run(self._storage.registers, spec, stage, is_empty=is_empty)
+
+    async def read(self, tag: str) -> dict[bytes, StoredTask]:
+        """The entries that are neither expired nor damaged, by key; none without the tag."""
+        if (contents := await self.contents(tag)) is None:
+            return {}
+        found: dict[bytes, StoredTask] = {}
+        needed = 0
+        async for entry in in_steps(contents.live):
+            if (stored := entry.stored()) is not None:
+                found[entry.key] = stored
+                needed += characters(entry.row)
+        if contents.table.characters - needed > max(needed, WASTE_CHARACTERS_MIN):
+            with suppress(StorageError):  # garbage collection deletes what was left out
+                await self._rewrite(contents, [one for one in contents.live if one.key in found])
+        return found
+
+    async def add(self, tag: str, entries: Sequence[StoredTask]) -> None:
+        """Add entries to a cache that is open. Results that are only in their logs become blobs.
+
+        Raises NotCached if the tag is gone or full, or a quota is exceeded.
+        """
+        now = self._wall_time()
+        new = [EncodedEntry.of(await self._with_blobs(tag, one), now) for one in entries]
+        try:
+            found, rows = await self._admit(tag, new)
+        except NotCached:
+            await self._release(tag, ids_in(url for one in new for url in one.blobs))
+            raise
+        caller = await self._caller(tag, found.owner)
+        if rows:
+            await self._tags.append(tag, rows, owner=tag, missing_ok=True, caller=caller)
+        if len(rows) < len(new):
+            raise NotCached("the stage's cache is full, or the task has too many outputs")
+
+    async def used(self, tag: str, keys: Iterable[bytes]) -> None:
+        """Mark entries as used now, which restarts their lifetime."""
+        rows = use_rows(keys, self._wall_time())
+        if rows and (found := await self._head(tag)) is not None:
+            await self._tags.append(tag, rows, caller=await self._caller(tag, found.owner))
+
+    async def keep(self, spec: JobSpec, stage: int, entries: Sequence[StoredTask]) -> None:
+        """Write what a stage of a failed job has finished, for `spec.resumable_s` from now.
+
+        The tag counts against quotas, but is never refused: its bytes are stored already.
+        """
+        tag, now = resume_tag(spec.name, stage), self._wall_time()
+        if rows := await _fitting(
+            [EncodedEntry.of(one, now) async for one in in_steps(entries)], 0
+        ):
+            caller = Caller(name=spec.owner)
+            await self._tags.replace(tag, rows, owner=tag, missing_ok=True, caller=caller)
+            await self._describe(tag, None, spec, stage, spec.name, spec.resumable_s)
+
+    async def drop(self, tag: str, *, if_version: int | None = None) -> list[EncodedEntry]:
+        """Delete a tag and the blobs that only it has; return the live entries that it had."""
+        contents, caller = None, await self._caller(tag)
+        with suppress(Unavailable):  # a tag that has lost a segment must be removable too
+            if (contents := await self.contents(tag)) is None:
+                return []
+        await self._tags.delete(tag, now=True, if_version=if_version, caller=caller)
+        if contents is None:
+            return []
+        await self._release_rest(contents, [])
+        return contents.live
+
+    # For users and the sweep.
+
+    async def names(self, prefix: str = REUSE_TAG) -> tuple[list[str], bool]:
+        """The tags that hold entries, and whether those are all."""
+        names: list[str] = []
+        after: str | None = ""
+        is_whole = True
+        while after is not None:
+            page = await self._tags.list(prefix, after=after, limit=NAMES_PER_PAGE)
+            names += page.names
+            after, is_whole = page.next, is_whole and not page.missing
+        return names, is_whole
+
+    async def heading(self, tag: str) -> Heading | None:
+        """What a tag is for, without reading its entries; None if there is none."""
+        found = await self._head(tag)
+        return Heading.of(found) if found else None
+
+    async def contents(self, tag: str) -> TagContents | None:
+        """The heading and the entries of a tag; None if there is no such tag."""
+        try:
+            found = await self._tags.get(tag, caller=await self._caller(tag))
+        except NoSuchTag:
+            return None
+        table = Table()
+        async for row in in_steps(found.urls):
+            table.take(row)
+        since = self._wall_time() - Heading.of(found).keep_s
+        return TagContents(found, table, [one for one in table.entries.values() if one.at > since])
+
+    async def remove(self, tag: str, keys: Collection[bytes]) -> list[EncodedEntry]:
+        """Remove entries and the blobs that only they have; return the removed entries."""
+        for _ in range(REWRITES_MAX):
+            contents = await self.contents(tag)
+            removed = [one for one in contents.live if one.key in keys] if contents else []
+            if contents is None or not removed:
+                return []
+            kept = [one for one in contents.live if one.key not in keys]
+            with suppress(Conflict):
+                await self._rewrite(contents, kept)
+                await self._release_rest(contents, kept)
+                return removed
+        raise Unavailable("a running job keeps adding to this cache; retry when it has ended")
+
+    async def expire(self, tag: str) -> tuple[float, float] | None:
+        """Remove what has expired or was replaced. Raises Conflict if the tag changes meanwhile.
+
+        Returns when its next entry expires and how long entries stay; None if the tag is gone.
+        """
+        if (head := await self._head(tag)) is None:
+            return None
+        now, keep_s = self._wall_time(), Heading.of(head).keep_s
+        # Every use modifies the tag, so this expiry holds even if the entries are unreadable.
+        ends_at = head.modified + (keep_s if tag.startswith(RESUME_TAG) else max(keep_s, IDLE_S))
+        if ends_at <= now:
+            await self.drop(tag, if_version=head.version)
+            return None
+        if (contents := await self.contents(tag)) is None:
+            return None
+        if len(contents.live) < contents.table.written:
+            await self._rewrite(contents, contents.live)
+            await self._release_rest(contents, contents.live)
+        return min((one.at for one in contents.live), default=now) + keep_s, keep_s
+
+    async def _describe(
+        self, tag: str, found: Tag | None, spec: JobSpec, stage: int, job: str, keep_s: float
+    ) -> None:
+        """Set a tag's attributes. The job's is always written, which marks the tag as used."""
+        caller = await self._caller(tag, spec.owner)
+        known = Heading.of(found) if found else None
+        await self._tags.set_attribute(tag, JOB + job, repr(keep_s), caller=caller)
+        if known is None or known.stage != spec.stages[stage].name:
+            await self._tags.set_attribute(tag, STAGE, spec.stages[stage].name, caller=caller)
+        others = [name for name in known.jobs if name != job] if known else []
+        for name in others[: 1 - JOBS_MAX]:
+            await self._tags.delete_attribute(tag, JOB + name, caller=caller)
+
+    async def _with_blobs(self, tag: str, stored: StoredTask) -> StoredTask:
+        for data in stored.outcome.logged_results:
+            await self._storage.blobs.put_bytes(data, owner=tag)
+        return replace(stored, outcome=replace(stored.outcome, logged_results=()))
+
+    async def _admit(self, tag: str, new: Sequence[EncodedEntry]) -> tuple[Tag, list[Row]]:
+        """Check limits and quotas; return the tag and the rows that fit. Raises NotCached."""
+        if (found := await self._head(tag)) is None:
+            raise NotCached("the stage's cache was dropped, or a quota does not allow its tag")
+        rows = await _fitting(new, found.entries)
+        try:
+            await self._storage.admit(tag, found.owner, rows)
+        except OverQuota as error:
+            quota = str(error).rpartition(":")[0]  # drop the figures, which differ for each task
+            raise NotCached(f"{quota}; see `peerdisco ddfs quota show`") from None
+        return found, rows
+
+    async def _rewrite(self, contents: TagContents, kept: Sequence[EncodedEntry]) -> None:
+        name, rows = contents.tag.name, [one.row async for one in in_steps(kept)]
+        await self._tags.rewrite(name, rows, contents.tag.version, caller=await self._caller(name))
+
+    async def _release_rest(self, contents: TagContents, kept: Sequence[EncodedEntry]) -> None:
+        """Release the blobs that the tag named, except those of the entries that it keeps."""
+        blobs: dict[str, None] = {}
+        async for row in in_steps(contents.tag.urls):
+            blobs |= dict.fromkeys(ids_in(row))
+        async for entry in in_steps(kept):
+            for blob in ids_in(entry.blobs):
+                blobs.pop(blob, None)
+        await self._release(contents.tag.name, list(blobs))
+
+    async def _release(self, tag: str, blobs: Sequence[str]) -> None:
+        """Release blobs. An entry that is added meanwhile with one of them becomes a miss."""
+        with suppress(StorageError):  # garbage collection deletes the rest
+            await each(blobs, lambda blob: self._storage.blobs.delete(blob, owner=tag))
+
+    async def _head(self, tag: str) -> Tag | None:
+        try:
+            return await self._tags.get(tag, brief=True, caller=await self._caller(tag))
+        except NoSuchTag:
+            return None
+
+    async def _caller(self, tag: str, owner: str = "") -> Caller:
+        """The caller for a tag. Protected tags need a token that no client can read."""
+        if not tag.startswith(PROTECTED_CACHE_TAG):
+            return Caller(name=owner)
+        if not self._token:
+            new = self._entropy(TOKEN_BYTES)
+            self._token = (await self._storage.registers.create(TOKEN_REGISTER, new)).hex()
+        return Caller(self._token, owner)
+
+
+async def _fitting(entries: Sequence[EncodedEntry], rows_before: int) -> list[Row]:
+    """The rows of those entries that are within the limits of a tag."""
+    rows: list[Row] = []
+    async for entry in in_steps(entries):
+        count, size = rows_before + len(rows) + 1, characters(row := entry.row)
+        if count <= ROWS_MAX and size <= ROW_CHARACTERS_MAX and count * size <= TAG_CHARACTERS_MAX:
+            rows.append(row)
+    return rows
+
+
+def _seconds(text: str) -> float:
+    with suppress(ValueError):
+        if not math.isnan(seconds := float(text)):
+            return seconds
+    return IDLE_S

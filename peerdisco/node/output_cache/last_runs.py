@@ -1,0 +1,63 @@
+"""Which part of a stage's recipe has changed since the last job of the same name and owner.
+
+One small register for each name and stage remembers the parts. It outlives the entries.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from peerdisco.messages import JobSpec, Recipe
+from peerdisco.node.output_cache.names import hashed, plain_name
+from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_dht import Registers
+
+PREFIX = "reuse/run/"
+PARTS_NAMED_MAX = 8
+
+
+class LastRun(Message, frozen=True, array_like=True):
+    """The last job of a name. It keeps `change`, since its next coordinator may ask again."""
+
+    job: str
+    recipe: Recipe
+    change: str
+
+
+async def note_run(registers: Registers, spec: JobSpec, stage: int, *, is_empty: bool) -> str:
+    """Record a job as the last of its name, and return what has changed. Raises Unavailable.
+
+    `is_empty` is whether the stage's cache has no entries.
+    """
+    assert spec.reuse is not None
+    recipe, stage_name = spec.reuse.recipes[stage], spec.stages[stage].name
+    key = PREFIX + hashed(spec.owner, plain_name(spec.name), stage_name)
+    found, change = await registers.read(key), ""
+    if found is not None:
+        with suppress(BadMessage):
+            last = decode(found.value, LastRun)
+            if last.job == spec.name:
+                return last.change
+            if last.recipe.key != recipe.key:
+                parts = _changed_parts(last.recipe, recipe)
+                change = f"Changed in stage {stage_name} since job {last.job}: {parts}"
+            elif is_empty and not any(one.decisions for one in spec.stages[:stage]):  # it had tasks
+                change = (
+                    f"Stage {stage_name} is as in job {last.job}, but nothing of it is cached: "
+                    "its outputs have expired, were dropped, or were never stored"
+                )
+    # Of two jobs that begin together, either may count as the last.
+    run = encode(LastRun(spec.name, recipe, change))
+    await registers.compare_and_set(key, found.version if found else 0, run)
+    return change
+
+
+def _changed_parts(before: Recipe, now: Recipe) -> str:
+    old, new = dict(before.parts), dict(now.parts)
+    names = [name for name in old if name in new and old[name] != new[name]]
+    names += [f"{name} (new)" for name in new if name not in old]
+    names += [f"{name} (gone)" for name in old if name not in new]
+    if len(names) > PARTS_NAMED_MAX:
+        names[PARTS_NAMED_MAX:] = [f"and {len(names) - PARTS_NAMED_MAX} more"]
+    # The sharing of objects is the only difference that no named part records.
+    return ", ".join(names) or "which objects its functions and params share"

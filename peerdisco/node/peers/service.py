@@ -1,0 +1,303 @@
+"""`Peers`: the calling side of peer HTTP, and both sides put together."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from types import MappingProxyType
+
+import aiohttp
+from aiohttp import web
+
+from peerdisco.machine import Movers, NoMovers, PeerPort, TransportSecurity
+from peerdisco.node.peers.calls import Calls, OwnCalls
+from peerdisco.node.peers.handlers import CallHandler, FetchHandler, Handlers, PushHandler
+from peerdisco.node.peers.links import CONNECT_TIMEOUT_S, Links
+from peerdisco.node.peers.server import (
+    BODY_BYTES_MAX,
+    LINK_HEARTBEAT_S,
+    PIECE_BYTES,
+    OnFrame,
+    peer_app,
+)
+from peerdisco.security.certificates import host_name
+from peerdisco.security.names import ANY_NODE
+from peerdisco_common.addresses import Address, format_address
+from peerdisco_common.connection_errors import reason_of
+from peerdisco_webui.http.listener import UNAUTHENTICATED, listening
+from peerdisco_webui.http.wire import slices
+
+logger = logging.getLogger(__name__)
+
+FETCHES_PER_PEER_MAX = 64
+"""Fetches from one peer beyond this number wait. Calls, links and pushes have other connections."""
+KEEP_ALIVE_S = 60.0
+STREAMED_BODY_BYTES_MAX = 256 << 10
+"""Longer bodies do not share the stream of calls, since they would delay those behind them."""
+CLOSE_TIMEOUT_S = 1.0
+"""How long closing a stream waits for the peer's close frame."""
+READ_AHEAD_BYTES = 512 << 10
+"""The read buffer of a stream; the library's 64 KiB would pause the socket all the time."""
+SHUTDOWN_TIMEOUT_S = 1.0
+UNUSED_HEADERS = ("Accept", "Accept-Encoding", "Content-Type", "User-Agent")
+"""Headers that aiohttp would add to each request, and that no peer reads."""
+
+
+class Peers:
+    """Exchanges with other nodes over TCP.
+
+    Errors of `call`, `fetch` and `push` are OSErrors. ConnectionError means that the peer did not
+    accept the request; after TimeoutError and ConnectionResetError the outcome is unknown.
+    """
+
+    def __init__(
+        self,
+        me: str,
+        security: TransportSecurity,
+        address_of: Callable[[str], Address | None],
+        on_frame: OnFrame,
+        link_lost: Callable[[str], None],
+        *,
+        failures: tuple[type[Exception], ...] = (OSError,),
+        movers: Callable[[PeerPort], Movers] = lambda _: NoMovers(),
+    ) -> None:
+        """`failures` are the exceptions of handlers that are not bugs, such as a disk's."""
+        self.me = me
+        self._failures = failures
+        self.security = security
+        self._context = security.client_context()
+        self.address_of = address_of
+        self._on_frame = on_frame
+        self._handlers = Handlers()
+        self._session: aiohttp.ClientSession | None = None
+        self._fetches: aiohttp.ClientSession | None = None
+        self.links = Links(lambda peer: self._socket(peer, "/link", LINK_HEARTBEAT_S), link_lost)
+        self._calls = Calls(lambda peer: self._socket(peer, "/calls", None))
+        self._own_calls = OwnCalls(me, self._handlers, failures)
+        self.movers = movers(self)
+
+    def serve(self, method: str, handler: CallHandler) -> None:
+        self._handlers.serve(method, handler)
+
+    def serve_fetch(self, method: str, handler: FetchHandler) -> None:
+        self._handlers.serve_fetch(method, handler)
+
+    def serve_push(self, method: str, handler: PushHandler) -> None:
+        self._handlers.serve_push(method, handler)
+
+    @contextlib.asynccontextmanager
+    async def listening(
+        self, hosts: str | None, port: int, open_routes: web.RouteTableDef
+    ) -> AsyncIterator[None]:
+        """Accept and call peers while the block runs; on all interfaces if `hosts` is None."""
+        app = peer_app(
+            self._handlers, self._on_frame, self.movers, self.security, open_routes, self._failures
+        )
+        runner = web.AppRunner(
+            app,
+            access_log=None,
+            shutdown_timeout=SHUTDOWN_TIMEOUT_S,
+            read_bufsize=READ_AHEAD_BYTES,
+            auto_decompress=False,  # no peer compresses, and a stranger's body could be huge
+        )
+        await runner.setup()
+        try:
+            context = self.security.server_context()
+            async with (
+                listening(runner, app[UNAUTHENTICATED], hosts, port, context),
+                _new_session() as self._session,
+                _new_session(FETCHES_PER_PEER_MAX) as self._fetches,
+                self.links.running(),
+                self._calls.running(),
+                self._own_calls.running(),
+                self.movers.running(),
+            ):
+                yield
+        finally:
+            await runner.cleanup()
+
+    async def call(self, peer: str, method: str, body: bytes, *, timeout: float) -> bytes:
+        """Send a body, get a body, within `timeout` seconds."""
+        if peer == self.me:
+            return await self._own_calls.call(method, body, timeout)
+        if len(body) > STREAMED_BODY_BYTES_MAX:
+            return await self._call(*self._target(peer), method, body, timeout)
+        with _as_os_errors():
+            return await self._calls.call(peer, method, body, timeout)
+
+    async def call_address(
+        self, address: Address, method: str, body: bytes, *, timeout: float
+    ) -> bytes:
+        """Like `call`, to whichever node of this cluster listens at an address."""
+        return await self._call(
+            _base(address, self._context is not None), ANY_NODE, method, body, timeout
+        )
+
+    @contextlib.asynccontextmanager
+    async def fetch(
+        self, peer: str, method: str, body: bytes, *, timeout: float
+    ) -> AsyncIterator[AsyncIterator[bytes]]:
+        """Send a body, get a stream; fails after `timeout` seconds without a byte."""
+        if peer == self.me:
+            async with contextlib.aclosing(self._handlers.fetches[method](self.me, body)) as own:  # type: ignore[type-var]  # handlers are async generators
+                yield own
+            return
+        base, name = self._target(peer)
+        limits = aiohttp.ClientTimeout(sock_connect=CONNECT_TIMEOUT_S, sock_read=timeout)
+        with _as_os_errors():
+            async with self._post(
+                self._fetches, f"{base}/fetch/{method}", name, body, limits
+            ) as response:
+                _refuse_failure(response)
+                yield _pieces(response)
+
+    async def push(
+        self,
+        peer: str,
+        method: str,
+        body: bytes,
+        source: AsyncIterator[bytes],
+        *,
+        timeout: float,
+        size: int | None = None,
+    ) -> bytes:
+        """Send a body and a stream, get a body; fails after `timeout` s without progress.
+
+        With a `size` the stream is sent without chunk framing, which would copy every piece.
+        """
+        if peer == self.me:
+            return await self._handlers.pushes[method](self.me, body, source)
+        loop = asyncio.get_running_loop()
+        base, name = self._target(peer)
+        limits = aiohttp.ClientTimeout(sock_connect=CONNECT_TIMEOUT_S)
+        with _as_os_errors():
+            async with asyncio.timeout(timeout) as limit:
+
+                async def content() -> AsyncIterator[bytes | memoryview]:
+                    yield len(body).to_bytes(4, "big") + body
+                    async for piece in source:
+                        for part in slices(piece):
+                            limit.reschedule(loop.time() + timeout)
+                            yield part
+
+                length = {} if size is None else {"Content-Length": str(4 + len(body) + size)}
+                async with self._post(
+                    self._session, f"{base}/push/{method}", name, content(), limits, length
+                ) as response:
+                    _refuse_failure(response)
+                    return await response.read()
+
+    async def _call(self, base: str, name: str, method: str, body: bytes, timeout: float) -> bytes:
+        limits = aiohttp.ClientTimeout(total=timeout, sock_connect=min(CONNECT_TIMEOUT_S, timeout))
+        with _as_os_errors():
+            async with self._post(
+                self._session, f"{base}/call/{method}", name, body, limits
+            ) as response:
+                _refuse_failure(response)
+                return await response.read()
+
+    def _post(
+        self,
+        session: aiohttp.ClientSession | None,
+        url: str,
+        name: str,
+        data: bytes | AsyncIterator[bytes | memoryview],
+        limits: aiohttp.ClientTimeout,
+        headers: Mapping[str, str] = MappingProxyType({}),
+    ) -> contextlib.AbstractAsyncContextManager[aiohttp.ClientResponse]:
+        assert session is not None, "used outside `listening`"
+        if session.closed:
+            raise ConnectionError("this node is stopping")
+        return session.post(
+            url,
+            data=data,
+            ssl=self._context or False,
+            server_hostname=name,
+            headers={**self.security.request_headers(name), **headers},
+            timeout=limits,
+            allow_redirects=False,
+        )
+
+    @contextlib.asynccontextmanager
+    async def _socket(
+        self, peer: str, path: str, heartbeat_s: float | None
+    ) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
+        assert self._session is not None, "used outside `listening`"
+        if self._session.closed:
+            raise ConnectionError("this node is stopping")
+        base, name = self._target(peer)
+        with _as_os_errors():
+            async with (
+                asyncio.timeout(CONNECT_TIMEOUT_S) as until_made,
+                self._session.ws_connect(
+                    base + path,
+                    ssl=self._context or False,
+                    server_hostname=name,
+                    headers=self.security.request_headers(name),
+                    heartbeat=heartbeat_s,
+                    timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_TIMEOUT_S),
+                    max_msg_size=BODY_BYTES_MAX,
+                    compress=0,
+                ) as socket,
+            ):
+                until_made.reschedule(None)  # a stream lasts as long as it works
+                yield socket
+
+    def _target(self, peer: str) -> tuple[str, str]:
+        address = self.address_of(peer)
+        if address is None:
+            raise ConnectionError(f"unknown address of node {peer}")
+        return _base(address, self._context is not None), host_name(peer)
+
+
+def _new_session(connections_per_peer_max: int = 0) -> aiohttp.ClientSession:
+    """Create a pool of connections to peers; a limit of 0 means none."""
+    return aiohttp.ClientSession(
+        connector=aiohttp.TCPConnector(
+            limit=0, limit_per_host=connections_per_peer_max, keepalive_timeout=KEEP_ALIVE_S
+        ),
+        read_bufsize=READ_AHEAD_BYTES,
+        auto_decompress=False,
+        cookie_jar=aiohttp.DummyCookieJar(),
+        skip_auto_headers=UNUSED_HEADERS,
+    )
+
+
+def _base(address: Address, secure: bool) -> str:
+    return f"{'https' if secure else 'http'}://{format_address(address)}"
+
+
+def _refuse_failure(response: aiohttp.ClientResponse) -> None:
+    if response.status >= 500:
+        # The handler was started: how far it got is unknown.
+        raise ConnectionResetError(f"{response.url.path}: the peer returned HTTP {response.status}")
+    if response.status != 200:
+        raise ConnectionError(f"{response.url.path}: the peer returned HTTP {response.status}")
+
+
+async def _pieces(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
+    with _as_os_errors():
+        async for piece in response.content.iter_chunked(PIECE_BYTES):
+            yield piece
+
+
+@contextlib.contextmanager
+def _as_os_errors() -> Iterator[None]:
+    """Convert the errors of the client library into OSErrors."""
+    try:
+        yield
+    except aiohttp.ClientConnectorError as error:
+        refused = isinstance(error.os_error, ConnectionRefusedError)
+        kind = ConnectionRefusedError if refused else ConnectionError
+        where = format_address((error.host, error.port or 0))
+        raise kind(f"{where}: {reason_of(error)}") from error
+    except TimeoutError as error:
+        if str(error):
+            raise
+        raise TimeoutError("no response in time") from error  # asyncio's own has no message
+    except OSError:
+        raise
+    except aiohttp.ClientError as error:
+        raise ConnectionResetError(f"the peer closed the connection: {error!r}") from error

@@ -1,0 +1,92 @@
+"""`Discarder`: has a worker remove what jobs have left in an output folder.
+
+Only the job's pack has the folder's login, and perhaps only its environment has the library of the
+URL. The worker takes no slot, since a purge must not wait for other jobs' tasks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from itertools import count
+
+from peerdisco.machine import Disk, Environments, Process, Processes
+from peerdisco.messages import Assignment, Failed, JobSpec
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.job_variables import ProcessVariables
+from peerdisco.node.runner.paths import SPOOL
+from peerdisco.node.runner.spool import Spool
+from peerdisco.spec.written_output import COMMIT
+from peerdisco.worker.messages import Check, Completed, RunTask, decode_response, encode
+from peerdisco_dht import Blobs
+
+AT_ONCE_MAX = 2
+DISCARD_S_MAX = 900.0
+"""The timeout of a removal, including its wait for a turn and for an environment to be rebuilt."""
+
+
+class Discarder:
+    """Runs the workers that clear output folders on this node."""
+
+    def __init__(
+        self, disk: Disk, processes: Processes, blobs: Blobs, config: ExecutionConfig
+    ) -> None:
+        self._disk = disk
+        self._processes = processes
+        self._blobs = blobs
+        self._config = config
+        self._turns = asyncio.Semaphore(AT_ONCE_MAX)
+        self._numbers = count()
+
+    async def discard(
+        self,
+        spec: JobSpec,
+        pack: bytes,
+        jobs: Sequence[str],
+        environments: Environments,
+        variables: ProcessVariables,
+    ) -> None:
+        """Remove the temporary files and uploads of `jobs` from the folder of the job `spec`.
+
+        Without `jobs`, only its own uploads. Raises OSError, BadMessage and NoEnvironment.
+        """
+        name = f"%discard-{next(self._numbers)}"  # no job has such a directory
+        directory, config = f"{SPOOL}/{name}", self._config
+        async with asyncio.timeout(DISCARD_S_MAX), self._turns, AsyncExitStack() as stack:
+            stack.push_async_callback(self._disk.remove_tree, directory)
+            path = await Spool(self._disk, directory, config.spool_bytes_max).save("pack", pack)
+            processes = self._processes
+            if spec.environment is not None:
+                preparing = environments.prepare(spec.environment, self._blobs.get, lambda _: None)
+                processes = (await stack.enter_async_context(preparing)).processes
+            stack.callback(processes.forget, name)
+            process = await processes.start_worker(name, path, variables.own, variables.inherited)
+            stack.push_async_callback(self._end, process)
+            task = Assignment(spec.name, name, len(spec.stages) - 1, COMMIT, 0, 0, 0, (), 0, True)
+            request = RunTask(
+                task,
+                path,
+                (),
+                directory,
+                config.memory_bytes_max,
+                f"{directory}/work",
+                check=Check(discards=tuple(jobs), aborts=not jobs),
+            )
+            await process.send(encode(request), _Unheard())
+            while (frame := await process.receive()) is not None:
+                if isinstance(response := decode_response(frame), Completed):
+                    if isinstance(response.outcome, Failed):
+                        raise OSError(variables.mask.apply(response.outcome.error.message))
+                    return
+            raise OSError("the worker process has ended")
+
+    async def _end(self, process: Process) -> None:
+        process.kill()
+        async with asyncio.timeout(self._config.end_timeout_s):
+            await process.wait()
+
+
+class _Unheard:
+    def write(self, data: bytes) -> None:
+        """Discard what the job's modules print while they are loaded."""

@@ -1,0 +1,301 @@
+"""`Downloads`: inputs of one attempt that its worker reads while they arrive.
+
+Such an input is a *stream*. It is fetched into the spool in windows: the one that the worker reads
+and the next, while the one before is still kept. So a slow task slows its download, holds no
+connection meanwhile, and takes a bounded part of the disk whatever the size of its inputs. A worker
+that keeps jumping back gets a whole copy instead. A mover fills the windows of a large input, and
+its source sends whatever that leaves. The worker's side is `worker/inputs/input_streams.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import Counter
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from contextlib import aclosing, contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TypeVar
+
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.spool import PIECE_BYTES, Move, Spool, SpoolFile, SpoolFull
+from peerdisco.worker.messages import Extent, ExtentWanted, Stream
+from peerdisco_common.background import Spawn
+from peerdisco_common.backoff import Backoff
+
+T = TypeVar("T")
+
+WINDOWS_HELD = 3
+FETCHES_OF_WINDOW_MAX = 2
+"""How often a window may be fetched; after that, all windows of its input are kept."""
+FILE_WINDOW_BYTES_MAX = 32 << 20
+"""The largest download window for an input of the job, which may be read only in part."""
+INLINE_BYTES_MAX = 1 << 20
+"""Up to this total size, an attempt's streams go to its worker without a file."""
+
+Source = Callable[[int, int], AsyncGenerator[bytes, None]]
+"""Takes an offset and a size, and yields these bytes of an input. After a ConnectionError it is
+called for the rest."""
+
+
+Copy = Callable[[SpoolFile], Awaitable[None]]
+"""Writes the current version of a whole input to a file."""
+
+
+class OtherVersion(OSError):
+    """A source no longer has the version of an input that it began to send."""
+
+
+class SourceFailed(Exception):
+    """Wraps the `error` of a stream's source, to tell it from errors of the local disk."""
+
+    def __init__(self, error: Exception) -> None:
+        super().__init__(str(error))
+        self.error = error
+
+
+async def with_retries(fetch: Callable[[], Awaitable[T]], config: ExecutionConfig) -> T:
+    """Call `fetch`, retry with backoff after a ConnectionError, and return its result."""
+    backoff = Backoff(config.fetch_pause_s, math.inf)
+    for _ in range(config.fetch_tries - 1):
+        try:
+            return await fetch()
+        except ConnectionError:
+            await asyncio.sleep(backoff.next())
+    return await fetch()
+
+
+@dataclass(slots=True)
+class _Window:
+    """A range of a stream in a file, which has `arrived` bytes so far."""
+
+    path: str = ""
+    arrived: int = 0
+    error: Exception | None = None
+    is_over: bool = False
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def note(self, file: SpoolFile) -> None:
+        self.arrived = file.size
+        self.changed.set()
+
+
+@dataclass(slots=True)
+class _Download:
+    size: int
+    source: Source
+    window_bytes: int
+    windows: dict[int, _Window] = field(default_factory=dict)
+    fetches: Counter[int] = field(default_factory=Counter)
+    keeps_all: bool = False
+    copy: Copy | None = None
+    move: Move | None = None
+    exact: _Window | None = None
+
+
+class Downloads:
+    """The streams of one attempt.
+
+    Attributes:
+        window_bytes: The window size of streams that are added from now on; see `expect`.
+        turns: Limits how many sources are read at a time.
+    """
+
+    def __init__(self, spool: Spool, spawn: Spawn, config: ExecutionConfig) -> None:
+        self.spool = spool
+        self._spawn = spawn
+        self._config = config
+        self._downloads: dict[int, _Download] = {}
+        self._count = 0
+        self._files = 0
+        self._inline_bytes = min(INLINE_BYTES_MAX, config.fetch_buffer_bytes)
+        self.turns = asyncio.Semaphore(config.fetches_max)
+        self.expect(1)
+
+    def expect(self, streams: int) -> None:
+        """Share the buffer among this many streams."""
+        buffer = self._config.fetch_buffer_bytes
+        share = buffer // (WINDOWS_HELD * max(1, streams))
+        self.window_bytes = max(share, min(PIECE_BYTES, buffer))
+
+    def local(self, extents: Sequence[Extent]) -> Stream:
+        """A stream of bytes that are on this node already."""
+        self._count += 1
+        return Stream(self._count, sum(extent.size for extent in extents), tuple(extents))
+
+    async def add(
+        self,
+        size: int,
+        source: Source,
+        *,
+        begun: AsyncGenerator[bytes, None] | None = None,
+        window_bytes: int = 0,
+        move: Move | None = None,
+    ) -> Stream:
+        """Begin to download an input; `begun` yields its first window, if that is under way.
+
+        Raises what the source of a small input raises.
+        """
+        self._count += 1
+        number, window_bytes = self._count, window_bytes or self.window_bytes
+        if size <= min(self._inline_bytes, window_bytes):
+            self._inline_bytes -= size
+            async with aclosing(begun or source(0, size)) as pieces:
+                data = b"".join([piece async for piece in pieces])
+            if len(data) != size:
+                raise ConnectionResetError(f"received {len(data)} of {size} bytes")
+            return Stream(number, size, data=data)
+        download = self._downloads[number] = _Download(size, source, window_bytes, move=move)
+        self._fetch(download, 0, begun)
+        return Stream(number, size)
+
+    def add_file(
+        self, size: int, source: Source, copy: Copy, block_bytes: int = 1, move: Move | None = None
+    ) -> Stream:
+        """Add an input of the job as a stream; nothing is fetched until the worker asks for it."""
+        self._count += 1
+        window_bytes = min(self.window_bytes, FILE_WINDOW_BYTES_MAX)
+        window_bytes = window_bytes // block_bytes * block_bytes or window_bytes
+        self._downloads[self._count] = _Download(size, source, window_bytes, copy=copy, move=move)
+        return Stream(self._count, size, block_bytes=block_bytes)
+
+    async def extent(self, wanted: ExtentWanted) -> Extent:
+        """Wait for the wanted bytes and return their place; empty if a whole copy is needed.
+
+        Raises SourceFailed, and OSError of the spool.
+        """
+        download = self._downloads[wanted.stream]
+        download.keeps_all |= wanted.keep
+        try:
+            if wanted.is_whole:
+                return await self._whole(download)
+            if wanted.size:
+                return await self._exact(download, wanted.offset, wanted.size)
+            return await self._in_window(download, wanted)
+        except SourceFailed as failed:
+            if isinstance(failed.error, OtherVersion) and not wanted.keep:
+                return Extent("", 0, 0)
+            raise
+
+    async def _whole(self, download: _Download) -> Extent:
+        assert download.copy is not None
+        self._files += 1
+        async with self.spool.creating(f"whole-{self._files}") as file:
+            try:
+                await download.copy(file)
+            except SpoolFull:
+                raise
+            except Exception as error:  # any error of a source
+                raise SourceFailed(error) from error
+        return Extent(file.path, 0, file.size)
+
+    async def _exact(self, download: _Download, offset: int, size: int) -> Extent:
+        """Fetch exactly these bytes, replacing those of the last such request."""
+        if download.exact is not None:
+            await self.spool.remove(download.exact.path, download.exact.arrived)
+        window = download.exact = _Window()
+        await self._fill(download, offset, size, window)
+        if window.error is not None:
+            raise window.error
+        return Extent(window.path, 0, window.arrived)
+
+    async def _in_window(self, download: _Download, wanted: ExtentWanted) -> Extent:
+        number, within = divmod(wanted.offset, download.window_bytes)
+        start, stop = wanted.within
+        needed = (
+            range(start // download.window_bytes, -(-stop // download.window_bytes) + 1)
+            if stop
+            else ()
+        )
+        window = download.windows.get(number) or self._fetch(download, number)
+        has_next = (number + 1) * download.window_bytes < download.size
+        if has_next and number + 1 not in download.windows:
+            self._fetch(download, number + 1)
+        for other, one in list(download.windows.items()):
+            if (
+                abs(other - number) > 1
+                and other not in needed
+                and one.is_over
+                and not download.keeps_all
+            ):
+                del download.windows[other]
+                await self.spool.remove(one.path, one.arrived)
+        while window.arrived <= within:
+            if window.error is not None:
+                raise window.error
+            window.changed.clear()
+            await window.changed.wait()
+        return Extent(window.path, within, window.arrived - within)
+
+    def _fetch(
+        self, download: _Download, number: int, begun: AsyncGenerator[bytes, None] | None = None
+    ) -> _Window:
+        download.fetches[number] += 1
+        download.keeps_all |= download.fetches[number] > FETCHES_OF_WINDOW_MAX
+        window = download.windows[number] = _Window()
+        size = download.window_bytes
+        self._spawn(self._fill(download, number * size, size, window, begun))
+        return window
+
+    async def _fill(
+        self,
+        download: _Download,
+        start: int,
+        size: int,
+        window: _Window,
+        begun: AsyncGenerator[bytes, None] | None = None,
+    ) -> None:
+        size = min(size, download.size - start)
+
+        async def fetch_rest() -> None:
+            nonlocal begun
+            pieces, begun = begun or download.source(start + file.size, size - file.size), None
+            await _copy(pieces, file, window)
+            if file.size != size:
+                raise ConnectionResetError(f"received {file.size} of {size} bytes")
+
+        self._files += 1
+        try:
+            file = await self.spool.create(f"window-{self._files}")
+            window.path = file.path
+            try:
+                if download.move is not None:
+                    with _of_spool():
+                        await file.move(download.move, start, size, partial(window.note, file))
+                if file.size < size:
+                    await with_retries(fetch_rest, self._config)
+            except _SpoolFailed as failed:
+                window.error = failed.args[0]
+            except Exception as error:  # any error of a source
+                window.error = SourceFailed(error)
+            finally:
+                await file.close()
+        except OSError as error:
+            window.error = error
+        finally:
+            window.is_over = True
+            window.changed.set()
+            if begun is not None:
+                with suppress(OSError):
+                    await begun.aclose()
+
+
+class _SpoolFailed(Exception):
+    """Carries an OSError of this node's disk past the handling of a source's errors."""
+
+
+@contextmanager
+def _of_spool() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise _SpoolFailed(error) from None
+
+
+async def _copy(pieces: AsyncGenerator[bytes, None], file: SpoolFile, window: _Window) -> None:
+    async with aclosing(pieces):
+        async for piece in pieces:
+            with _of_spool():
+                await file.write(piece)
+            window.note(file)

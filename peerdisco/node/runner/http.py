@@ -1,0 +1,350 @@
+"""Fetches `http(s)://` inputs, with a timeout for silent servers.
+
+A large document is read in ranges if its server has these and a validator; any other is copied.
+A body that ends before its length, its last chunk or the end of its compressed stream is an error.
+
+A mover asks for large ranges itself, where the redirects have ended. Proxies, compression and
+whatever goes wrong are handled only here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
+from dataclasses import dataclass
+from email.utils import parsedate_to_datetime
+
+import aiohttp
+from yarl import URL
+
+from peerdisco.machine import FileWriter, Movers
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.downloads import OtherVersion
+from peerdisco.node.runner.spool import PIECE_BYTES, Move, SpoolFile
+from peerdisco.spec.input_versions import CHANGED, validator_of_headers, version_of_document
+from peerdisco.spec.moves import WebRange
+from peerdisco_common.addresses import format_address
+from peerdisco_common.connection_errors import reason_of
+from peerdisco_common.proxies import parsed, proxy_for, via_proxy
+from peerdisco_common.rest.errors import BadRequest
+from peerdisco_webui.http.wire import PLAIN, WINDOW_BITS, decompressed
+
+WHOLE, PARTIAL = 200, 206
+ABOUT_RANGES = (PARTIAL, 400, 416, 501)
+"""The HTTP statuses that send or refuse a range; a refused document may still exist."""
+SMALL_BYTES = 256 << 10
+"""The size of the first range requested: a small document arrives whole with it."""
+MOVED_COPY_BYTES_MIN = 16 << 20
+"""A copy of this size is worth a mover's second request, although the first has been answered."""
+SAME_HEADERS = ("ETag", "Last-Modified", "Content-Encoding")
+"""A mover accepts a range only if these are as in the response that its daemon has got."""
+GZIP = {"Accept-Encoding": "gzip"}
+_CONTENT_RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
+
+TRANSIENT = (407, 408, 425, 429)
+"""HTTP statuses that may be transient, or caused by this node's proxy."""
+
+REDIRECTS = (301, 302, 303, 307, 308)
+REDIRECTS_MAX = 10
+
+WAITS_MAX = 3
+WAIT_S_MAX = 120.0
+"""How often and how long an attempt waits for a server that sends `Retry-After`."""
+
+
+Note = Callable[[str], object]
+"""A callback that gets the version of a document being read; see `input_versions.py`."""
+
+
+class BadResponse(OSError):
+    """The server did not return the document; `wait_s` is when it asks to be tried again."""
+
+    def __init__(self, reason: str, wait_s: float | None = None) -> None:
+        super().__init__(reason)
+        self.wait_s = wait_s
+
+
+class NoDocument(BadResponse):
+    """The URL has no document, so a retry is useless."""
+
+
+class _Direct:
+    """Has movers repeat the request of a response for other ranges, until one of them stops."""
+
+    def __init__(self, movers: Movers, response: aiohttp.ClientResponse, size: int) -> None:
+        asked = response.request_info
+        self._movers = movers
+        self._size = size
+        self._url = str(asked.url.with_user(None))
+        self._headers = {str(name): value for name, value in asked.headers.items()}
+        self._same = {name: response.headers.get(name, "").strip() for name in SAME_HEADERS}
+        self._works = proxy_for(asked.url) is None
+
+    async def move(self, offset: int, size: int, file: FileWriter) -> AsyncGenerator[int, None]:
+        """A `Move` of the document."""
+        if not self._works or size < self._movers.bytes_min:
+            return
+        span = f"{offset}-{offset + size - 1}"
+        headers = self._headers | {"Range": f"bytes={span}"}
+        expected = self._same | {"Content-Range": f"bytes {span}/{self._size}"}
+        wanted = WebRange(self._url, headers, expected, size)
+        async with aclosing(self._movers.fetch(wanted, file)) as sizes:
+            async for moved in sizes:
+                size -= moved
+                yield moved
+        self._works &= not size
+
+
+@dataclass(frozen=True, slots=True)
+class Document:
+    """One version of a document whose server sends ranges."""
+
+    url: str
+    size: int
+    validator: str
+    move: Move
+
+    async def pieces(
+        self, config: ExecutionConfig, offset: int, size: int
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield a range of bytes. Raises OtherVersion, and OSError with a reason for the user."""
+        last = offset + size - 1
+        async with _response(self.url, {"Range": f"bytes={offset}-{last}"}, config) as response:
+            found = _range_in(response)
+            is_same = validator_of_headers(response.headers.get) == self.validator
+            if not (found and is_same and (found[0], found[2]) == (offset, self.size)):
+                raise OtherVersion("it was changed while it was being read")
+            async for piece in response.content.iter_chunked(PIECE_BYTES):
+                yield piece[:size]
+                if (size := size - len(piece)) <= 0:
+                    break
+
+
+async def open_http(
+    url: str, file: SpoolFile, config: ExecutionConfig, validator: str, note: Note, movers: Movers
+) -> Document | None:
+    """Return a large document that can be read in ranges; copy any other to `file` instead."""
+    async with _response(url, _first_headers(validator, in_ranges=True), config) as response:
+        found = validator_of_headers(response.headers.get)
+        if response.status == WHOLE:
+            await _copy(response, file, validator)
+            note(_version(response, file.size))
+            return None
+        match _range_in(response):
+            case (0, end, size) if end == size:
+                await _copy(response, file, validator)
+                if file.size != size:
+                    raise BadResponse(f"the server sent {file.size} of {size} bytes")
+                note(_version(response, size))
+                return None
+            case (0, _, size) if found:
+                _check(found, validator)
+                note(_version(response, size))
+                return Document(url, size, found, _Direct(movers, response, size).move)
+    await fetch_http(url, file, config, validator, note, movers)
+    return None
+
+
+async def fetch_http(
+    url: str,
+    file: SpoolFile,
+    config: ExecutionConfig,
+    validator: str = "",
+    note: Note | None = None,
+    movers: Movers | None = None,
+) -> None:
+    """Copy the document at a URL, in the version with this validator if there is one.
+
+    Raises OSError with a reason for the user.
+    """
+    async with _response(url, _first_headers(validator, in_ranges=False), config) as response:
+        if movers is not None and (size := _size_in_ranges(response)) >= MOVED_COPY_BYTES_MIN:
+            _check(validator_of_headers(response.headers.get), validator)
+            await _copy_with_mover(url, response, size, file, config, movers)
+        else:
+            await _copy(response, file, validator)
+        if note is not None:
+            note(_version(response, file.size))
+
+
+async def current_version(
+    url: str, config: ExecutionConfig, validator: str, *, in_ranges: bool
+) -> str:
+    """Return the version that `open_http`, or else `fetch_http`, would note. Raises OSError.
+
+    The headers are theirs, since an ETag depends on the coding. A compressed body hides its size.
+    """
+    for headers in (_first_headers(validator, in_ranges=in_ranges), {}):
+        async with _response(url, headers, config) as response:
+            size = None
+            if found := _range_in(response):
+                size = found[2]
+            elif response.status == WHOLE and _coding(response) not in WINDOW_BITS:
+                size = response.content_length
+            if response.status in (WHOLE, PARTIAL) and (version := _version(response, size)):
+                return version
+    return ""
+
+
+def _first_headers(validator: str, *, in_ranges: bool) -> dict[str, str]:
+    wanted = {"Range": f"bytes=0-{0 if validator else SMALL_BYTES - 1}"} if in_ranges else {}
+    return wanted if validator else wanted | GZIP
+
+
+def _version(response: aiohttp.ClientResponse, size: int | None) -> str:
+    return version_of_document(str(response.url), response.headers.get, size)
+
+
+@asynccontextmanager
+async def _response(
+    url: str, headers: Mapping[str, str], config: ExecutionConfig
+) -> AsyncIterator[aiohttp.ClientResponse]:
+    """Request a document or a range of it, and retry as `Retry-After` asks."""
+    async with AsyncExitStack() as stack:
+        for waits in range(WAITS_MAX + 1):
+            try:
+                following = _follow(url, headers, config.fetch_timeout_s)
+                response = await stack.enter_async_context(following)
+                break
+            except BadResponse as error:
+                if error.wait_s is None or error.wait_s > WAIT_S_MAX or waits == WAITS_MAX:
+                    raise
+                await asyncio.sleep(error.wait_s)
+        yield response
+
+
+@asynccontextmanager
+async def _follow(
+    url: str, headers: Mapping[str, str], silence_s: float
+) -> AsyncIterator[aiohttp.ClientResponse]:
+    """Follow a URL's redirects and yield the last response; errors get readable reasons."""
+    limits = aiohttp.ClientTimeout(total=None, sock_connect=silence_s, sock_read=silence_s)
+    place = _parsed(url)
+    accepted = (WHOLE, *ABOUT_RANGES) if "Range" in headers else (WHOLE,)
+    # aiohttp's own decompression does not notice a truncated gzip stream.
+    async with aiohttp.ClientSession(
+        timeout=limits, auto_decompress=False, headers={"Accept-Encoding": "identity", **headers}
+    ) as session:
+        for _ in range(1 + REDIRECTS_MAX):
+            proxy = proxy_for(place)  # aiohttp would use the first URL's proxy for all redirects
+            with _explained(place, proxy, silence_s):
+                async with session.get(place, proxy=proxy, allow_redirects=False) as response:
+                    if response.status in accepted:
+                        yield response
+                        return
+                    if response.status not in REDIRECTS or "Location" not in response.headers:
+                        raise _refusal(response)
+            place = place.join(_parsed(response.headers["Location"]))
+    raise BadResponse(f"more than {REDIRECTS_MAX} redirects")
+
+
+@contextmanager
+def _explained(place: URL, proxy: URL | None, silence_s: float) -> Iterator[None]:
+    try:
+        yield
+    except (aiohttp.InvalidURL, UnicodeError) as error:  # a host like a..b raises UnicodeError
+        raise NoDocument(f"{place} is not a valid URL") from error
+    except BadResponse as error:
+        raise type(error)(str(error) + via_proxy(proxy), error.wait_s) from error
+    except (TimeoutError, aiohttp.ClientError, ValueError, BadRequest) as error:
+        raise ConnectionError(_reason(error, silence_s) + via_proxy(proxy)) from error
+
+
+def _range_in(response: aiohttp.ClientResponse) -> tuple[int, int, int] | None:
+    """The start and the end of a body, and the size of its document, if it is a plain range."""
+    found = _CONTENT_RANGE.fullmatch(response.headers.get("Content-Range", "").strip())
+    coding = _coding(response)
+    if response.status != PARTIAL or found is None or coding in WINDOW_BITS or coding == "br":
+        return None
+    return int(found[1]), int(found[2]) + 1, int(found[3])
+
+
+def _check(found: str, validator: str) -> None:
+    if validator and found != validator:
+        raise NoDocument(CHANGED)
+
+
+def _coding(response: aiohttp.ClientResponse) -> str:
+    return response.headers.get("Content-Encoding", "").strip().lower()
+
+
+async def _copy(response: aiohttp.ClientResponse, file: SpoolFile, validator: str) -> None:
+    """Copy a body, decompressed. Some servers name a charset as its coding, which is ignored."""
+    _check(validator_of_headers(response.headers.get), validator)
+    coding = _coding(response)
+    if coding == "br":
+        raise NoDocument("the server sent Brotli, which was not requested and is not supported")
+    coding = coding if coding in WINDOW_BITS else ""
+    async with aclosing(decompressed(response.content.iter_chunked(PIECE_BYTES), coding)) as pieces:
+        await file.write_all(pieces)
+    if coding and not response.content.total_bytes and response.content_length is None:
+        raise BadResponse(f"the {coding} body is truncated")
+
+
+def _size_in_ranges(response: aiohttp.ClientResponse) -> int:
+    """The size of a whole document of which a second request would get the same bytes, or 0."""
+    size = response.content_length or 0
+    has_ranges = response.headers.get("Accept-Ranges", "").strip().lower() == "bytes"
+    return size if has_ranges and _coding(response) in PLAIN and _version(response, size) else 0
+
+
+async def _copy_with_mover(
+    url: str,
+    response: aiohttp.ClientResponse,
+    size: int,
+    file: SpoolFile,
+    config: ExecutionConfig,
+    movers: Movers,
+) -> None:
+    """The first response waits, and gives whatever is left: its URL may work only once."""
+    validator = validator_of_headers(response.headers.get)
+    document = Document(url, size, validator, _Direct(movers, response, size).move)
+    await file.move(document.move, 0, size)
+    if 0 < file.size < size:  # by now the server may have dropped the response that nobody reads
+        with suppress(BadResponse, OtherVersion, ConnectionError):
+            async with aclosing(document.pieces(config, file.size, size - file.size)) as rest:
+                await file.write_all(rest)
+    if (unwanted := file.size) < size:
+        async for piece in response.content.iter_chunked(PIECE_BYTES):
+            if len(piece) > unwanted:
+                await file.write(piece[unwanted:])
+            unwanted = max(0, unwanted - len(piece))
+
+
+def _refusal(response: aiohttp.ClientResponse) -> BadResponse:
+    reason = f"the server returned {response.status} {response.reason}"
+    if 400 <= response.status < 500 and response.status not in TRANSIENT:
+        return NoDocument(reason)
+    if (wait_s := _retry_after(response.headers)) is not None:
+        reason += f" and asks to wait {wait_s:.0f} s"
+    return BadResponse(reason, wait_s)
+
+
+def _retry_after(headers: Mapping[str, str]) -> float | None:
+    """The seconds of `Retry-After`. A date is compared with the server's clock, not with ours."""
+    value = headers.get("Retry-After", "").strip()
+    if value.isdecimal():
+        return float(value)
+    with suppress(ValueError, TypeError, OverflowError):
+        wait = parsedate_to_datetime(value) - parsedate_to_datetime(headers.get("Date", ""))
+        return max(0.0, wait.total_seconds())
+    return None
+
+
+def _parsed(url: str) -> URL:
+    try:
+        return parsed(url)
+    except ValueError as error:
+        raise NoDocument(f"{url} is not a valid URL") from error
+
+
+def _reason(error: Exception, silence_s: float) -> str:
+    if isinstance(error, TimeoutError):
+        return f"the server sent nothing for {silence_s:.0f} s"
+    if isinstance(error, aiohttp.ClientHttpProxyError):
+        return f"the proxy refused the connection: {error.status} {error.message}"
+    if isinstance(error, aiohttp.ClientConnectorError):
+        return f"{format_address((error.host, error.port or 0))}: {reason_of(error)}"
+    return str(error) or type(error).__name__

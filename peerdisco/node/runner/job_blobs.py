@@ -1,0 +1,123 @@
+"""`JobBlobs`: blobs that many tasks of a job read, so that each travels to a node only once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Container, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+
+from peerdisco.machine import Disk
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.large_inputs import copy_blob
+from peerdisco.node.runner.paths import shared_directory
+from peerdisco.node.runner.spool import Spool
+from peerdisco_common.background import each
+from peerdisco_common.urls import blob_id
+from peerdisco_dht import Blobs
+
+
+@dataclass(slots=True)
+class _Copy:
+    """A blob of which this node has no replica. The lock lets one attempt fetch it for all.
+
+    Attributes:
+        path: The path of the local copy, or of what a cancelled fetch has left.
+        size: 0 until the copy is complete.
+    """
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    path: str = ""
+    size: int = 0
+    users: int = 0
+
+
+class JobBlobs:
+    """Keeps copies until their job is over, or they are evicted as the least recently used."""
+
+    def __init__(self, disk: Disk, blobs: Blobs, config: ExecutionConfig) -> None:
+        self._disk = disk
+        self._blobs = blobs
+        self._config = config
+        self._copies: dict[tuple[str, str], _Copy] = {}
+        self._bytes = 0
+        self._fetches = 0
+
+    @asynccontextmanager
+    async def held(
+        self, job: str, urls: Sequence[str], hashed: Container[str] = ()
+    ) -> AsyncIterator[dict[str, str]]:
+        """Yield each blob's path, valid within the block. Raises what blobs raise, and OSError.
+
+        Replicas of the URLs in `hashed` are left to their reader to verify; see `damaged`.
+        """
+        paths: dict[str, str] = {}
+        used: list[_Copy] = []
+
+        async def find(url: str) -> None:
+            is_here = (job, url) in self._copies and self._copies[job, url].size
+            path_of = self._blobs.unverified_path if url in hashed else self._blobs.local_path
+            if not is_here and (path := await path_of(blob_id(url))):
+                paths[url] = path
+                return
+            copy = self._copies[job, url] = self._copies.pop((job, url), _Copy())
+            copy.users += 1
+            used.append(copy)
+            async with copy.lock:
+                # A job that was forgotten may come back while its directory is being removed.
+                if not copy.size or await self._disk.size(copy.path) != copy.size:
+                    await self._fetch(job, url, copy)
+            paths[url] = copy.path
+
+        try:
+            await each(urls, find, self._config.fetches_max)
+            await self._trim()
+            yield paths
+        finally:
+            for copy in used:
+                copy.users -= 1
+
+    async def damaged(self, job: str, urls: Iterable[str]) -> str | None:
+        """Verify the local replicas of these blobs, set corrupt ones aside, and return one URL."""
+        replicas = [url for url in urls if (job, url) not in self._copies]
+        bad = [url for url in replicas if await self._blobs.local_path(blob_id(url)) is None]
+        return next(iter(bad), None)
+
+    def forget(self, job: str) -> None:
+        """Forget an ended job's copies; their files are removed with the job's directory."""
+        for key in [key for key in self._copies if key[0] == job]:
+            self._bytes -= self._copies.pop(key).size
+
+    async def _fetch(self, job: str, url: str, copy: _Copy) -> None:
+        self._resize((job, url), copy, 0)
+        await self._remove(copy)
+        self._fetches += 1
+        spool = Spool(self._disk, shared_directory(job), self._config.spool_bytes_max)
+        name = str(self._fetches)
+        copy.path = f"{spool.directory}/{name}"
+        try:
+            async with spool.creating(name) as file:
+                await copy_blob(self._blobs, blob_id(url), file)
+        except Exception:
+            await self._remove(copy)
+            raise
+        self._resize((job, url), copy, file.size)
+
+    def _resize(self, key: tuple[str, str], copy: _Copy, size: int) -> None:
+        if self._copies.get(key) is copy:  # otherwise the copy's job has been forgotten
+            self._bytes += size - copy.size
+        copy.size = size
+
+    async def _trim(self) -> None:
+        while self._bytes > self._config.shared_bytes_max:
+            key = next((key for key, copy in self._copies.items() if not copy.users), None)
+            if key is None:
+                return
+            copy = self._copies.pop(key)
+            self._bytes -= copy.size
+            await self._remove(copy)
+
+    async def _remove(self, copy: _Copy) -> None:
+        if copy.path:
+            with suppress(OSError):  # at the latest, the file is removed with its job
+                await self._disk.remove(copy.path)

@@ -1,0 +1,543 @@
+"""Processes for tasks: each runs one, or several short ones of the same job.
+
+An attempt takes an idle process of its job or starts one. A process is killed if it crashed, if its
+task was cancelled or long, or when it has run `worker_tasks_max` tasks. Once a stage has lost or
+retired one, the next is started in advance: most small jobs need only one.
+
+A *persistent* process takes any number of tasks of one stage, of any length, and none is started in
+advance. It ends with its stage, or when its place is needed (`persistent.py`). One that has run
+only the SQL of a query may go on to other stages. Next: `runner.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from peerdisco.machine import PrintSink, Process, Processes
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.persistent import Hold, in_the_way
+from peerdisco.spec.call_limits import CallRequest
+from peerdisco.spec.resources import Variables
+from peerdisco.spec.run_logs import STOP_GRACE_S
+from peerdisco.worker.messages import (
+    Completed,
+    ExtentWanted,
+    InputsWanted,
+    InterimResponse,
+    RunTask,
+    Waiting,
+    decode_response,
+    encode,
+)
+from peerdisco_common.background import each
+from peerdisco_common.codec import BadMessage
+
+SHARE_S = 0.05
+"""How long the first tasks of a job wait for its only process before they start another one.
+
+That costs a template too, and so more than twice the first."""
+STARTS_MAX = 3
+"""How many processes may exit before they start a task, until the task fails."""
+CLOSE_S = 3.0
+"""How long a process has to close its objects."""
+BLOCKED_S = 3.0
+"""A map's calls with limits keep their own timeouts. A blocked loop is ended this much later."""
+RUN_STOP_S = STOP_GRACE_S + 2.0
+"""How long the task of a run has to stop its program and to store the last output."""
+
+
+Respond = Callable[[InterimResponse], Awaitable[bytes | None]]
+"""Handles a message of a worker during its task; returns the frame to send back, if any."""
+
+
+class WorkerLost(Exception):
+    """The process ended during a task. Its outputs are incomplete.
+
+    Attributes:
+        peak_bytes: The memory that it had, if the node has evicted it.
+    """
+
+    def __init__(self, reason: str, *, out_of_memory: bool = False, peak_bytes: int = 0) -> None:
+        super().__init__(reason)
+        self.peak_bytes = peak_bytes
+        self.out_of_memory = out_of_memory
+
+
+class NoSlot(Exception):
+    """No slot became free in time. Nothing was started."""
+
+
+@dataclass(slots=True, eq=False)
+class PooledWorker:
+    """A worker process of the job with this `pack`. `hold` is what its latest task holds."""
+
+    process: Process
+    pack: str
+    hold: Hold
+    lasts: bool = False
+    tasks: int = 0
+    idle_since: float = 0.0
+    has_own_memory: bool = False
+    eviction: WorkerLost | None = None
+    attempt: int = 0
+    spans_stages: bool = False
+    closer: PrintSink | None = None
+    """Where it prints while it closes its objects, if it has any and is idle."""
+    kill_at: float | None = None
+    """When it is killed, if it has received SIGTERM so that its run's program can clean up."""
+
+    def serves(self, hold: Hold) -> bool:
+        """Whether it is persistent, and can take a task with this hold."""
+        own = replace(self.hold, stage=hold.stage) if self.spans_stages else self.hold
+        return self.lasts and own == hold
+
+
+class WorkerPool:
+    """The task processes of this node.
+
+    Attributes:
+        environments: For each job that has an environment, what starts its processes.
+        has_tasks: Set while a task has a process, or is starting one.
+    """
+
+    def __init__(
+        self, processes: Processes, config: ExecutionConfig, memory_bytes: int = 0
+    ) -> None:
+        self._processes = processes
+        self._config = config
+        self._slots = asyncio.Semaphore(config.slots)
+        self._slots_max = config.slots
+        self._idle: list[PooledWorker] = []
+        self._busy: list[PooledWorker] = []
+        self._ended: list[PooledWorker] = []
+        self._tasks: Counter[str] = Counter()
+        """How many tasks each job has had here, by its pack."""
+        self._paths: dict[str, dict[int, str]] = {}
+        """The file of a job's pack, for each of its stages that has used up a process here."""
+        self._holds: list[Hold] = []
+        """The holds of the tasks that have a process or are starting one."""
+        self._memory_bytes = memory_bytes
+        """What the node has for the tasks that reserve memory; 0 if that is unknown."""
+        self.environments: dict[str, Processes] = {}
+        self._starters: dict[str, Processes] = {}
+        """The starter of each job's processes, by the job's pack."""
+        self._forgotten: dict[str, Processes] = {}
+        """The starters that have to outlast processes which are closing their objects."""
+        self._changed = asyncio.Event()
+        self._freed = asyncio.Event()
+        self.has_tasks = asyncio.Event()
+        self._evicted: list[PooledWorker] = []
+        self._evicted_at = 0.0
+
+    async def supervise(self) -> None:
+        """Start processes in advance, end idle ones, reap ended ones; ends all when cancelled."""
+        try:
+            while True:
+                with suppress(OSError):  # the next attempt that needs a process reports the error
+                    await self._processes.prepare()
+                await self._reap()
+                self._end_idle()
+                await self._start_ahead()
+                self._changed.clear()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(self._config.worker_idle_s):
+                        await self._changed.wait()
+        finally:
+            for worker in [*self._idle, *self._busy]:
+                self._discard(worker)
+            for worker in self._ended:  # a node that shuts down cannot store a program's output
+                if worker.kill_at is not None:
+                    worker.process.kill()
+            await self._reap()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._config.end_timeout_s):
+                    await self._processes.close()
+
+    async def execute(
+        self,
+        request: RunTask,
+        output: PrintSink,
+        respond: Respond,
+        devices: tuple[int, ...] = (),
+        inherited: Variables = (),
+    ) -> Completed:
+        """Run a task; cancelling kills its process. `output` gets what it prints.
+
+        Raises WorkerLost, NoSlot, and OSError when no process could be started.
+        """
+        has_slot = not request.assignment.resources.is_run
+        if has_slot:
+            await self._take_slot()
+
+        async def respond_and_lend(response: InterimResponse) -> bytes | None:
+            nonlocal has_slot
+            if has_slot and isinstance(response, CallRequest | Waiting):
+                # The task may lend its slot, so from now on only the caller counts the slot.
+                has_slot = False
+                self._slots.release()
+            return await respond(response)
+
+        try:
+            task = request.assignment
+            hold = Hold(
+                task.job,
+                task.stage,
+                task.resources,
+                devices,
+                request.variables,
+                task.memory_bytes,
+                inherited,
+            )
+            return await self._execute(request, hold, output, respond_and_lend)
+        finally:
+            if has_slot:
+                self._slots.release()
+
+    async def _take_slot(self) -> None:
+        try:
+            async with asyncio.timeout(self._config.slot_wait_s):
+                await self._slots.acquire()
+        except TimeoutError:
+            raise NoSlot(f"no slot became free within {self._config.slot_wait_s:.0f} s") from None
+
+    def allow(self, slots: int) -> None:
+        """Raise the number of slots to at least this; the caller may use fewer."""
+        while self._slots_max < slots:
+            self._slots_max += 1
+            self._slots.release()
+
+    @property
+    def idle(self) -> Sequence[PooledWorker]:
+        return self._idle
+
+    @property
+    def busy(self) -> Sequence[PooledWorker]:
+        return self._busy
+
+    @property
+    def has_tasks_besides_runs(self) -> bool:
+        return any(not hold.resources.is_run for hold in self._holds)
+
+    @property
+    def is_freeing(self) -> bool:
+        """Whether the processes that were last ended for their memory may still have it."""
+        if asyncio.get_running_loop().time() >= self._evicted_at + self._config.end_timeout_s:
+            return False
+        return any(worker in self._busy or worker in self._ended for worker in self._evicted)
+
+    def evict(self, worker: PooledWorker, reason: str, peak_bytes: int) -> None:
+        """End a busy process for its memory; its task fails with that reason."""
+        worker.eviction = WorkerLost(reason, peak_bytes=peak_bytes)
+        worker.process.kill()
+        self._evicted, self._evicted_at = [worker], asyncio.get_running_loop().time()
+
+    def end_all_idle(self) -> None:
+        """End the idle processes for their memory."""
+        self._evicted, self._evicted_at = list(self._idle), asyncio.get_running_loop().time()
+        for worker in self._evicted:
+            self._discard(worker)
+
+    async def stacks(self, job: str, attempt: int) -> bytes:
+        """The stacks of an attempt's process; empty if it has none, or has ended meanwhile."""
+        for worker in self._busy:
+            if (worker.hold.job, worker.attempt) == (job, attempt):
+                dump = await worker.process.stacks()
+                return dump if worker in self._busy and worker.attempt == attempt else b""
+        return b""
+
+    def has_idle(self, pack: str) -> bool:
+        return any(worker.pack == pack for worker in self._idle)
+
+    def has_persistent(self, job: str) -> bool:
+        return any(worker.hold.job == job for worker in self._idle_persistent())
+
+    def end_stages(self, job: str, stages: Collection[int]) -> None:
+        """End the idle persistent processes of complete stages. Idempotent."""
+        for worker in self._idle_persistent():
+            if worker.hold.job == job and worker.hold.stage in stages and not worker.spans_stages:
+                self._discard(worker)
+
+    async def wait_for_run(self, job: str) -> None:
+        """If an ended job is a run, wait until its program has cleaned up or has been killed."""
+        for worker in [*self._busy, *self._ended]:
+            if worker.hold.job == job and worker.hold.resources.is_run:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(RUN_STOP_S):
+                        await worker.process.wait()
+
+    def forget(self, pack: str) -> None:
+        """End an ended job's idle processes, and the process that they were forked from."""
+        processes = self._starters.pop(pack, self._processes)
+        if self._tasks.pop(pack, None) is None:
+            return
+        self._paths.pop(pack, None)
+        for worker in [worker for worker in self._idle if worker.pack == pack]:
+            self._discard(worker)
+        if any(worker.pack == pack and worker.closer for worker in self._ended):
+            self._forgotten[pack] = processes
+        else:
+            processes.forget(pack)
+
+    async def _execute(
+        self, request: RunTask, hold: Hold, output: PrintSink, respond: Respond
+    ) -> Completed:
+        pack = request.assignment.pack
+        for failed in range(STARTS_MAX):
+            worker = None
+            # Retry in a new process: it reports its start, so a crash in the task shows.
+            if not failed:
+                worker = self._take_idle(pack, hold) or await self._soon_idle(pack, hold)
+            if worker is not None:
+                self._busy.append(worker)
+            self._holds.append(hold)
+            self.has_tasks.set()
+            try:
+                if worker is None or not worker.lasts:
+                    await self._make_way(hold)
+                if worker is None:
+                    worker = await self._start(pack, request.pack_path, hold)
+                    self._busy.append(worker)
+                worker.tasks, worker.hold = worker.tasks + 1, hold
+                worker.attempt, worker.closer = request.assignment.attempt, None
+                worker.has_own_memory = request.assignment.has_own_memory
+                self._note_task(worker)
+                completed = await self._exchange_frames(worker, request, output, respond)
+            except BaseException as error:
+                if worker is not None:
+                    self._discard(worker, has_grace=hold.resources.is_run)
+                    if isinstance(error, WorkerLost):  # the next attempt must not overlap this one
+                        await self._wait_out_grace(worker)
+                raise
+            finally:
+                self._holds.remove(hold)
+                if not self._holds:
+                    self.has_tasks.clear()
+            if worker not in self._busy:
+                raise WorkerLost("the node is shutting down")
+            worker.closer = output if completed and completed.must_close else None
+            self._release(worker, request, completed)
+            if completed is not None:
+                return completed
+        raise WorkerLost(
+            f"{STARTS_MAX} worker processes ended before the task started, probably while "
+            "loading the job's functions and their imports"
+        )
+
+    def _release(self, worker: PooledWorker, request: RunTask, completed: Completed | None) -> None:
+        """Keep a process for further tasks, or end it."""
+        worker.lasts = worker.lasts or (completed is not None and completed.lasts)
+        worker.spans_stages = completed is not None and completed.spans_stages
+        is_over = worker.pack not in self._tasks
+        has_more = not is_over if worker.lasts else worker.tasks < self._config.worker_tasks_max
+        if completed is not None and completed.again and has_more and worker.eviction is None:
+            self._busy.remove(worker)
+            worker.idle_since = asyncio.get_running_loop().time()
+            self._idle.append(worker)
+            self._freed.set()
+            idle = self._idle_persistent()
+            if len(idle) > self._config.lasting_idle_max * self._slots_max:
+                self._discard(idle[0])
+        else:
+            if not (is_over or worker.lasts or request.assignment.batch):
+                self._paths.setdefault(worker.pack, {})[worker.hold.stage] = request.pack_path
+            self._discard(worker)
+        if worker.lasts:  # earlier tasks of the stage may not have built anything
+            self._paths.get(worker.pack, {}).pop(worker.hold.stage, None)
+
+    def _idle_persistent(self) -> list[PooledWorker]:
+        """The idle persistent processes, the one that has waited longest first."""
+        return [worker for worker in self._idle if worker.lasts]
+
+    def _take_idle(self, pack: str, hold: Hold) -> PooledWorker | None:
+        """Take the fitting idle process that was used last, preferring a persistent one."""
+        own = [worker for worker in reversed(self._idle) if worker.pack == pack]
+        fitting = [worker for worker in own if worker.serves(hold)] or [
+            worker for worker in own if not worker.lasts and worker.hold.is_like(hold)
+        ]
+        if not fitting:
+            return None
+        self._idle.remove(fitting[0])
+        return fitting[0]
+
+    async def _soon_idle(self, pack: str, hold: Hold) -> PooledWorker | None:
+        """Wait briefly for a process to become idle, so a job's first short tasks share one."""
+        worker = None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SHARE_S):
+                while worker is None and 0 < self._tasks[pack] <= self._config.slots:
+                    self._freed.clear()
+                    await self._freed.wait()
+                    worker = self._take_idle(pack, hold)
+        return worker
+
+    async def _make_way(self, hold: Hold) -> None:
+        """End the idle persistent processes whose resources the newest task needs."""
+        idle = self._idle_persistent()
+        holds = [worker.hold for worker in idle]
+        for place in in_the_way(hold, self._holds[:-1], holds, self._memory_bytes):
+            self._discard(idle[place])
+        if hold.is_exclusive:  # memory and GPUs are free only when a process is gone
+            for worker in [one for one in self._ended if one.hold.is_exclusive]:
+                await self._wait_for_end(worker)
+
+    def _note_task(self, worker: PooledWorker) -> None:
+        self._tasks[worker.pack] += 1
+        if self._lacks_spare(worker):
+            self._changed.set()
+
+    def _lacks_spare(self, busy: PooledWorker) -> bool:
+        """Whether the stage of a busy process is likely to need more soon than are idle."""
+        own = (worker for worker in self._idle if worker.pack == busy.pack and not worker.lasts)
+        spare = sum(worker.hold.is_like(busy.hold) for worker in own)
+        has_used_up = busy.hold.stage in self._paths.get(busy.pack, ())
+        return has_used_up and spare < self._config.workers_warm
+
+    async def _exchange_frames(
+        self, worker: PooledWorker, request: RunTask, output: PrintSink, respond: Respond
+    ) -> Completed | None:
+        """Send a task and handle the responses; None if the process exited before it started."""
+        process, timeout_s = worker.process, request.assignment.timeout_s
+        try:
+            async with asyncio.timeout(timeout_s or None) as limit:
+                try:
+                    await process.send(encode(request), output)
+                    received = await process.receive()
+                except ConnectionError:
+                    received = None
+                if received is None and worker.eviction is None:
+                    return None
+                while received is not None:
+                    response = decode_response(received)
+                    if isinstance(response, Completed):
+                        return response
+                    if isinstance(response, CallRequest) and request.assignment.batch and timeout_s:
+                        limit.reschedule(asyncio.get_running_loop().time() + timeout_s + BLOCKED_S)
+                    if isinstance(response, InputsWanted | ExtentWanted | CallRequest):
+                        to_send = await _untimed(respond(response), limit)
+                    else:
+                        to_send = await respond(response)
+                    with suppress(ConnectionError):  # if the process has ended, `receive` says so
+                        if to_send is not None:
+                            await process.send(to_send, output)
+                    received = await process.receive()
+        except BadMessage as error:
+            raise WorkerLost(f"the worker process sent an invalid response: {error}") from error
+        except TimeoutError:
+            raise WorkerLost(f"the task exceeded its time limit of {timeout_s:g} s") from None
+        raise worker.eviction or await self._loss(process)
+
+    async def _loss(self, process: Process) -> WorkerLost:
+        """Wait for a process that broke off its task, and return an error that says why."""
+        try:
+            async with asyncio.timeout(self._config.end_timeout_s):
+                status = await process.wait()
+        except TimeoutError:
+            return WorkerLost("the worker process closed its output but did not exit")
+        if process.ran_out_of_memory():
+            reason = "the task ran out of memory: the system killed its process"
+            return WorkerLost(reason, out_of_memory=True)
+        if status >= 0:
+            return WorkerLost(f"the worker process exited with status {status}")
+        return WorkerLost(f"the worker process was killed by {_signal_name(-status)}")
+
+    async def _start(self, pack: str, path: str, hold: Hold) -> PooledWorker:
+        if hold.job in self.environments:
+            self._starters[pack] = self.environments[hold.job]
+        processes = self._starters.get(pack, self._processes)
+        try:
+            async with asyncio.timeout(self._config.start_timeout_s):
+                process = await processes.start_worker(pack, path, hold.variables, hold.inherited)
+                return PooledWorker(process, pack, hold)
+        except TimeoutError:
+            raise OSError(
+                f"a worker process did not start within {self._config.start_timeout_s:.0f} s"
+            ) from None
+
+    async def _start_ahead(self) -> None:
+        """Start a process for each job that is likely to have another task soon."""
+        for pack, busy in {worker.pack: worker for worker in self._busy}.items():
+            if self._lacks_spare(busy):
+                try:
+                    worker = await self._start(pack, self._paths[pack][busy.hold.stage], busy.hold)
+                except OSError:
+                    return  # the next attempt that needs a process reports the error
+                worker.idle_since = asyncio.get_running_loop().time()
+                self._idle.append(worker)
+
+    def _end_idle(self) -> None:
+        now, config = asyncio.get_running_loop().time(), self._config
+        for worker in list(self._idle):
+            idle_s = config.lasting_idle_s if worker.lasts else config.worker_idle_s
+            if now - worker.idle_since >= idle_s:
+                self._discard(worker)
+
+    def _discard(self, worker: PooledWorker, *, has_grace: bool = False) -> None:
+        for workers in (self._idle, self._busy):
+            if worker in workers:
+                workers.remove(worker)
+        if has_grace:
+            worker.kill_at = asyncio.get_running_loop().time() + RUN_STOP_S
+            worker.process.terminate()
+        elif worker.closer is None:
+            worker.process.kill()
+        self._ended.append(worker)
+        self._changed.set()
+
+    async def _reap(self) -> None:
+        await each([one for one in self._ended if one.closer], self._close)
+        while self._ended:
+            worker = self._ended[0]
+            await self._wait_for_end(worker)
+            self._ended.remove(worker)  # removed last, so that a cancelled wait is repeated
+        while self._forgotten:
+            pack, processes = self._forgotten.popitem()
+            processes.forget(pack)
+
+    async def _close(self, worker: PooledWorker) -> None:
+        """Let a process close its objects, and end it."""
+        if (output := worker.closer) is None:
+            return
+        with suppress(TimeoutError, ConnectionError):
+            async with asyncio.timeout(CLOSE_S):
+                await worker.process.send(b"", output)
+                await worker.process.wait()
+        worker.closer = None
+        worker.process.kill()
+
+    async def _wait_out_grace(self, worker: PooledWorker) -> None:
+        """Give a process that has received SIGTERM time to exit, and then kill it."""
+        if worker.kill_at is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(worker.kill_at):
+                    await worker.process.wait()
+            worker.process.kill()
+
+    async def _wait_for_end(self, worker: PooledWorker) -> None:
+        await self._wait_out_grace(worker)
+        await self._close(worker)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._config.end_timeout_s):
+                await worker.process.wait()
+
+
+async def _untimed(waiting: Awaitable[bytes | None], limit: asyncio.Timeout) -> bytes | None:
+    """Wait for inputs; that does not count towards this task's timeout."""
+    loop, end = asyncio.get_running_loop(), limit.when()
+    began = loop.time()
+    limit.reschedule(None)
+    to_send = await waiting
+    limit.reschedule(None if end is None else end + loop.time() - began)
+    return to_send
+
+
+def _signal_name(number: int) -> str:
+    try:
+        name = signal.Signals(number).name
+    except ValueError:
+        return f"signal {number}"
+    return f"{name} (memory may have run out)" if name == "SIGKILL" else name

@@ -1,0 +1,78 @@
+"""Gives the files of a successful attempt the URLs by which others read them.
+
+Intermediate outputs stay on this node as segments. Results become blobs: here, or if they are small
+by the coordinator, which gets their bytes with the report and stores them while it commits that.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from peerdisco.machine import Disk
+from peerdisco.messages import Assignment, Finished, Output
+from peerdisco.node.runner.paths import segment_url
+from peerdisco_common.urls import blob_url
+from peerdisco_dht import Blobs
+
+LOGGED_OUTPUTS_MAX = 16
+"""Maximum number of an attempt's results in the log: each becomes a separate blob."""
+
+
+class PublishFailed(Exception):
+    """An attempt's outputs cannot be stored; the message is for the user."""
+
+
+class Publisher:
+    """Publishes the outputs of this node's attempts."""
+
+    def __init__(self, me: str, disk: Disk, blobs: Blobs) -> None:
+        self._me = me
+        self._disk = disk
+        self._blobs = blobs
+
+    async def publish(
+        self, assignment: Assignment, outcome: Finished, inline: Mapping[str, bytes]
+    ) -> Finished:
+        """Publish the outputs, and return the outcome with URLs for paths. Raises PublishFailed.
+
+        `inline` has the bytes of the results that have no file, by their paths.
+        """
+        job, outputs = assignment.job, outcome.outputs
+        if (side := outcome.side_results) is not None:
+            try:
+                stored = await self._store(job, Output(0, side.url, side.size, 0), inline)
+            except Exception as error:  # any error of the storage
+                raise PublishFailed(f"cannot store the side results: {error}") from error
+            outcome = replace(outcome, side_results=replace(side, url=stored.url))
+        if not assignment.final:
+            kept = (replace(output, url=segment_url(self._me, output.url)) for output in outputs)
+            return replace(outcome, outputs=tuple(kept))
+        fits = sum(output.size for output in outputs) < assignment.logged_bytes_max
+        try:
+            if fits and len(outputs) <= LOGGED_OUTPUTS_MAX:
+                return await self._logged(outcome, inline)
+            results = [await self._store(job, one, inline) for one in outputs]
+            return replace(outcome, outputs=tuple(results))
+        except Exception as error:  # any error of the storage
+            raise PublishFailed(f"cannot store the result: {error}") from error
+
+    async def _store(self, job: str, output: Output, inline: Mapping[str, bytes]) -> Output:
+        if output.url in inline:
+            info = await self._blobs.put_bytes(inline[output.url], owner=job)
+        else:
+            info = await self._blobs.adopt(output.url, output.size, owner=job)
+        return replace(output, url=blob_url(info.id))
+
+    async def _logged(self, outcome: Finished, inline: Mapping[str, bytes]) -> Finished:
+        outputs, contents = [], []
+        for output in outcome.outputs:
+            data = inline.get(output.url) or await self._disk.read(output.url, 0, output.size)
+            if len(data) != output.size:
+                message = f"{output.url} has {len(data)} bytes instead of {output.size}"
+                raise OSError(errno.EIO, message)
+            outputs.append(replace(output, url=blob_url(await self._blobs.admit(data))))
+            contents.append(data)
+        return replace(outcome, outputs=tuple(outputs), logged_results=tuple(contents))

@@ -1,0 +1,281 @@
+"""`Reuser`: lets an attempt restore stored outputs in place of running, and fills the cache.
+
+Whatever is lost, damaged or in doubt is a *miss*: the task runs, in the same attempt, and a warning
+says why. Its text is the same for all tasks, so that a job has it once. A failure to store is a
+warning, too. Next: `stamps.py` (whether outputs still count) and `restoring.py` (their bytes).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from peerdisco.machine import Machine
+from peerdisco.messages import (
+    NOT_CACHED,
+    NOT_REUSED,
+    Assignment,
+    Finished,
+    Input,
+    Library,
+    Outcome,
+    StoredTask,
+)
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.large_inputs import document_version
+from peerdisco.node.runner.restoring import OutputRestorer
+from peerdisco.node.runner.staging import STAGED, nearest_first, prefix_of
+from peerdisco.node.runner.stamps import (
+    FIXED,
+    NO_VERSION,
+    UNKNOWN,
+    Notes,
+    Stamp,
+    can_change,
+    facts_of,
+    hash_of,
+    hash_of_versions,
+)
+from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco.spec.written_output import COMMIT
+from peerdisco.worker.messages import IN_FOLDER, Check
+from peerdisco_common.background import each
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.urls import WEB
+from peerdisco_dht import StorageFull, Unavailable
+
+logger = logging.getLogger(__name__)
+
+JOBS_MAX = 1000
+BUILD = "the build of peerdisco"
+"""The name under which a stamp lists the node's build among the libraries."""
+
+NO_LIBRARIES = "a node cannot find out the versions of its libraries"
+LOST = "these are lost or damaged, or cannot be reached"
+
+Installed = tuple[tuple[str, str], ...]
+Versions = Callable[[str, Sequence[Library]], Awaitable[Mapping[str, str]]]
+"""The versions of Python and of some libraries, as the workers of a job have them here."""
+AddEntries = Callable[[str, Sequence[StoredTask]], Awaitable[object]]
+"""Adds entries to a tag of the cache."""
+
+
+@dataclass(frozen=True, slots=True)
+class RunnableAttempt:
+    """An attempt, with the callbacks by which it is run.
+
+    Attributes:
+        target: The directory of the attempt's outputs.
+        run: Runs an assignment, or only a check, in a worker, and notes its dependencies.
+        side_result: Reads the side result that the task's functions would `get` now.
+    """
+
+    assignment: Assignment
+    target: str
+    run: Callable[[Assignment, Notes, Check | None], Awaitable[Outcome]]
+    side_result: Callable[[Assignment, str], Awaitable[bytes | None]]
+
+
+class _Miss(Exception):
+    """Outputs are not restored, or not stored; the message completes a warning."""
+
+
+class Reuser:
+    """Restores, stamps and caches the outputs of this node's attempts."""
+
+    def __init__(
+        self,
+        name: str,
+        machine: Machine,
+        restorer: OutputRestorer,
+        versions: Versions,
+        add_entries: AddEntries,
+        config: ExecutionConfig,
+    ) -> None:
+        self._name = name
+        self._machine = machine
+        self._add_entries = add_entries
+        self._restorer = restorer
+        self._versions = versions
+        self._config = config
+        self._first_installed: BoundedDict[str, Installed] = BoundedDict(JOBS_MAX)
+        """The library versions that each job found first, which its processes keep loaded."""
+
+    async def run(self, attempt: RunnableAttempt) -> Outcome:
+        """Restore the outputs of an attempt, or else have them made. Raises OSError of the disk."""
+        assignment, notes = attempt.assignment, Notes()
+        if not _may_reuse(assignment):
+            return await attempt.run(assignment, notes, None)
+        installed = await self._installed(assignment)
+        warnings: list[str] = []
+        if (stored := assignment.stored) is not None:
+            try:
+                return await self._restore(attempt, stored, installed)
+            except Exception as error:  # any error of a source
+                logger.debug("event=stored_output_missed job=%s error=%r", assignment.job, error)
+                warnings.append(NOT_REUSED + (str(error) if isinstance(error, _Miss) else LOST))
+                # Writing to a restored link would change both files.
+                await self._machine.disk.remove_tree(attempt.target)
+        outcome = await attempt.run(assignment, notes, None)
+        if not isinstance(outcome, Finished):
+            return outcome
+        if stamp := notes.stamp(assignment, self._name, outcome.warnings).encoded():
+            outcome = replace(outcome, stamp=stamp)
+        try:
+            await self._cache(attempt, outcome, installed)
+        except Exception as error:  # any error of the storage
+            warnings.append(NOT_CACHED + _reason(error))
+        return replace(outcome, warnings=(*outcome.warnings, *warnings)) if warnings else outcome
+
+    async def _restore(
+        self, attempt: RunnableAttempt, stored: StoredTask, installed: Installed
+    ) -> Finished:
+        assignment, outcome = attempt.assignment, stored.outcome
+        stamp = Stamp.decoded(outcome.stamp)
+        if assignment.missing or assignment.final == bool(outcome.digest):
+            raise _Miss("results and temporary outputs are not written alike")
+        self._compare_facts(assignment, stamp, installed)
+        for key, found in stamp.side_results:
+            if hash_of(await attempt.side_result(assignment, key)) != found:
+                raise _Miss("a side result that they get has changed")
+        await self._compare_versions(attempt, stamp)
+        outcome = await self._restorer.restore(assignment, stored, attempt.target)
+        if stamp.output.startswith(IN_FOLDER):
+            check = Check(await self._restorer.read(outcome.outputs[0].url))
+            moved = await attempt.run(_reading(assignment, ()), Notes(), check)
+            if not isinstance(moved, Finished):
+                raise _Miss("their parts are no longer in the output folder")
+            outcome = replace(outcome, outputs=moved.outputs)
+        return replace(
+            outcome,
+            cpu_s=0.0,
+            log=(),
+            warnings=outcome.warnings or stamp.warnings,
+            stamp=replace(stamp, installed=()).encoded(),
+            made_by=outcome.made_by or "an earlier job",
+        )
+
+    def _compare_facts(self, assignment: Assignment, stamp: Stamp, installed: Installed) -> None:
+        """Raise _Miss if the stamp is outdated by a fact that can be checked without I/O."""
+        if reason := stamp.never_holds:
+            raise _Miss(reason)
+        if assignment.partitioned_into and stamp.partitioned_into not in (
+            0,
+            assignment.partitioned_into,
+        ):
+            raise _Miss("their partitions differ from those of the resumed tasks")
+        known = facts_of(assignment, self._name) if stamp.asked else {}
+        for name, answer in stamp.asked:
+            if known.get(name) != answer:
+                raise _Miss(f"their functions use Task.{name}, which has changed")
+        if not stamp.installed:  # when resuming, the user is responsible for versions of libraries
+            return
+        if stamp.task_number not in (None, assignment.task):
+            raise _Miss("their programs get the number of the task, which has changed")
+        if not installed:
+            raise _Miss(NO_LIBRARIES)
+        # Another build may have a bug that this one has not. Stamps before 0.4.0 name no build.
+        if dict(stamp.installed).get(BUILD, "") != self._machine.build:
+            raise _Miss("these were made by another build of peerdisco")
+        now = dict(installed)
+        for name, before in stamp.installed:
+            # A library that only one of the jobs imports is irrelevant: this stage's code is equal.
+            if now.get(name, before) != before:
+                raise _Miss(f"these were made with {name} {before}, and a node has {now[name]}")
+
+    async def _compare_versions(self, attempt: RunnableAttempt, stamp: Stamp) -> None:
+        """Raise _Miss unless the task would read the same versions, and write the same output."""
+        assignment, notes = attempt.assignment, Notes()
+        for_worker: list[Input] = []
+
+        async def look_up(one: Input) -> None:
+            for url in nearest_first(one.urls):
+                if (prefix := prefix_of(url)) not in STAGED:
+                    for_worker.append(one)
+                    return
+                with suppress(OSError):  # the task would try the next mirror, too
+                    version = url if prefix in FIXED else ""
+                    if prefix in WEB:
+                        async with asyncio.timeout(self._config.restore_timeout_s):
+                            version = await document_version(url, one, self._config)
+                    notes.versions.note(url, version)
+                    return
+
+        await each(list(filter(can_change, assignment.inputs)), look_up, self._config.fetches_max)
+        if for_worker or assignment.writes_output:
+            unstaged = [
+                replace(one, urls=tuple(url for url in one.urls if prefix_of(url) not in STAGED))
+                for one in for_worker
+            ]
+            checked = await attempt.run(_reading(assignment, unstaged), notes, Check())
+            if not isinstance(checked, Finished):
+                raise _Miss("no worker could check whether these still count")
+        if (found := hash_of_versions(assignment.inputs, notes.versions)) != stamp.inputs:
+            raise _Miss(NO_VERSION if found == UNKNOWN else "an input has changed")
+        if notes.observed.output != stamp.output:
+            raise _Miss("the place, format or columns of the job's output have changed")
+
+    async def _cache(
+        self, attempt: RunnableAttempt, outcome: Finished, installed: Installed
+    ) -> None:
+        assignment = attempt.assignment
+        if (place := assignment.cache) is None or assignment.missing:
+            return
+        stamp = Stamp.decoded(outcome.stamp)
+        if reason := stamp.never_holds:
+            raise _Miss(reason)
+        if stamp.output.startswith(IN_FOLDER):
+            raise _Miss("they are files of an output folder; those of an output tag are cached")
+        if not installed:
+            raise _Miss(NO_LIBRARIES)
+        now = await self._installed(assignment)
+        if not installed == now == self._first_installed.get(assignment.job):
+            raise _Miss("a library was installed on a node while the job ran")
+        has_kept = outcome.outputs and not assignment.final
+        blob = await self._restorer.store(outcome, attempt.target, place.tag) if has_kept else ""
+        entry = replace(
+            outcome,
+            log=(),
+            stamp=replace(stamp, installed=installed).encoded(),
+            made_by=assignment.job,
+        )
+        stored = StoredTask(place.key, entry, self._machine.wall_time(), blob, self._restorer.me)
+        await self._add_entries(place.tag, [stored])
+
+    async def _installed(self, assignment: Assignment) -> Installed:
+        """The versions that a task depends on; empty if it is not cached or they are unknown."""
+        if (place := assignment.cache) is not None:
+            with suppress(OSError):
+                versions = {"python": "", **await self._versions(assignment.job, place.libraries)}
+                versions |= {BUILD: self._machine.build} if self._machine.build else {}
+                installed = tuple(sorted(versions.items()))
+                if assignment.job not in self._first_installed:
+                    self._first_installed.put(assignment.job, installed)
+                return installed
+        return ()
+
+
+def _may_reuse(assignment: Assignment) -> bool:
+    """Whether a task may be reused. Batches differ from run to run, and a commit has effects."""
+    is_commit = assignment.writes_output and assignment.stage_name == COMMIT
+    return supports(assignment.wire, Feature.REUSE) and assignment.batch is None and not is_commit
+
+
+def _reading(assignment: Assignment, inputs: Sequence[Input]) -> Assignment:
+    return replace(assignment, inputs=tuple(inputs), bundled=None, stored=None, indexed=False)
+
+
+def _reason(error: Exception) -> str:
+    """Why storing failed, in the same words for all tasks: a storage error would name a blob."""
+    if isinstance(error, Unavailable | TimeoutError):
+        return "too few nodes could store them"
+    if isinstance(error, OSError) and error.strerror:
+        return f"storing them failed: {error.strerror}"
+    if isinstance(error, StorageFull):
+        return "a node's disk is full"
+    return str(error)

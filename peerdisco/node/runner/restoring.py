@@ -1,0 +1,303 @@
+"""`OutputRestorer`: restores stored outputs for an attempt, and stores new ones for the cache.
+
+Kept outputs become segments of this node again: from their blob, which has the index and then the
+data, or from the segments of a job that has failed. Results are pinned for the new job. Every byte
+is checked as its readers will check it, so what they find damaged is not restored once more.
+Movers copy large outputs; where they stop, the copy is made again as that of small ones.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
+
+from msgspec.structs import replace
+
+from peerdisco.machine import Disk
+from peerdisco.messages import Assignment, Finished, StoredTask
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.paths import segment_url, split_segment_url
+from peerdisco.node.runner.segments import DAMAGED, SegmentMissing
+from peerdisco.node.runner.shuffle.client import ShuffleClient
+from peerdisco.node.runner.shuffle.messages import OutputSelection
+from peerdisco.node.runner.spool import read_file
+from peerdisco.spec.bundle_messages import Member
+from peerdisco.spec.moves import FileRange
+from peerdisco.spec.output_index import (
+    DATA,
+    ENTRY,
+    INDEX,
+    Checksum,
+    count_of,
+    digest_of,
+    entry_at,
+    outputs_of,
+)
+from peerdisco_common.background import each
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.urls import blob_id, blob_url
+from peerdisco_dht import Blobs
+from peerdisco_dht.blobs.reading import BlobReader
+
+SILENT_NODES_MAX = 1000
+SILENT_S = 30.0
+"""How long a node that did not respond is not asked for further segments."""
+JOINED = "joined"
+"""The file with an index and its data, until it has become a blob."""
+
+Pieces = AsyncGenerator[bytes, None]
+
+
+class OutputRestorer:
+    """Moves the bytes of stored outputs. Its methods raise OSError, and what the blobs raise."""
+
+    def __init__(
+        self, me: str, disk: Disk, blobs: Blobs, shuffle: ShuffleClient, config: ExecutionConfig
+    ) -> None:
+        self.me = me
+        self._disk = disk
+        self._blobs = blobs
+        self._shuffle = shuffle
+        self._movers = shuffle.movers
+        self._config = config
+        self._silent_at: BoundedDict[str, float] = BoundedDict(SILENT_NODES_MAX)
+
+    async def restore(self, assignment: Assignment, stored: StoredTask, target: str) -> Finished:
+        """Restore a stored task, with its kept outputs in `target`, and return its outcome."""
+        outcome = stored.outcome
+        urls = [one.url for one in outcome.outputs] if assignment.final else []
+        if outcome.side_results is not None:
+            urls.append(outcome.side_results.url)
+        if blobs := list(map(blob_id, urls)):
+            async with asyncio.timeout(self._config.restore_timeout_s):
+                await self._blobs.pin(blobs, owner=assignment.job)
+            await each(blobs, self._verify, self._config.fetches_max)  # a pin reads nothing
+        if assignment.final or not outcome.outputs:
+            return outcome
+        index = await self._restore_kept(stored, target)
+        outputs = outputs_of(index, segment_url(self.me, target), assignment.outputs_listed_max)
+        return replace(outcome, outputs=outputs)
+
+    async def store(self, outcome: Finished, target: str, owner: str) -> str:
+        """Store the kept outputs in the directory `target` as one blob, and return its URL."""
+        if self._is_bulk(outcome):
+            joined, sizes = f"{target}/{JOINED}", (_index_bytes(outcome), _data_bytes(outcome))
+            ranges = [(f"{target}/{INDEX}", 0, sizes[0]), (f"{target}/{DATA}", 0, sizes[1])]
+            try:
+                if await self._move(self.me, ranges, joined):
+                    return blob_url((await self._blobs.adopt(joined, sum(sizes), owner=owner)).id)
+            finally:
+                await self._disk.remove(joined)
+        async with aclosing(self._files(target, outcome)) as pieces:
+            return blob_url((await self._blobs.put(pieces, owner=owner)).id)
+
+    async def read(self, url: str) -> bytes:
+        """Read a small blob into memory."""
+        async with aclosing(self._in_time(self._blob(blob_id(url)))) as pieces:
+            return b"".join([piece async for piece in pieces])
+
+    async def _verify(self, blob: str) -> None:
+        async with self._open(blob) as reader:
+            verified = sum([size async for size in reader.move(0, reader.size, None)])
+            async for _ in self._in_time(reader.pieces(verified, None)):
+                pass
+
+    async def _restore_kept(self, stored: StoredTask, target: str) -> bytes:
+        """Write the data and the index of kept outputs, and return the index."""
+        data = f"{target}/{DATA}"
+        if stored.blob:
+            index = await self._from_blob(blob_id(stored.blob), stored.outcome, data)
+        else:
+            index = await self._from_segments(stored.outcome, data)
+        await self._write(f"{target}/{INDEX}", _once(index))
+        return index
+
+    async def _from_blob(self, blob: str, outcome: Finished, data: str) -> bytes:
+        async with self._open(blob) as reader:
+            if (file := reader.file) is None:
+                return await self._copy(reader.pieces(0, None), outcome, data)
+            pieces = self._in_time(reader.pieces(0, _index_bytes(outcome)))
+            index = b"".join([piece async for piece in pieces])
+        if await self._move_outputs(file.node, file.path, len(index), index, outcome, data):
+            return index
+        return await self._copy(self._blob(blob), outcome, data)
+
+    async def _from_segments(self, outcome: Finished, target: str) -> bytes:
+        node, path = split_segment_url(outcome.outputs[0].url)
+        directory = path.rpartition("/")[0]
+        source, now = f"{directory}/{DATA}", asyncio.get_running_loop().time
+        data: str | None = target
+        if now() < self._silent_at.get(node, -math.inf) + SILENT_S:
+            raise TimeoutError
+        if node == self.me:
+            with suppress(OSError):  # not all file systems have links
+                await self._disk.link(source, target)
+                data = None
+        pieces = (
+            self._files(directory, outcome)
+            if node == self.me
+            else self._segments(node, directory, outcome)
+        )
+        try:
+            async with aclosing(pieces):
+                async with asyncio.timeout(self._config.restore_timeout_s):
+                    index = await anext(pieces)
+                if await self._move_outputs(node, source, 0, index, outcome, data):
+                    return index
+                return await self._copy(pieces, outcome, data, index)
+        except TimeoutError:
+            if node != self.me:
+                self._silent_at.put(node, now())
+            raise
+
+    def _is_bulk(self, outcome: Finished) -> bool:
+        return _data_bytes(outcome) >= self._movers.bytes_min
+
+    async def _move_outputs(
+        self, node: str, path: str, start: int, index: bytes, outcome: Finished, data: str | None
+    ) -> bool:
+        """Have a mover check large outputs in a node's file, and write them to `data`, if any."""
+        if not self._is_bulk(outcome):
+            return False
+        _require(digest_of(index) == outcome.digest)
+        entries = [entry_at(index, at) for at in range(count_of(index))]
+        ranges = [(path, start + one.offset, one.size) for one in entries]
+        return await self._move(node, ranges, data, [one.checksum for one in entries])
+
+    async def _move(
+        self, node: str, ranges: Sequence[FileRange], path: str | None, hashes: Sequence[bytes] = ()
+    ) -> bool:
+        """Whether a mover has done all of a copy to a new file."""
+        file = await self._disk.create(path) if path else None
+        try:
+            moved = sum([size async for size in self._movers.copy(node, ranges, file, hashes)])
+        finally:
+            if file is not None:
+                await file.close()
+        is_complete = moved == sum(size for _, _, size in ranges)
+        if path and not is_complete:  # a late write must not reach the next file of this name
+            await self._disk.remove(path)
+        return is_complete
+
+    async def _copy(
+        self, source: Pieces, outcome: Finished, data: str | None, index: bytes = b""
+    ) -> bytes:
+        """Check outputs, and write them to `data`, if any. Their index comes first unless given."""
+        check = _Check(outcome)
+        _require(not check.add(index))
+        async with aclosing(self._in_time(source)) as pieces:
+            checked = (check.add(piece) async for piece in pieces)
+            if data is None:
+                async for _ in checked:
+                    pass
+            else:
+                await self._write(data, checked)
+        return check.finish()
+
+    @asynccontextmanager
+    async def _open(self, blob: str) -> AsyncIterator[BlobReader]:
+        async with (
+            asyncio.timeout(self._config.restore_timeout_s) as until_found,
+            self._blobs.open(blob) as reader,
+        ):
+            until_found.reschedule(None)
+            yield reader
+
+    async def _write(self, path: str, pieces: AsyncIterator[bytes]) -> None:
+        writer = await self._disk.create(path)
+        try:
+            async for piece in pieces:
+                await writer.write([piece])
+        finally:
+            await writer.close()
+
+    async def _in_time(self, source: Pieces) -> Pieces:
+        async with aclosing(source):
+            while True:
+                async with asyncio.timeout(self._config.restore_timeout_s):
+                    piece = await anext(source, None)
+                if piece is None:
+                    return
+                yield piece
+
+    async def _blob(self, blob: str) -> Pieces:
+        async with self._blobs.get(blob) as pieces:
+            async for piece in pieces:
+                yield piece
+
+    async def _files(self, directory: str, outcome: Finished) -> Pieces:
+        yield await self._disk.read(f"{directory}/{INDEX}")
+        size = _data_bytes(outcome)
+        async with aclosing(read_file(self._disk, f"{directory}/{DATA}", 0, size)) as pieces:
+            async for piece in pieces:
+                yield piece
+
+    async def _segments(self, node: str, directory: str, outcome: Finished) -> Pieces:
+        index = await self._shuffle.index(node, Member(0, 0, directory, outcome.digest))
+        yield index
+        paths = tuple((f"{directory}/{at}", outcome.digest) for at in range(count_of(index)))
+        size = _data_bytes(outcome)
+        async with aclosing(self._shuffle.read(node, OutputSelection(paths), 0, size)) as pieces:
+            async for piece in pieces:
+                yield piece
+
+
+class _Check:
+    """Compares an index with its digest, and the data after it with the index, as they arrive.
+
+    Its methods raise SegmentMissing.
+    """
+
+    def __init__(self, outcome: Finished) -> None:
+        self._digest = outcome.digest
+        self._index_bytes = _index_bytes(outcome)
+        self._index = b""
+        self._waiting: list[tuple[int, bytes]] = []
+        """The missing bytes and the checksum of each output, the last output first."""
+        self._checksum = Checksum()
+
+    def add(self, piece: bytes) -> bytes:
+        """Check the next piece, and return the part of it that is data."""
+        if missing := self._index_bytes - len(self._index):
+            self._index, piece = self._index + piece[:missing], piece[missing:]
+            if len(self._index) < self._index_bytes:
+                return b""
+            _require(digest_of(self._index) == self._digest)
+            self._waiting = [(one[2], one[4]) for one in ENTRY.iter_unpack(self._index)][::-1]
+        at = 0
+        while self._waiting:
+            size, checksum = self._waiting.pop()
+            part = piece[at : at + size]
+            self._checksum.add(part)
+            at += len(part)
+            if len(part) < size:
+                self._waiting.append((size - len(part), checksum))
+                break
+            _require(self._checksum.value == checksum)
+            self._checksum = Checksum()
+        _require(at == len(piece))
+        return piece
+
+    def finish(self) -> bytes:
+        """Check that all data has arrived, and return the index."""
+        _require(len(self._index) == self._index_bytes and not self._waiting)
+        return self._index
+
+
+def _index_bytes(outcome: Finished) -> int:
+    return ENTRY.size * sum(one.count or 1 for one in outcome.outputs)
+
+
+def _data_bytes(outcome: Finished) -> int:
+    return sum(one.size for one in outcome.outputs)
+
+
+def _require(is_intact: bool) -> None:
+    if not is_intact:
+        raise SegmentMissing(DAMAGED)
+
+
+async def _once(data: bytes) -> AsyncIterator[bytes]:
+    yield data

@@ -1,0 +1,755 @@
+"""`Runner`: runs an attempt, from its Assignment to its Outcome.
+
+It stages the inputs, runs a worker, publishes the outputs (`publishing.py`) and cleans up. `run`
+returns an Outcome unless it is cancelled, which kills the worker. The files of an ended attempt are
+removed by `serve`, so that cancelling is quick.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Mapping,
+    Sequence,
+)
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+import msgspec
+
+from peerdisco.machine import Machine, OnProgress, Prepared
+from peerdisco.messages import (
+    LOGGED_BYTES_MAX,
+    YIELDED,
+    Assignment,
+    Capacity,
+    Environment,
+    ErrorKind,
+    Failed,
+    Finished,
+    Input,
+    InputsLost,
+    JobSpec,
+    Library,
+    MoreInputs,
+    Outcome,
+    TaskError,
+)
+from peerdisco.node.peers import Peers
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.discarding import Discarder
+from peerdisco.node.runner.downloads import Downloads, SourceFailed
+from peerdisco.node.runner.job_blobs import JobBlobs
+from peerdisco.node.runner.job_variables import JobVariables
+from peerdisco.node.runner.memory import MemoryWatch, after_eviction
+from peerdisco.node.runner.paths import (
+    SEGMENTS,
+    SPOOL,
+    attempt_directory,
+    job_directory,
+    job_of,
+    merged_directory,
+    pack_name,
+    work_directory,
+)
+from peerdisco.node.runner.pool import NoSlot, WorkerLost, WorkerPool
+from peerdisco.node.runner.publishing import Publisher, PublishFailed
+from peerdisco.node.runner.restore_or_run import AddEntries, Reuser, RunnableAttempt
+from peerdisco.node.runner.restoring import OutputRestorer
+from peerdisco.node.runner.running import PrintBuffer, Running
+from peerdisco.node.runner.shuffle.server import FindBundle
+from peerdisco.node.runner.spool import Spool, SpoolFull
+from peerdisco.node.runner.stacks import WITHOUT_STACK, shown_stacks
+from peerdisco.node.runner.staging import GONE, Stager, Staging, Unreadable, why_unreadable
+from peerdisco.node.runner.stamps import SIDE_RESULTS_MAX, Notes, hash_of
+from peerdisco.node.runner.totals import ByteTotals
+from peerdisco.spec.call_limits import CallRequest, CallResponse
+from peerdisco.spec.contributions import MARK
+from peerdisco.spec.disk_space import says_no_space
+from peerdisco.spec.resources import Reserved, reserved, taken_by, task_variables
+from peerdisco.spec.timing import Phase, Stopwatch
+from peerdisco.spec.variables import MissingSecret
+from peerdisco.worker.messages import (
+    Check,
+    Extent,
+    ExtentWanted,
+    InputKind,
+    InputsArrived,
+    InputsWanted,
+    InterimResponse,
+    LocalInput,
+    Progress,
+    RunTask,
+    SideResultFound,
+    Waiting,
+    encode,
+)
+from peerdisco_common.background import background
+from peerdisco_common.urls import blob_id
+from peerdisco_dht import Blobs, StorageError
+
+logger = logging.getLogger(__name__)
+
+TRACEBACK_CHARACTERS_MAX = 16_000
+"""How much of a lost process's last output is reported as its traceback."""
+MASKED_FIELDS = ("error", "warnings", "item_errors", "heavy_keys")
+"""The fields of outcomes that may repeat a secret. `PrintBuffer` masks what was printed."""
+
+
+@dataclass(slots=True)
+class _Pack:
+    """A job's pack on this node. The lock lets one attempt fetch it for all."""
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    path: str = ""
+
+
+DRAINING_PER_SLOT = 3
+"""How many tasks that only wait for their last calls may lend a slot to their job's next ones."""
+
+RECORDS_SHARE = 4
+"""A task's memory limit, divided by this, is for records: the rest is for Python,
+libraries and the user's functions."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobServices:
+    """What running attempts ask of their jobs' coordinators and of the cache.
+
+    Attributes:
+        side_result: Reads the stored side results with a key that an attempt may see.
+        more_inputs: Waits for inputs that an attempt still lacks.
+        logged_pack: Reads a job's pack, by its id, from the job's log; None if it is a blob.
+        lend: Lends an attempt's slots to the jobs that it now waits for.
+        calls: Passes on what an attempt asks about its calls with limits.
+        client_of_run: Creates the client string for a run's program, if the node requires one.
+    """
+
+    side_result: Callable[[Assignment, str], Awaitable[bytes | None]]
+    more_inputs: Callable[[Assignment], Awaitable[MoreInputs]]
+    logged_pack: Callable[[str, str], Awaitable[bytes | None]]
+    find_bundle: FindBundle
+    add_entries: AddEntries
+    lend: Callable[[Assignment, tuple[str, ...]], None]
+    calls: Callable[[Assignment, CallRequest], Awaitable[CallResponse]]
+    variables: JobVariables = field(default_factory=JobVariables)
+    client_of_run: Callable[[], str] = str
+
+
+def _as_stored(local: LocalInput) -> LocalInput:
+    """Mark another job's kept output to be read like a stored result: by a reader."""
+    is_segment = local.kind is InputKind.RECORDS
+    return msgspec.structs.replace(local, kind=InputKind.LINES) if is_segment else local
+
+
+class _InputsUnavailable(Exception):
+    """An attempt cannot get the inputs that it waits for; `args` has its outcome."""
+
+
+class Runner:
+    """Runs attempts on this node.
+
+    Attributes:
+        shuffle: Reads the outputs of all nodes.
+        outputs: Serves the outputs on this node.
+        memory: Says how many tasks the node may ask for.
+        ended: How many attempts have succeeded, failed transiently, and failed permanently.
+        totals: The bytes that attempts have read and written.
+
+    Arguments:
+        me: This node.
+        name: The node's name in error messages.
+        memory_bytes, gpus, labels: What the node offers beside slots; see `NodeConfig`.
+        client: Where clients in tasks reach the cluster, if they need no client string.
+    """
+
+    def __init__(
+        self,
+        me: str,
+        name: str,
+        machine: Machine,
+        blobs: Blobs,
+        rpc: Peers,
+        services: JobServices,
+        config: ExecutionConfig,
+        *,
+        memory_bytes: int = 0,
+        gpus: tuple[str, ...] = (),
+        labels: tuple[str, ...] = (),
+        client: str = "",
+    ) -> None:
+        self._name = name
+        self._machine = machine
+        self._disk = disk = machine.disk
+        self._blobs = blobs
+        self._services = services
+        self._config = config
+        self._slots = config.slots
+        self._offered = Capacity(0, memory_bytes, len(gpus), labels)
+        self._gpus = gpus
+        self._client = client
+        self._pool = WorkerPool(machine.processes, config, memory_bytes)
+        self.memory = MemoryWatch(name, machine.memory_levels, config)
+        self._stager = Stager(me, disk, rpc, blobs, services.find_bundle, config)
+        self.shuffle, self.outputs = self._stager.shuffle, self._stager.server
+        self._job_blobs = JobBlobs(disk, blobs, config)
+        self._publisher = Publisher(me, disk, blobs)
+        self._discarder = Discarder(disk, machine.processes, blobs, config)
+        restorer = OutputRestorer(me, disk, blobs, self.shuffle, config)
+        self._reuser = Reuser(name, machine, restorer, self._versions, services.add_entries, config)
+        self._prepared: dict[str, Prepared] = {}
+        self._running: dict[int, Running] = {}
+        self._packs: dict[tuple[str, str], _Pack] = {}
+        self._left: dict[str, None] = {}
+        """Jobs that may have files on this node."""
+        self._kept: dict[str, dict[int, dict[str, int]]] = {}
+        """For each job and stage: the directories of its outputs, with their attempts."""
+        self._garbage: list[str] = []
+        self._garbage_came = asyncio.Event()
+        self._removing = asyncio.Lock()
+        self._ready = asyncio.Event()
+        self._runs = 0
+        self.installation, self.installer = machine.installation, machine.installer
+        self.ended = (0, 0, 0)
+        self.totals = ByteTotals()
+        self._busy_s = 0.0
+
+    @property
+    def slots(self) -> int:
+        """How many attempts may run at the same time."""
+        return self._slots
+
+    @property
+    def capacity(self) -> Capacity:
+        """What this node has for all its attempts together."""
+        return msgspec.structs.replace(self._offered, slots=self._slots)
+
+    def resize(self, slots: int) -> None:
+        self._slots = slots
+        self._pool.allow(slots)
+
+    async def serve(self) -> None:
+        """Maintain workers and clean up, until cancelled. Attempts wait until it has started."""
+        await self._disk.remove_tree(SPOOL)
+        await self.jobs()
+        self._ready.set()
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._pool.supervise())
+            group.create_task(self.memory.run(self._pool))
+            group.create_task(self._collect_garbage())
+            group.create_task(self.outputs.run())
+            group.create_task(self._machine.environments.run())
+
+    @asynccontextmanager
+    async def prepare(
+        self, job: str, environment: Environment, on_progress: OnProgress
+    ) -> AsyncIterator[Prepared]:
+        """Within this block a job's attempts run in its environment, which is built if need be.
+
+        Raises NoEnvironment on entering; see `Environments.prepare`.
+        """
+        environments = self._machine.environments
+        async with environments.prepare(environment, self._blobs.get, on_progress) as ready:
+            self._pool.environments[job], self._prepared[job] = ready.processes, ready
+            try:
+                yield ready
+            finally:
+                self._pool.environments.pop(job, None)
+                self._prepared.pop(job, None)
+
+    async def _versions(self, job: str, libraries: Sequence[Library]) -> Mapping[str, str]:
+        if (ready := self._prepared.get(job)) is not None:
+            return {**ready.versions, "python": ready.python}
+        found = await self.installation.find(libraries)
+        modules = {one.module: found.get(one.module, "(missing)") for one in libraries}
+        return {**modules, **await self.installation.versions(libraries)}
+
+    async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
+        """Run an attempt until it ends. Cancelling kills it; every failure is an Outcome.
+
+        The caller has reserved its resources; `devices` are the numbers of its GPUs, from 0.
+        """
+        number, self._runs = self._runs, self._runs + 1
+        job, attempt = assignment.job, assignment.attempt
+        directory = attempt_directory(SPOOL, job, attempt, number)
+        spool = Spool(self._disk, directory, self._config.spool_bytes_max)
+        target = attempt_directory(SEGMENTS, job, attempt, number)
+        work = work_directory(job, attempt, number)
+        running = self._begin(number, assignment)
+        running.devices = devices
+        garbage = [target, work]
+        try:
+            async with background() as spawn, running.held:
+                downloads = Downloads(spool, spawn, self._config)
+                outcome = running.timed(
+                    await self._restore_or_run(running, downloads, target, work)
+                )
+            if isinstance(outcome, Finished):
+                self.totals.add(assignment, outcome)
+                is_copied = assignment.final and bool(outcome.outputs) and running.has_files
+                garbage = [target] if is_copied or running.forgotten else []
+                if not garbage and not assignment.final:
+                    stages = self._kept.setdefault(job, {})
+                    stages.setdefault(assignment.stage, {})[target] = attempt
+            elif isinstance(outcome, Failed) and says_no_space(outcome.error.message):
+                garbage += self.outputs.unmerge(job)  # merged files are only copies
+            self._count(outcome)
+            warnings = self.memory.warnings(running.started_at)
+            if warnings and isinstance(outcome, Finished):
+                return msgspec.structs.replace(outcome, warnings=outcome.warnings + warnings)
+            return outcome
+        except asyncio.CancelledError:
+            if assignment.resources.is_run:  # its program is cleaning up; `forget` removes these
+                garbage = [target]
+            raise
+        finally:
+            self._busy_s += self._slot_seconds(self._running.pop(number))
+            self._discard([*garbage, spool.directory] if spool.is_used else garbage)
+
+    def _count(self, outcome: Outcome) -> None:
+        succeeded, transient, permanent = self.ended
+        if isinstance(outcome, Finished):
+            self.ended = (succeeded + 1, transient, permanent)
+        elif isinstance(outcome, Failed):
+            is_permanent = outcome.error.kind is ErrorKind.USER and not outcome.error.is_transient
+            self.ended = (succeeded, transient + (not is_permanent), permanent + is_permanent)
+
+    def running(self) -> list[Running]:
+        """The attempts that run now, oldest first."""
+        return list(self._running.values())
+
+    def taken(self) -> Reserved:
+        """The resources that the running attempts have reserved, but for lent slots."""
+        tasks = ((one.assignment.resources, one.devices) for one in self._running.values())
+        busy = sum(map(self._busy_slots, self._running.values()))
+        return taken_by(tasks, self.capacity)._replace(slots=busy)
+
+    def busy_s(self) -> float:
+        """For how long slots were taken since the start, summed over the slots."""
+        return self._busy_s + sum(map(self._slot_seconds, self._running.values()))
+
+    def _slot_seconds(self, one: Running) -> float:
+        since = max(one.started_at, one.counted_at)
+        return self._busy_slots(one) * (asyncio.get_running_loop().time() - since)
+
+    def _busy_slots(self, one: Running) -> int:
+        return reserved(one.assignment.resources, self.capacity).slots if one.uses_slots else 0
+
+    def printed(self, job: str) -> dict[int, tuple[str, ...]]:
+        """Lines that running attempts of a job have printed since the last call, by number."""
+        running = [one for one in self._running.values() if one.assignment.job == job]
+        lines = {one.assignment.attempt: one.printed.take() for one in running}
+        return {attempt: new for attempt, new in lines.items() if new}
+
+    async def stack(self, job: str, attempt: int) -> str:
+        """Where an attempt is now, as a text for users."""
+        if text := shown_stacks(await self._pool.stacks(job, attempt)):
+            return text
+        for one in self._running.values():
+            if (one.assignment.job, one.assignment.attempt) == (job, attempt):
+                return WITHOUT_STACK[one.stopwatch.phase]
+        return "The attempt waits for a slot on its node, or has just ended."
+
+    def read_segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:
+        """Stream a segment of any node: its size in 8 bytes, then its bytes from the offset on.
+
+        Raises ValueError for any other URL, and OSError.
+        """
+        return self._stager.segment(url, offset)
+
+    async def check_segment(self, url: str, digest: str, offset: int) -> None:
+        """Check a segment of any node for a read from an offset on. See SegmentFetcher.check."""
+        await self._stager.check_segment(url, digest, offset)
+
+    async def jobs(self) -> list[str]:
+        """The jobs that may have files on this node, including those that are over."""
+        found = [job_of(name) for name in await self._disk.list(SEGMENTS)]
+        self._left.update(dict.fromkeys(found))
+        return list(self._left)
+
+    def keeps_outputs(self, job: str) -> bool:
+        """Whether this node has outputs of a job that are not released yet."""
+        return any(self._kept.get(job, {}).values())
+
+    def has_persistent(self, job: str) -> bool:
+        return self._pool.has_persistent(job)
+
+    def end_stages(self, job: str, stages: Sequence[int]) -> None:
+        """End the idle persistent processes of a job's complete stages. Idempotent."""
+        self._pool.end_stages(job, stages)
+
+    async def read_shared(self, job: str, url: str) -> bytes:
+        """Read a blob that many tasks of a job need. Raises what blobs raise, and OSError."""
+        async with self._job_blobs.held(job, [url]) as paths:
+            return await self._disk.read(paths[url])
+
+    def release(self, job: str, stage: int, last: int) -> None:
+        """Remove the outputs of a stage's attempts up to this number. Idempotent.
+
+        Outputs from before a restart of this node stay until the job is over.
+        """
+        kept = self._kept.get(job, {}).get(stage, {})
+        released = [directory for directory, attempt in kept.items() if attempt <= last]
+        for directory in released:
+            del kept[directory]
+        if released:
+            self.outputs.forget(job, stage + 1)
+            self._discard([*released, merged_directory(job, stage + 1)])
+
+    async def forget(self, job: str, *, keeps_segments: bool = False) -> None:
+        """Remove a job's files, even of running attempts; `keeps_segments` spares segments.
+
+        Raises OSError of the disk, and can then be repeated.
+        """
+        await self._pool.wait_for_run(job)
+        for running in self._running.values():
+            running.forgotten = running.forgotten or running.assignment.job == job
+        self._kept.pop(job, None)
+        self._job_blobs.forget(job)
+        self._services.variables.forget(job)
+        for pack in [pack for pack in self._packs if pack[0] == job]:
+            del self._packs[pack]
+            self._pool.forget(pack[1])
+        has_bundles = self.outputs.forget(job)
+        if self._ready.is_set() and job not in self._left and not has_bundles:
+            return
+        self._left.pop(job, None)  # before the removal: an attempt may begin meanwhile
+        try:
+            roots = (SPOOL,) if keeps_segments else (SEGMENTS, SPOOL)
+            await self._remove(*(job_directory(root, job) for root in roots))
+        except BaseException:
+            self._left[job] = None
+            raise
+        if keeps_segments:
+            self._left[job] = None
+
+    async def discard(self, spec: JobSpec, pack: bytes, jobs: Sequence[str]) -> None:
+        """Have a worker remove what `jobs` have left in the output folder of the job `spec`."""
+        find = partial(self._services.variables.find, spec.name, spec.options.env)
+        try:
+            variables = await find(spec.options.secrets)
+        except (MissingSecret, StorageError):  # the folder may not need the secrets
+            variables = await find(())
+        await self._discarder.discard(spec, pack, jobs, self._machine.environments, variables)
+
+    async def _restore_or_run(
+        self, running: Running, downloads: Downloads, target: str, work: str
+    ) -> Outcome:
+        async def run(assignment: Assignment, notes: Notes, check: Check | None) -> Outcome:
+            doing = (
+                running if check is None else replace(running, assignment=assignment, check=check)
+            )
+            outcome = await self._attempt(doing, Staging(downloads, notes=notes), target, work)
+            return running.variables.mask.apply_to_fields(outcome, *MASKED_FIELDS)
+
+        try:
+            async with asyncio.timeout(self._config.start_timeout_s):
+                await self._ready.wait()
+        except TimeoutError:
+            return self._failed(ErrorKind.NODE, "the node is not ready to run tasks")
+        task = running.assignment
+        try:
+            running.variables = await self._services.variables.of_running_job(
+                task.job, task.env, task.secrets
+            )
+        except MissingSecret as error:
+            return self._failed(ErrorKind.USER, str(error))
+        except StorageError as error:
+            return self._failed(ErrorKind.NODE, f"cannot read the job's secrets: {error}")
+        running.printed.mask = running.variables.mask
+        attempt = RunnableAttempt(task, target, run, self._services.side_result)
+        try:
+            return await self._reuser.run(attempt)
+        except OSError as error:
+            return self._failed(ErrorKind.NODE, f"the node could not run the task: {error}")
+
+    async def _attempt(self, running: Running, staging: Staging, target: str, work: str) -> Outcome:
+        assignment = running.assignment
+        try:
+            pack = await self._pack(assignment)
+        except Exception as error:  # any error of the storage
+            kind = ErrorKind.INPUT if isinstance(error, GONE) else ErrorKind.NODE
+            return self._failed(kind, f"cannot read the job pack: {why_unreadable(error)}")
+        try:
+            if assignment.ranges:
+                running.ranges = await self._stager.blob(
+                    blob_id(assignment.ranges), staging.spool, "ranges"
+                )
+            if assignment.batch is not None:
+                block = assignment.batch.block
+                # A worker hashes large values before it uses them, but not earlier results.
+                hashed = () if block.taken else frozenset(block.values)
+                held = self._job_blobs.held(assignment.job, block.urls, hashed)
+                running.blob_paths = await running.held.enter_async_context(held)
+        except Exception as error:  # any error of the storage
+            kind = ErrorKind.INPUT if isinstance(error, GONE) else ErrorKind.NODE
+            what = "the job's items" if assignment.batch else "the ranges of the job's keys"
+            return self._failed(kind, f"cannot read {what}: {error}")
+        try:
+            inputs = await self._stage(assignment, assignment.inputs, staging)
+            if unreadable := await self._stager.bundles(assignment, staging):
+                return self._unreadable(assignment, unreadable)
+            outcome = await self._work(running, pack, inputs, staging, target, work)
+            if isinstance(outcome, Finished):
+                outcome = await self._publisher.publish(assignment, outcome, running.inline)
+            elif url := await self._job_blobs.damaged(assignment.job, running.blob_paths):
+                outcome = self._failed(ErrorKind.NODE, f"this node's copy of {url} was damaged")
+            return self._with_log(running, outcome)
+        except PublishFailed as error:
+            return self._with_log(running, self._failed(ErrorKind.NODE, str(error)))
+        except _InputsUnavailable as unavailable:
+            lost: Outcome = unavailable.args[0]
+            return lost
+        except SpoolFull as full:
+            return self._failed(ErrorKind.NODE, full.strerror or str(full))
+        except (OSError, NoSlot) as error:
+            return self._failed(ErrorKind.NODE, f"the node could not run the task: {error}")
+
+    async def _work(
+        self,
+        running: Running,
+        pack: str,
+        inputs: list[LocalInput],
+        staging: Staging,
+        target: str,
+        work: str,
+    ) -> Outcome:
+        assignment = running.assignment
+        memory = self._config.memory_bytes_max
+        if self._slots > self._config.slots:
+            memory = min(memory, self._config.memory_bytes_shared // self._slots)
+        if assignment.memory_bytes:
+            memory = min(memory, assignment.memory_bytes // RECORDS_SHARE)
+        request = RunTask(assignment, pack, tuple(inputs), target, memory, work, self._name)
+        request = msgspec.structs.replace(
+            request,
+            client=self._client_for(assignment),
+            ranges_path=running.ranges,
+            blob_paths=running.blob_paths,
+            streams=staging.take_streams(),
+            check=running.check,
+            began_at=self._machine.wall_time(),
+            installer=self.installer,
+            inline_bytes_max=LOGGED_BYTES_MAX if assignment.final else 0,
+            masked=running.variables.masked,
+            variables=running.variables.own
+            + task_variables(assignment.resources, [self._gpus[n] for n in running.devices]),
+        )
+        running.stopwatch.enter(Phase.LOADING)
+        try:
+            completed = await self._pool.execute(
+                request,
+                running.printed,
+                partial(self._respond, running, staging),
+                running.devices,
+                running.variables.inherited,
+            )
+        except WorkerLost as lost:
+            error = TaskError(
+                ErrorKind.WORKER_LOST,
+                str(lost),
+                running.printed.tail()[-TRACEBACK_CHARACTERS_MAX:],
+                inputs[0].url if len(inputs) == 1 else "",
+                node=self._name,
+                out_of_memory=lost.out_of_memory,
+            )
+            if lost.peak_bytes:
+                has_bytes = self._offered.memory_bytes
+                error = after_eviction(error, assignment, lost.peak_bytes, has_bytes)
+            return Failed(error)
+        running.measured(completed.outcome.timing)
+        running.stopwatch.enter(Phase.FETCHING if running.check else Phase.STORING)
+        if isinstance(completed.outcome, Failed):
+            if (blame := staging.blames.get(completed.damaged)) is not None:
+                if unreadable := await blame(None):
+                    return self._unreadable(running.assignment, unreadable)
+                return self._failed(ErrorKind.NODE, completed.outcome.error.message)
+            return self._explain(running.assignment, completed.outcome.error)
+        if not assignment.final:
+            for path in completed.opaque:  # unsynced, a power cut could truncate it unnoticed
+                await self._disk.sync(path)
+        staging.notes.add(completed.observed)
+        running.inline, running.has_files = completed.inline, completed.has_files
+        return completed.outcome
+
+    def _client_for(self, assignment: Assignment) -> str:
+        if assignment.resources.is_run and not self._client:
+            return self._services.client_of_run()
+        return self._client
+
+    async def _respond(
+        self, running: Running, staging: Staging, response: InterimResponse
+    ) -> bytes | None:
+        if isinstance(response, Progress):
+            running.report(response)
+            return None
+        if isinstance(response, Waiting):
+            self._lend(running, response.jobs)
+            return None
+        if isinstance(response, CallRequest):
+            if response.is_draining and not running.is_waiting:
+                lenders = sum(one.is_waiting for one in self._running.values())
+                if lenders < DRAINING_PER_SLOT * self._slots:
+                    self._lend(running, (running.assignment.job,))
+            return encode(await self._services.calls(running.assignment, response))
+        if isinstance(response, InputsWanted):
+            return encode(await self._fetch_more(running, staging))
+        if isinstance(response, ExtentWanted):
+            return encode(await self._extent(running, staging, response))
+        try:
+            records = await self._services.side_result(running.assignment, response.key)
+            found = SideResultFound(records)
+        except Exception as error:  # any error of coordination or storage
+            found = SideResultFound(None, f"cannot read the side result {response.key!r}: {error}")
+        is_in_key = response.key.startswith(MARK)  # so it needs no stamp
+        if not is_in_key and len(staging.notes.side_results.by_url) <= SIDE_RESULTS_MAX:
+            version = "" if found.error else hash_of(found.records)
+            staging.notes.side_results.note(response.key, version)
+        return encode(found)
+
+    def set_throttled(self, assignment: Assignment, *, is_throttled: bool) -> None:
+        """Record whether an attempt has given up its slots while it waits for its call limits."""
+        for running in self._running.values():
+            task = running.assignment
+            if (task.job, task.attempt) == (assignment.job, assignment.attempt):
+                self._count_busy_time(running)
+                running.is_throttled = is_throttled
+
+    def _count_busy_time(self, running: Running) -> None:
+        self._busy_s += self._slot_seconds(running)
+        running.counted_at = asyncio.get_running_loop().time()
+
+    def _lend(self, running: Running, jobs: tuple[str, ...]) -> None:
+        self._count_busy_time(running)
+        running.is_waiting = bool(jobs)
+        self._services.lend(running.assignment, jobs)
+
+    async def _extent(self, running: Running, staging: Staging, wanted: ExtentWanted) -> Extent:
+        """Wait for bytes of a stream and locate them. Raises _InputsUnavailable and OSError."""
+        try:
+            return await staging.downloads.extent(wanted)
+        except SourceFailed as failed:
+            unreadable = await staging.blames[wanted.stream](failed.error)
+            raise _InputsUnavailable(self._unreadable(running.assignment, unreadable)) from None
+
+    async def _fetch_more(self, running: Running, staging: Staging) -> InputsArrived:
+        """Fetch the inputs that were made since the attempt began. Raises _InputsUnavailable."""
+        before = running.assignment
+        more = await self._services.more_inputs(before)
+        if more.must_yield:
+            raise _InputsUnavailable(YIELDED)
+        known, labels = before.inputs, tuple(one.label for one in more.inputs)
+        running.assignment = msgspec.structs.replace(
+            before, inputs=(*known, *more.inputs), missing=more.missing
+        )
+        inputs = await self._stage(running.assignment, more.inputs, staging, len(known))
+        return InputsArrived(tuple(inputs), labels, not more.missing, staging.take_streams())
+
+    async def _stage(
+        self, assignment: Assignment, inputs: Sequence[Input], staging: Staging, first: int = 0
+    ) -> list[LocalInput]:
+        """Bring inputs of an attempt to this node. Raises _InputsUnavailable and SpoolFull."""
+        staged = await self._stager.inputs(inputs, staging, first)
+        here = [one for one in staged if isinstance(one, LocalInput)]
+        if len(here) < len(staged):
+            missing = (one for one in staged if isinstance(one, Unreadable))
+            raise _InputsUnavailable(self._unreadable(assignment, missing))
+        return list(map(_as_stored, here)) if assignment.reads_job_inputs else here
+
+    def _with_log(self, running: Running, outcome: Outcome) -> Outcome:
+        if isinstance(outcome, InputsLost):
+            return outcome
+        return msgspec.structs.replace(outcome, log=running.printed.take(last=True))
+
+    def _explain(self, assignment: Assignment, error: TaskError) -> Outcome:
+        given = [one for one in assignment.inputs if one.producer < 0 and one.urls]
+        if not error.input and len(given) == len(assignment.inputs) == 1:
+            error = msgspec.structs.replace(error, input=given[0].urls[0])
+        bad = [one for one in assignment.inputs if error.input in one.urls]
+        if error.kind is ErrorKind.INPUT:
+            # An output that has passed its check is as it was written, and would be so again.
+            unchecked = (one for one in bad if one.producer >= 0 and not one.digest)
+            producers = tuple(sorted({one.producer for one in unchecked}))
+            if producers:
+                return InputsLost(producers)
+        origin = bad[0].described if bad else ""
+        if bad and bad[0].split and error.origin:  # the worker has named the rows
+            origin += f", {error.origin}"
+        return Failed(msgspec.structs.replace(error, node=self._name, origin=origin))
+
+    def _unreadable(self, assignment: Assignment, unreadable: Iterable[Unreadable]) -> Outcome:
+        """The outcome of an attempt whose inputs cannot be read.
+
+        Outputs of tasks can be recomputed. A missing input of the job is the user's error, and one
+        that is only unreachable is a failure of the node, which is retried for longer.
+        """
+        every = list(unreadable)
+        missing = [one for one in every if not one.bundle]
+        for one in missing:
+            if one.input.producer < 0:
+                url = one.input.urls[0] if one.input.urls else ""
+                kind = ErrorKind.INPUT if one.is_gone else ErrorKind.NODE
+                error = TaskError(kind, str(one), input=url, is_transient=not one.is_gone)
+                return self._explain(assignment, error)
+        producers = sorted({one.input.producer for one in missing})
+        gone = {one.input.producer for one in missing if one.is_gone}
+        unreached = tuple(one for one in producers if one not in gone)
+        bundles = tuple(one.bundle for one in every if one.bundle)
+        return InputsLost(tuple(producers), unreached, bundles)
+
+    async def _pack(self, assignment: Assignment) -> str:
+        pack = self._packs.setdefault((assignment.job, assignment.pack), _Pack())
+        async with pack.lock:
+            is_loaded = self._pool.has_idle(assignment.pack)
+            if not pack.path or not (is_loaded or await self._disk.size(pack.path)):
+                directory = job_directory(SPOOL, assignment.job)
+                spool = Spool(self._disk, directory, self._config.spool_bytes_max)
+                name = pack_name(assignment.pack)
+                logged = await self._services.logged_pack(assignment.job, assignment.pack)
+                if logged is not None:
+                    pack.path = await spool.save(name, logged)
+                else:
+                    pack.path = await self._stager.blob(assignment.pack, spool, name)
+            return pack.path
+
+    def _begin(self, number: int, assignment: Assignment) -> Running:
+        self._left[assignment.job] = None
+        config = self._config
+        printed = PrintBuffer(
+            config.log_lines_max, config.log_lines_told, config.log_line_characters_told
+        )
+        clock = asyncio.get_running_loop().time
+        running = Running(assignment, clock(), printed, Stopwatch(clock, Phase.FETCHING))
+        self._running[number] = running
+        return running
+
+    def _failed(self, kind: ErrorKind, message: str) -> Failed:
+        return Failed(TaskError(kind, message, node=self._name))
+
+    def _discard(self, directories: list[str]) -> None:
+        if directories:
+            self._garbage += directories
+            self._garbage_came.set()
+
+    async def _remove(self, *directories: str) -> None:
+        """Remove one tree at a time, since concurrent removals in the same tree may fail."""
+        async with self._removing:
+            await self._disk.remove_tree(*directories)
+
+    async def _collect_garbage(self) -> None:
+        while True:
+            await self._garbage_came.wait()
+            self._garbage_came.clear()
+            while self._garbage:
+                directory = self._garbage.pop()
+                try:
+                    await self._remove(directory)
+                except OSError as error:  # the files stay until the next start
+                    logger.warning(f"event=cleanup_failed directory={directory} error={error}")

@@ -1,0 +1,153 @@
+"""`Running`: an attempt on this node, with what it has printed and measured so far."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
+from itertools import accumulate, islice
+
+import msgspec
+
+from peerdisco.messages import (
+    Assignment,
+    InputsLost,
+    Outcome,
+)
+from peerdisco.node.runner.job_variables import NO_VARIABLES, ProcessVariables
+from peerdisco.spec.counters import Counters
+from peerdisco.spec.masking import Mask
+from peerdisco.spec.timing import Stopwatch, Timing, with_node
+from peerdisco.worker.messages import (
+    Check,
+    Progress,
+)
+
+LINE_CHARACTERS = 40
+"""A printed line counts as one line per this many characters, since the log has to store them."""
+
+
+class PrintBuffer:
+    """Collects the output of a task.
+
+    Arguments:
+        lines_max: How many of the last lines are kept.
+        taken_max: The most lines that `take` returns; see `LINE_CHARACTERS`.
+        characters_max: The maximum length of a line; longer ones are cut.
+    """
+
+    def __init__(self, lines_max: int, taken_max: int, characters_max: int) -> None:
+        self._last: deque[str] = deque(maxlen=lines_max)
+        self._taken_max = taken_max
+        self._characters_max = characters_max
+        self._new = 0
+        """Lines since the last `take`."""
+        self._rest = b""
+        self.mask = Mask()
+
+    def write(self, data: bytes) -> None:
+        """Add a piece of output; an unfinished line waits for its end."""
+        *lines, rest = (self._rest + data).split(b"\n")
+        self._rest = rest[: self._bytes_max]
+        self._new += len(lines)
+        self._last.extend(map(self._text, lines[-(self._last.maxlen or 0) :]))
+
+    def take(self, *, last: bool = False) -> tuple[str, ...]:
+        """Return the lines since the last call; with `last` an unfinished one, too.
+
+        If lines were omitted, a first line says how many.
+        """
+        if last and self._rest:
+            self.write(b"\n")
+        new, self._new = self._new, 0
+        if not new:
+            return ()
+        latest = list(islice(reversed(self._last), new))
+        totals = accumulate(max(1, len(line) // LINE_CHARACTERS) for line in latest)
+        lines = latest[: max(1, sum(total <= self._taken_max for total in totals))][::-1]
+        left_out = new - len(lines)
+        return (
+            (f"({left_out} more lines of output omitted here)", *lines)
+            if left_out
+            else tuple(lines)
+        )
+
+    def tail(self) -> str:
+        """Return the last printed lines, including those that `take` has returned."""
+        unfinished = [self._text(self._rest)] if self._rest else []
+        return "\n".join([*self._last, *unfinished])
+
+    @property
+    def _bytes_max(self) -> int:
+        return 4 * self._characters_max
+
+    def _text(self, line: bytes) -> str:
+        line = self.mask.apply(line[: self._bytes_max])
+        text = line.decode(errors="backslashreplace").removesuffix("\r")
+        return text if len(text) <= self._characters_max else f"{text[: self._characters_max]}..."
+
+
+@dataclass(slots=True)
+class Running:
+    """An attempt that runs on this node now, for status pages.
+
+    Attributes:
+        started_at: The start time on the event loop's clock.
+        forgotten: Whether the job is over, so that none of the attempt's files may stay.
+        ranges: The path of the blob that the assignment names as `ranges`.
+        blob_paths: The paths of the blobs that the attempt's batch needs, by their URLs.
+        held: Keeps the batch's blobs on this node until the attempt ends.
+        inline: The results that the worker has sent in place of files, by their paths.
+        has_files: Whether the directory of the attempt's outputs may exist.
+        devices: The numbers of the attempt's GPUs.
+        check: A check that the worker does in place of the task.
+        is_waiting: Whether the attempt waits for a job, so that its slots are not busy.
+        is_throttled: Whether the attempt waits for its call limits, so that its slots are not busy.
+        counted_at: Until when the node's busy time includes the attempt.
+        stopwatch: The node's own phases. All the time in a worker counts as loading here.
+        counters, timing: As of the worker's last message; `timing` includes the node's phases.
+    """
+
+    assignment: Assignment
+    started_at: float
+    printed: PrintBuffer
+    stopwatch: Stopwatch
+    records_in: int = 0
+    records_out: int = 0
+    forgotten: bool = False
+    ranges: str = ""
+    blob_paths: dict[str, str] = field(default_factory=dict)
+    held: AsyncExitStack = field(default_factory=AsyncExitStack)
+    inline: Mapping[str, bytes] = field(default_factory=dict)
+    has_files: bool = True
+    devices: tuple[int, ...] = ()
+    check: Check | None = None
+    is_waiting: bool = False
+    is_throttled: bool = False
+    counted_at: float = 0.0
+    counters: Counters = ()
+    timing: Timing | None = None
+    variables: ProcessVariables = NO_VARIABLES
+
+    @property
+    def uses_slots(self) -> bool:
+        """Whether the attempt keeps any of the node's slots busy."""
+        return not (self.is_waiting or self.is_throttled or self.assignment.resources.is_run)
+
+    def report(self, progress: Progress) -> None:
+        self.records_in = progress.records_in
+        self.records_out = progress.records_out
+        self.counters = progress.counters
+        self.measured(progress.timing)
+
+    def measured(self, in_worker: Timing | None) -> None:
+        if in_worker is not None:
+            self.timing = with_node(in_worker, self.stopwatch.timing())
+
+    def timed(self, outcome: Outcome) -> Outcome:
+        """The outcome with this attempt's timing, never that of the task that it has restored."""
+        if isinstance(outcome, InputsLost):
+            return outcome
+        timing = self.timing and self.timing.plus(Timing(storing=self.stopwatch.timing().storing))
+        return msgspec.structs.replace(outcome, timing=timing)

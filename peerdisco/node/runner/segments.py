@@ -1,0 +1,293 @@
+"""This node's segments and their indexes, and the reading of single ones by peers.
+
+Clients read segments this way, and so do the tasks of jobs below wire version 3, which have no
+index. All other tasks use `shuffle/`.
+
+The response to a `SegmentRead` is a stream: the size of the whole segment (8 bytes, big endian), or
+`MISSING`; and then its bytes from the offset on.
+
+With `CHECK_METHOD` the segment's node checks it instead of sending it. The response is `CHECKING`
+for each piece, so that a large segment causes no timeout, and then `INTACT` if it is. With an
+offset, an earlier check counts, unless the node has restarted since or the size has changed.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections import OrderedDict
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, suppress
+
+from peerdisco.machine import Disk
+from peerdisco.node.peers import Peers
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.downloads import with_retries
+from peerdisco.node.runner.paths import is_segment_path
+from peerdisco.node.runner.spool import PIECE_BYTES, Spool, read_file
+from peerdisco.spec.moves import FileRange
+from peerdisco.spec.output_index import (
+    DATA,
+    INDEX,
+    PAGE_BYTES,
+    Checksum,
+    IndexEntry,
+    IndexPart,
+    Pages,
+    count_of,
+    digest_of,
+    entry_at,
+)
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.codec import BadMessage, Message, decode, encode
+
+GONE = "its node no longer has it"
+DAMAGED = "it is damaged"
+INDEXES_BYTES_MAX = 32 << 20
+"""Maximum size of the cached indexes: each is needed once for every task that reads from it."""
+INDEXES_MAX = 50_000
+PAGED_MAX = 2000
+"""How many large indexes can be read in pages after eviction; each costs a 200th of its size."""
+CHECKED_MAX = 10_000
+"""How many checked segments are remembered; clients read only those, some range by range."""
+PLACE_TIMEOUT_S = 2.0
+UNREADABLE = (errno.EIO, errno.EBADMSG, errno.EACCES, errno.ENOTDIR, errno.EISDIR)
+"""Errors of a file that a retry does not fix, unlike a lack of memory or descriptors."""
+
+METHOD = "segments/read"
+CHECK_METHOD = "segments/check"
+PLACE_METHOD = "segments/place"
+"""Returns the `FileRange` of a segment, for a mover. Releases before 0.5.0 lack it."""
+CHECKING, INTACT = b".", b"+"
+
+SIZE_BYTES = 8
+MISSING = (1 << 64) - 1
+
+
+class SegmentRead(Message, frozen=True, array_like=True):
+    """Requests a segment.
+
+    Attributes:
+        offset: The first byte to send, to resume after a broken connection.
+        digest: The digest of the segment's index, for a check; empty if there is no index.
+    """
+
+    path: str
+    offset: int = 0
+    digest: str = ""
+
+
+class SegmentMissing(OSError):
+    """The node does not have the segment, or not as it was written."""
+
+
+class LocalSegments:
+    """This node's segments, and their indexes."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+        self._indexes: OrderedDict[str, bytes] = OrderedDict()
+        """The cached indexes by their digests, the least recently used first."""
+        self._index_bytes = 0
+        self._pages: BoundedDict[str, Pages] = BoundedDict(PAGED_MAX)
+        self._checked: BoundedDict[str, tuple[int, IndexEntry]] = BoundedDict(CHECKED_MAX)
+        """Segments that were intact, by their paths: the size of their file, and their place."""
+
+    def serve(self, rpc: Peers) -> None:
+        """Let peers read segments, and nothing else."""
+        rpc.serve_fetch(METHOD, self._serve_read)
+        rpc.serve_fetch(CHECK_METHOD, self._serve_check)
+        rpc.serve(PLACE_METHOD, self._serve_place)
+
+    async def check(self, path: str, digest: str) -> AsyncGenerator[None, None]:
+        """Compare a segment with its index, pausing after each piece of a large one.
+
+        Raises OSError: SegmentMissing when it has to be recomputed.
+        """
+        if not digest:
+            await self._size(path)
+            return
+        file, entry = await self._locate(path, digest)
+        checksum = Checksum()
+        for start in range(0, entry.size, PIECE_BYTES):
+            size = min(PIECE_BYTES, entry.size - start)
+            checksum.add(await self._read(file, entry.offset + start, size))
+            yield
+        if checksum.value != entry.checksum:
+            raise SegmentMissing(DAMAGED)
+
+    async def index(self, directory: str, digest: str) -> bytes:
+        """The index with that digest. Raises OSError: SegmentMissing if it is gone or damaged."""
+        if (index := self._indexes.get(digest)) is not None:
+            self._indexes.move_to_end(digest)
+            return index
+        index = await self._read(f"{directory}/{INDEX}", 0, None)
+        if digest_of(index) != digest:
+            raise SegmentMissing("its index is damaged")
+        self._remember(digest, index)
+        return index
+
+    async def part(self, directory: str, digest: str, first: int, last: int) -> IndexPart:
+        """Read the index entries of a range of labels. Raises as `index` does."""
+        pages = None if digest in self._indexes else self._pages.use(digest)
+        if pages is None:
+            index = await self.index(directory, digest)
+            if len(index) > PAGE_BYTES and digest not in self._pages:
+                self._pages[digest] = Pages(index)
+            return IndexPart(0, index).between(first, last)
+        wanted = pages.covering(first, last)
+        place = wanted.start * PAGE_BYTES, len(wanted) * PAGE_BYTES
+        if (
+            part := pages.checked(wanted, await self._read(f"{directory}/{INDEX}", *place))
+        ) is None:
+            raise SegmentMissing("its index is damaged")
+        return part.between(first, last)
+
+    async def _locate(self, path: str, digest: str) -> tuple[str, IndexEntry]:
+        """Return a segment's file and place in it; without a digest, those of its last check."""
+        directory, _, name = path.rpartition("/")
+        if digest:
+            index = await self.index(directory, digest)
+            if not 0 <= int(name) < count_of(index):
+                raise SegmentMissing("it is not in its index")
+            return f"{directory}/{DATA}", entry_at(index, int(name))
+        if (checked := self._checked.use(path)) is not None and checked[1].checksum:
+            return f"{directory}/{DATA}", checked[1]
+        return path, IndexEntry(0, 0, await self._size(path), 0, b"")
+
+    def _remember(self, digest: str, index: bytes) -> None:
+        self._index_bytes += 0 if digest in self._indexes else len(index)
+        self._indexes[digest] = index
+        while self._index_bytes > INDEXES_BYTES_MAX or len(self._indexes) > INDEXES_MAX:
+            self._index_bytes -= len(self._indexes.popitem(last=False)[1])
+
+    async def _read(self, path: str, start: int, size: int | None) -> bytes:
+        try:
+            return await self._disk.read(path, start, size)
+        except FileNotFoundError:
+            raise SegmentMissing(GONE) from None
+        except OSError as error:
+            if error.errno not in UNREADABLE:
+                raise
+            raise SegmentMissing(f"{DAMAGED}: {error.strerror}") from error
+
+    async def _size(self, path: str) -> int:
+        if (size := await self._disk.size(path)) is None:
+            raise SegmentMissing(GONE)
+        return size
+
+    async def _serve_read(self, _peer: str, body: bytes) -> AsyncIterator[bytes]:
+        try:
+            request = _request(body)
+            file, entry = await self._locate(request.path, request.digest)
+        except SegmentMissing:
+            yield MISSING.to_bytes(SIZE_BYTES, "big")
+            return
+        yield entry.size.to_bytes(SIZE_BYTES, "big")
+        start, end = entry.offset + request.offset, entry.offset + entry.size
+        async with aclosing(read_file(self._disk, file, start, end)) as pieces:
+            async for piece in pieces:
+                yield piece
+
+    async def _serve_place(self, _peer: str, body: bytes) -> bytes:
+        with suppress(SegmentMissing):
+            request = _request(body)
+            file, entry = await self._locate(request.path, request.digest)
+            if entry.checksum:  # movers serve only the files of outputs with an index
+                return encode((file, entry.offset, entry.size))
+        return encode(None)
+
+    async def _serve_check(self, _peer: str, body: bytes) -> AsyncIterator[bytes]:
+        yield CHECKING
+        path = ""
+        with suppress(SegmentMissing):
+            request = _request(body)
+            path = request.path
+            file, entry = await self._locate(path, request.digest)
+            found = await self._size(file), entry
+            if self._checked.get(path) != found or not request.offset:
+                async with aclosing(self.check(path, request.digest)) as pieces:
+                    async for _ in pieces:
+                        yield CHECKING
+            self._checked.put(path, found)
+            yield INTACT
+            return
+        self._checked.pop(path, None)
+
+
+def _request(body: bytes) -> SegmentRead:
+    with suppress(BadMessage):
+        request = decode(body, SegmentRead)
+        if is_segment_path(request.path) and request.offset >= 0:
+            return request
+    raise SegmentMissing(GONE)
+
+
+async def place_of(rpc: Peers, node: str, path: str) -> FileRange | None:
+    """Where a mover finds a segment; None if it must be streamed, which tells what is wrong."""
+    with suppress(OSError, BadMessage):
+        body = encode(SegmentRead(path))
+        place = await rpc.call(node, PLACE_METHOD, body, timeout=PLACE_TIMEOUT_S)
+        return decode(place, FileRange | None)  # type: ignore[arg-type]  # a union
+    return None
+
+
+class SegmentFetcher:
+    """Reads single segments of any node."""
+
+    def __init__(self, rpc: Peers, config: ExecutionConfig) -> None:
+        self._rpc = rpc
+        self._config = config
+
+    async def check(self, node: str, request: SegmentRead) -> None:
+        """Let a node check its segment. Raises OSError: SegmentMissing unless it is intact."""
+        if not request.digest:
+            async with aclosing(self.stream(node, request)) as pieces:
+                await anext(pieces)
+            return
+        last, timeout = b"", self._config.fetch_timeout_s
+        async with self._rpc.fetch(
+            node, CHECK_METHOD, encode(request), timeout=timeout
+        ) as response:
+            async for piece in response:
+                last = piece or last
+        if not last.endswith(INTACT):
+            raise SegmentMissing(DAMAGED)
+
+    async def fetch(self, node: str, path: str, spool: Spool, name: str) -> str:
+        """Copy a segment to the spool; return its path. Raises OSError: SegmentMissing if lost."""
+        file = await spool.create(name)
+
+        async def fetch_rest() -> None:
+            async with aclosing(self.stream(node, SegmentRead(path, file.size))) as pieces:
+                await anext(pieces)
+                await file.write_all(pieces)
+
+        try:
+            await with_retries(fetch_rest, self._config)
+        finally:
+            await file.close()
+        return file.path
+
+    async def stream(self, node: str, request: SegmentRead) -> AsyncGenerator[bytes, None]:
+        """Yield a segment's size in 8 bytes, and then its bytes, unchecked.
+
+        Raises OSError, also when the response breaks off.
+        """
+        head, position, timeout = b"", request.offset, self._config.fetch_timeout_s
+        async with self._rpc.fetch(node, METHOD, encode(request), timeout=timeout) as pieces:
+            async for piece in pieces:
+                data = piece
+                if len(head) < SIZE_BYTES:
+                    missing = SIZE_BYTES - len(head)
+                    head, data = head + piece[:missing], piece[missing:]
+                    if int.from_bytes(head, "big") == MISSING:
+                        raise SegmentMissing(GONE)
+                    if len(head) < SIZE_BYTES:
+                        continue
+                    yield head
+                if data:
+                    position += len(data)
+                    yield data
+        size = int.from_bytes(head, "big")
+        if len(head) < SIZE_BYTES or position != size:
+            raise ConnectionError(f"received {position} of {size} bytes")

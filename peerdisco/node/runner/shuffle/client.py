@@ -1,0 +1,206 @@
+"""`ShuffleClient`: makes a selection of a node's outputs a stream for a worker.
+
+Outputs on this node are read where they are. Those of another come with the response if they are
+small, and else are downloaded while the worker reads (`downloads.py`). The worker checks each one.
+Whatever goes wrong, their node then reads them itself, and names all that must be recomputed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing
+from functools import partial
+from typing import TypeVar
+
+from peerdisco.machine import FileWriter
+from peerdisco.node.peers import Peers
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.downloads import Downloads, with_retries
+from peerdisco.node.runner.segments import DAMAGED, GONE
+from peerdisco.node.runner.shuffle.messages import (
+    DONE,
+    INDEX_METHOD,
+    LENGTH_BYTES,
+    READ_METHOD,
+    SUM_METHOD,
+    WORKING,
+    Head,
+    OutputSelection,
+    ReadRequest,
+    Summed,
+    SumRequest,
+)
+from peerdisco.node.runner.shuffle.server import ShuffleServer, ranges_in
+from peerdisco.spec.bundle_messages import Member
+from peerdisco.worker.messages import Extent, Stream
+from peerdisco_common.codec import BadMessage, decode, encode
+
+T = TypeVar("T")
+
+UNKNOWN = "its node cannot learn from the job's coordinator which outputs these are"
+
+
+class OutputsMissing(OSError):
+    """Outputs of a selection are gone or damaged; `lost` has their task or output numbers."""
+
+    def __init__(self, lost: Sequence[int]) -> None:
+        super().__init__(f"{GONE}, or {DAMAGED}")
+        self.lost = lost
+
+
+class BundleUnknown(OSError):
+    """The node cannot find a bundle. Nothing need be lost: the job may have new bundles."""
+
+
+class ShuffleClient:
+    """Reads outputs of all nodes for this one."""
+
+    def __init__(self, me: str, rpc: Peers, own: ShuffleServer, config: ExecutionConfig) -> None:
+        self._me = me
+        self._rpc = rpc
+        self.movers = rpc.movers
+        self._own = own
+        self._config = config
+
+    async def open(
+        self, node: str, selection: OutputSelection, downloads: Downloads
+    ) -> tuple[bytes, Stream]:
+        """Open a selection; return its table and its stream. Raises OSError; see `diagnose`."""
+        if node == self._me:
+            selected = await self._own.select(selection)
+            head = _checked(selected.head())
+            return head.table, downloads.local(selected.extents)
+
+        async def begin() -> tuple[bytes, Stream]:
+            size, bulk_bytes = downloads.window_bytes, self.movers.bytes_min
+            request = ReadRequest(selection, 0, size, is_first=True, bulk_bytes=bulk_bytes)
+            pieces = self._exchange(node, READ_METHOD, request, downloads.turns)
+            head = await _head(pieces)
+            if not head.extents:
+                return head.table, await downloads.add(head.size, read, begun=pieces)
+            async for _ in pieces:  # a connection is kept only if its response was read
+                pass
+            move = partial(self._move, node, list(head.extents), downloads.turns)
+            return head.table, await downloads.add(head.size, read, move=move)
+
+        read = partial(self.read, node, selection, turns=downloads.turns)
+        return await with_retries(begin, self._config)
+
+    async def read(
+        self,
+        node: str,
+        selection: OutputSelection,
+        offset: int,
+        size: int,
+        turns: asyncio.Semaphore | None = None,
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield a range of a selection's stream, unchecked. Raises OSError."""
+        request = ReadRequest(selection, offset, size)
+        async with aclosing(self._exchange(node, READ_METHOD, request, turns)) as pieces:
+            await _head(pieces)
+            async for piece in pieces:
+                yield piece
+
+    async def diagnose(
+        self, node: str, selection: OutputSelection, error: Exception | None
+    ) -> Exception:
+        """Find the cause of an error in reading a selection; None stands for a wrong checksum.
+
+        Returns OutputsMissing if tasks must run again, LookupError if the outputs are intact.
+        """
+        if isinstance(
+            error, TimeoutError | ConnectionRefusedError | BundleUnknown | OutputsMissing
+        ):
+            return error
+        request = ReadRequest(selection, verifies=True, was_damaged=error is None)
+        try:
+            async with aclosing(self._exchange(node, READ_METHOD, request)) as pieces:
+                await _head(pieces)
+        except OSError as found:
+            return found
+        return error or LookupError("a copy of intact outputs was damaged")
+
+    async def sum(self, node: str, members: Sequence[Member]) -> bytes:
+        """Have a node sum its outputs' sizes; return the encoded `Summed`. Raises OSError."""
+        async with aclosing(self._exchange(node, SUM_METHOD, SumRequest(tuple(members)))) as pieces:
+            return await anext(pieces)
+
+    async def index(self, node: str, member: Member) -> bytes:
+        """The index of a task. Raises OSError: OutputsMissing if it is gone or damaged."""
+        timeout = self._config.fetch_timeout_s
+        if not (index := await self._rpc.call(node, INDEX_METHOD, encode(member), timeout=timeout)):
+            raise OutputsMissing([member.task])
+        return index
+
+    async def _move(
+        self,
+        node: str,
+        extents: list[Extent],
+        turns: asyncio.Semaphore,
+        offset: int,
+        size: int,
+        file: FileWriter,
+    ) -> AsyncGenerator[int, None]:
+        if not (ranges := ranges_in(extents, offset, offset + size)):
+            return
+        async with turns, aclosing(self.movers.copy(node, ranges, file)) as sizes:
+            async for moved in sizes:
+                size -= moved
+                yield moved
+        if size:
+            extents.clear()  # they may be outdated, and must not delay each window
+
+    async def _exchange(
+        self, node: str, method: str, request: object, turns: asyncio.Semaphore | None = None
+    ) -> AsyncGenerator[bytes, None]:
+        """Send a request; yield the response's message, then its other bytes. Raises OSError."""
+        timeout = self._config.fetch_timeout_s
+        async with (
+            turns or asyncio.Semaphore(),
+            self._rpc.fetch(node, method, encode(request), timeout=timeout) as pieces,
+        ):
+            message, rest = await _unframed(pieces)
+            yield message
+            yield rest
+            async for piece in pieces:
+                yield piece
+
+
+def decode_summed(data: bytes) -> Summed:
+    """Decode the result of `ShuffleClient.sum`. Raises ConnectionError."""
+    return _decoded(data, Summed)
+
+
+async def _head(pieces: AsyncGenerator[bytes, None]) -> Head:
+    try:
+        return _checked(_decoded(await anext(pieces), Head))
+    except OSError:
+        await pieces.aclose()
+        raise
+
+
+def _checked(head: Head) -> Head:
+    if head.lost:
+        raise OutputsMissing(head.lost)
+    if head.is_unknown:
+        raise BundleUnknown(UNKNOWN)
+    return head
+
+
+def _decoded(data: bytes, kind: type[T]) -> T:
+    try:
+        return decode(data, kind)
+    except BadMessage as error:
+        raise ConnectionError(str(error)) from None
+
+
+async def _unframed(pieces: AsyncIterator[bytes]) -> tuple[bytes, bytes]:
+    """The message at the beginning of a response, and the bytes that came with it."""
+    held, start = bytearray(), len(DONE) + LENGTH_BYTES
+    async for piece in pieces:
+        held += piece if held else piece.lstrip(WORKING)
+        end = start + int.from_bytes(held[len(DONE) : start], "big")
+        if len(held) >= end:
+            return bytes(held[start:end]), bytes(held[end:])
+    raise ConnectionResetError("the response is incomplete")

@@ -1,0 +1,383 @@
+"""`ShuffleServer`: serves selections of this node's outputs, and sums their sizes.
+
+A reader names a *bundle* by its id alone. This node asks the job's coordinator once which tasks are
+in it, and merges their outputs if they are tiny (`merging.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from bisect import bisect_left
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from peerdisco.machine import Disk
+from peerdisco.node.peers import Peers
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.paths import is_segment_path, merged_directory
+from peerdisco.node.runner.segments import LocalSegments, SegmentMissing
+from peerdisco.node.runner.shuffle import merging
+from peerdisco.node.runner.shuffle.merging import MergedFile, merge_outputs
+from peerdisco.node.runner.shuffle.messages import (
+    DONE,
+    INDEX_METHOD,
+    LENGTH_BYTES,
+    READ_METHOD,
+    SUM_METHOD,
+    WORKING,
+    Head,
+    OutputSelection,
+    ReadRequest,
+    Summed,
+    SumRequest,
+)
+from peerdisco.node.runner.spool import PIECE_BYTES, read_file
+from peerdisco.spec.bundle_messages import BundleContents, Member, Sums
+from peerdisco.spec.moves import FileRange
+from peerdisco.spec.output_index import (
+    DATA,
+    ENTRY,
+    IndexPart,
+    count_of,
+    label_of,
+    section,
+    span_of,
+)
+from peerdisco.worker.messages import Extent
+from peerdisco_common.background import Spawn, background, set_within
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.codec import decode, encode
+
+logger = logging.getLogger(__name__)
+
+BUNDLES_MAX = 1000
+"""How many bundles a node remembers; for others it asks the coordinator again."""
+
+FindBundle = Callable[[str, int, str], Awaitable[BundleContents | None]]
+"""Asks a job's coordinator for a bundle, by the reading stage and its id; None if it is unknown."""
+
+
+@dataclass(slots=True)
+class Selected:
+    """The table and the file extents of selected outputs; see `Head`."""
+
+    sections: list[bytes] = field(default_factory=list)
+    extents: list[Extent] = field(default_factory=list)
+    lost: list[int] = field(default_factory=list)
+    is_unknown: bool = False
+
+    def add(self, table: bytes, extent: Extent) -> None:
+        """Append outputs; adjacent ones are read together."""
+        self.sections.append(table)
+        last = self.extents[-1] if self.extents else None
+        if last and (last.path, last.offset + last.size) == (extent.path, extent.offset):
+            self.extents[-1] = Extent(last.path, last.offset, last.size + extent.size)
+        elif extent.size:
+            self.extents.append(extent)
+
+    def head(self, *, with_table: bool = True) -> Head:
+        if self.lost or self.is_unknown:
+            return Head(lost=tuple(self.lost), is_unknown=self.is_unknown)
+        size = sum(extent.size for extent in self.extents)
+        return Head(size, b"".join(self.sections) if with_table else b"")
+
+
+@dataclass(slots=True)
+class _Bundle:
+    """A bundle on this node; `prepared` is set once it is found and merged, or known to be missing.
+
+    Attributes:
+        stage: The stage that reads the bundle.
+        starts: The first label of each task that reads the bundle.
+        groups: The bundle's tasks in groups, each with its merged file if it has one.
+    """
+
+    stage: int
+    prepared: asyncio.Event = field(default_factory=asyncio.Event)
+    preparing: asyncio.Future[None] | None = None
+    starts: Sequence[int] = ()
+    groups: list[tuple[Sequence[Member], MergedFile | None]] | None = None
+
+    def unmerge(self) -> None:
+        """Serve the original outputs from now on."""
+        if self.groups is not None:  # an empty list would mean a found but empty bundle
+            self.groups = [(members, None) for members, _ in self.groups]
+
+
+class ShuffleServer:
+    """This node's side of all shuffles."""
+
+    def __init__(
+        self,
+        disk: Disk,
+        segments: LocalSegments,
+        rpc: Peers,
+        find_bundle: FindBundle,
+        config: ExecutionConfig,
+    ) -> None:
+        self._disk = disk
+        self._segments = segments
+        self._movers = rpc.movers
+        self._working_s = config.fetch_timeout_s / 4
+        self._bundles: BoundedDict[tuple[str, str], _Bundle] = BoundedDict(BUNDLES_MAX)
+        self._merging = asyncio.Lock()
+        self._merges = 0
+        self._spawn: Spawn | None = None
+        self._find_bundle = find_bundle
+        rpc.serve_fetch(READ_METHOD, self._serve_read)
+        rpc.serve_fetch(SUM_METHOD, self._serve_sum)
+        rpc.serve(INDEX_METHOD, self._serve_index)
+
+    async def run(self) -> None:
+        """Host the preparation of bundles, which must outlive the reader that asked first."""
+        async with background() as self._spawn:
+            await asyncio.Event().wait()
+
+    def forget(self, job: str, stage: int | None = None) -> bool:
+        """Drop the bundles of a job or a stage, before their files are removed; False if none."""
+        keys = [
+            key
+            for key, one in self._bundles.items()
+            if key[0] == job and stage in (None, one.stage)
+        ]
+        for key in keys:
+            if (preparing := self._bundles.pop(key).preparing) is not None:
+                preparing.cancel()
+        return bool(keys)
+
+    def unmerge(self, job: str) -> list[str]:
+        """Stop serving a job's merged files, and return their directories for removal."""
+        bundles = [one for key, one in self._bundles.items() if key[0] == job and one.groups]
+        for bundle in bundles:
+            bundle.unmerge()
+        return [
+            merged_directory(job, stage) for stage in dict.fromkeys(one.stage for one in bundles)
+        ]
+
+    async def select(self, selection: OutputSelection) -> Selected:
+        """Locate the selected outputs on this node's disk. Raises OSError."""
+        selected = Selected()
+        async for _ in self._select(ReadRequest(selection), selected):
+            pass
+        return selected
+
+    async def _serve_read(self, _peer: str, body: bytes) -> AsyncGenerator[bytes, None]:
+        request, selected = decode(body, ReadRequest), Selected()
+        async with aclosing(self._paced(self._select(request, selected))) as signs:
+            async for sign in signs:
+                yield sign
+        head = selected.head(with_table=request.is_first)
+        if request.bulk_bytes and head.size >= max(request.bulk_bytes, self._movers.bytes_min):
+            yield _framed(replace(head, extents=tuple(selected.extents)))
+            return
+        pieces = [_framed(head)]
+        held, stop = 0, min(head.size, request.offset + request.size)
+        try:
+            for path, start, size in ranges_in(selected.extents, request.offset, stop):
+                async with aclosing(read_file(self._disk, path, start, start + size)) as parts:
+                    async for part in parts:
+                        pieces.append(part)
+                        held += len(part)
+                        if held >= PIECE_BYTES // 4:
+                            yield b"".join(pieces)
+                            pieces, held = [], 0
+        except OSError:
+            self._unmerge(request.selection)
+            raise
+        yield b"".join(pieces)
+
+    async def _serve_sum(self, _peer: str, body: bytes) -> AsyncGenerator[bytes, None]:
+        totals: dict[bytes, list[int]] = {}
+        lost: list[int] = []
+
+        async def add_all() -> AsyncGenerator[None, None]:
+            for member in decode(body, SumRequest).members:
+                index = await self._index(member, lost)
+                for key, _, size, records, _, _ in ENTRY.iter_unpack(index):
+                    if (total := totals.get(key)) is None:
+                        totals[key] = [size, records]
+                    else:
+                        total[0] += size
+                        total[1] += records
+                await asyncio.sleep(0)
+                yield
+
+        async with aclosing(self._paced(add_all())) as signs:
+            async for sign in signs:
+                yield sign
+        sums = Sums.of({label_of(key): total for key, total in totals.items()})
+        yield _framed(Summed(lost=tuple(lost)) if lost else Summed(sums))
+
+    async def _serve_index(self, _peer: str, body: bytes) -> bytes:
+        return await self._index(decode(body, Member), [])
+
+    async def _paced(self, steps: AsyncGenerator[None, None]) -> AsyncGenerator[bytes, None]:
+        """Run all steps, and yield `WORKING` at intervals so that the reader does not time out."""
+        loop = asyncio.get_running_loop()
+        since = loop.time()
+        async with aclosing(steps):
+            async for _ in steps:
+                if loop.time() - since >= self._working_s:
+                    yield WORKING
+                    since = loop.time()
+
+    async def _select(self, request: ReadRequest, selected: Selected) -> AsyncGenerator[None, None]:
+        """Fill `selected`, yielding after each step so that the caller can send signs of life."""
+        selection = request.selection
+        for number, (path, digest) in enumerate(selection.outputs):
+            directory, _, name = path.rpartition("/")
+            member = Member(number, number, directory, digest)
+            index = await self._index(member, selected.lost)
+            if name.isdecimal() and int(name) < count_of(index):
+                part = IndexPart.of(index, range(int(name), int(name) + 1))
+                async for _ in self._add(member, part, request, selected):
+                    yield
+            elif index:
+                selected.lost.append(number)
+            yield
+        if not selection.bundle:
+            return
+        bundle = self._bundle(selection)
+        while not bundle.prepared.is_set():
+            await set_within(bundle.prepared, self._working_s)
+            yield
+        selected.is_unknown = bundle.groups is None
+        for members, merged in bundle.groups or ():
+            labels = None if request.verifies else selection.labels
+            if merged and labels and await self._add_merged(bundle, merged, labels[0], selected):
+                continue
+            for member in members:
+                part = await self._part(member, selection.labels, selected.lost)
+                async for _ in self._add(member, part, request, selected):
+                    yield
+                yield
+        if request.was_damaged and not selected.lost:
+            bundle.unmerge()
+
+    async def _add(
+        self, member: Member, part: IndexPart, request: ReadRequest, selected: Selected
+    ) -> AsyncGenerator[None, None]:
+        if not (count := count_of(part.entries)):
+            return
+        try:
+            for position in range(part.start, part.start + count) if request.verifies else ():
+                path = f"{member.directory}/{position}"
+                async for _ in self._segments.check(path, member.digest):
+                    yield
+        except SegmentMissing:
+            selected.lost.append(member.task)
+            return
+        begin, end = span_of(part.entries, 0, count)
+        selected.add(
+            section(member.place, member.attempt.encode(), part.start, part.entries),
+            Extent(f"{member.directory}/{DATA}", begin, end - begin),
+        )
+
+    async def _add_merged(
+        self, bundle: _Bundle, merged: MergedFile, label: int, selected: Selected
+    ) -> bool:
+        """Add a reader's outputs from a merged file; return False if they are not there."""
+        reader = bisect_left(bundle.starts, label)
+        if label not in bundle.starts[reader : reader + 1]:
+            return False
+        try:
+            found = await merged.read(self._disk, reader)
+        except OSError:
+            bundle.unmerge()
+            return False
+        if found is not None:
+            selected.add(*found)
+        return found is not None
+
+    async def _part(
+        self, member: Member, labels: tuple[int, int] | None, lost: list[int]
+    ) -> IndexPart:
+        """Read a task's index entries for some labels, or add it to `lost`. Raises OSError."""
+        if labels is None:
+            return IndexPart(0, await self._index(member, lost))
+        try:
+            return await self._segments.part(member.directory, member.digest, *labels)
+        except SegmentMissing:
+            lost.append(member.task)
+            return IndexPart(0, b"")
+
+    async def _index(self, member: Member, lost: list[int]) -> bytes:
+        """Read a task's index, or add the task to `lost` and return b"". Raises OSError."""
+        with suppress(SegmentMissing):
+            if is_segment_path(f"{member.directory}/0"):
+                return await self._segments.index(member.directory, member.digest)
+        lost.append(member.task)
+        return b""
+
+    def _unmerge(self, selection: OutputSelection) -> None:
+        if (bundle := self._bundles.get((selection.job, selection.bundle))) is not None:
+            bundle.unmerge()
+
+    def _bundle(self, selection: OutputSelection) -> _Bundle:
+        key = selection.job, selection.bundle
+        bundle = self._bundles.use(key)
+        if bundle is None or (bundle.prepared.is_set() and bundle.groups is None):
+            bundle = self._bundles[key] = _Bundle(selection.stage)
+            if self._spawn is None:  # the node is starting
+                bundle.prepared.set()
+            else:
+                bundle.preparing = self._spawn(self._prepare(selection, bundle))
+                bundle.preparing.add_done_callback(lambda _: bundle.prepared.set())
+        return bundle
+
+    async def _prepare(self, selection: OutputSelection, bundle: _Bundle) -> None:
+        contents = await self._find_bundle(selection.job, selection.stage, selection.bundle)
+        if contents is None:
+            return
+        groups: list[tuple[Sequence[Member], MergedFile | None]] = [(contents.members, None)]
+        if min(len(contents.members), len(contents.starts)) >= merging.MERGED_MIN:
+            try:
+                async with self._merging:
+                    groups = await self._merge(
+                        merged_directory(selection.job, selection.stage), contents
+                    )
+            except OSError as error:  # readers find out what is lost
+                logger.info("event=merge_failed job=%s error=%s", selection.job, error)
+        bundle.starts, bundle.groups = contents.starts, groups
+
+    async def _merge(
+        self, directory: str, contents: BundleContents
+    ) -> list[tuple[Sequence[Member], MergedFile | None]]:
+        groups: list[tuple[Sequence[Member], MergedFile | None]] = []
+        members: list[Member] = []
+        indexes: list[bytes] = []
+        held = 0
+        for number, member in enumerate(contents.members, 1):
+            members.append(member)
+            indexes.append(await self._segments.index(member.directory, member.digest))
+            held += len(indexes[-1])
+            is_full = held >= merging.INDEXES_BYTES_MAX or len(members) == merging.MEMBERS_MAX
+            if is_full or number == len(contents.members):
+                self._merges += 1
+                path = f"{directory}/{self._merges}"
+                merged = await merge_outputs(
+                    self._disk, self._movers, path, members, indexes, contents.starts
+                )
+                groups.append((members, merged))
+                members, indexes, held = [], [], 0
+        return groups
+
+
+def _framed(message: Head | Summed) -> bytes:
+    data = encode(message)
+    return DONE + len(data).to_bytes(LENGTH_BYTES, "big") + data
+
+
+def ranges_in(extents: Sequence[Extent], start: int, stop: int) -> list[FileRange]:
+    """Split a range of the joined extents into the ranges of their files."""
+    found, at = [], 0
+    for extent in extents:
+        first, last = max(start - at, 0), min(stop - at, extent.size)
+        if first < last:
+            found.append((extent.path, extent.offset + first, last - first))
+        at += extent.size
+    return found

@@ -1,0 +1,368 @@
+"""`Stager`: turns the inputs of an attempt into files and streams that its worker can open.
+
+| URL                       | becomes                                                   |
+|---------------------------|-----------------------------------------------------------|
+| `blob:b3-...`             | this node's own copy, else a verified copy or stream      |
+| `segment://<node>/<path>` | a range of one stream for all of that node (`shuffle/`);  |
+|                           | without an index its file, or a copy in the spool         |
+| `http://`, `https://`     | a copy in the spool, or a stream (`large_inputs.py`)      |
+| `file:///path`            | that path on this node's disk; the worker opens it        |
+| `raw://text`              | the text itself, percent-decoded                          |
+| `<any other>://`          | itself: the worker opens it                               |
+
+All replicas of an input are tried, those on this node first. A bundle becomes a stream, too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from functools import partial
+from urllib.parse import unquote, urlsplit
+
+from msgspec.structs import replace
+
+from peerdisco.machine import Disk
+from peerdisco.messages import Assignment, Input
+from peerdisco.node.peers import Peers
+from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.downloads import Downloads
+from peerdisco.node.runner.http import NoDocument
+from peerdisco.node.runner.large_inputs import copy_blob, open_blob, open_document
+from peerdisco.node.runner.paths import SEGMENTS, job_directory, segment_url, split_segment_url
+from peerdisco.node.runner.segments import (
+    LocalSegments,
+    SegmentFetcher,
+    SegmentMissing,
+    SegmentRead,
+)
+from peerdisco.node.runner.shuffle.client import BundleUnknown, OutputsMissing, ShuffleClient
+from peerdisco.node.runner.shuffle.messages import OutputSelection
+from peerdisco.node.runner.shuffle.server import FindBundle, ShuffleServer
+from peerdisco.node.runner.spool import Spool, SpoolFile, SpoolFull
+from peerdisco.node.runner.stamps import FIXED, Notes, can_change
+from peerdisco.spec.bundle_messages import Bundle
+from peerdisco.spec.output_index import outputs_in
+from peerdisco.worker.messages import InputKind, LocalInput, Stream
+from peerdisco_common.background import each
+from peerdisco_common.codec import decode
+from peerdisco_common.urls import BLOB, FILE, RAW, SEGMENT, WEB, blob_id, raw_text
+from peerdisco_dht import Blobs, NoSuchBlob
+
+STAGED = (BLOB, SEGMENT, *WEB, RAW)
+"""Prefixes of URLs that this node reads itself."""
+UNKNOWN_BUNDLE = "?"
+"""Replaces the id of a bundle whose node is reachable, so that none of its tasks runs again."""
+GONE = (SegmentMissing, NoDocument, LookupError, ValueError)
+"""Errors that mean that the input does not exist. After any other, a retry may help."""
+
+
+@dataclass(frozen=True, slots=True)
+class Unreadable:
+    """An input that no replica could serve.
+
+    Attributes:
+        reasons: The error of each replica.
+        is_gone: Whether no replica exists any more, so that a retry is useless.
+        bundle: The id of the bundle that the input stands for, if its node does not respond.
+    """
+
+    input: Input
+    reasons: tuple[str, ...]
+    is_gone: bool = True
+    bundle: str = ""
+
+    def __str__(self) -> str:
+        return f"cannot read {' or '.join(self.input.urls)}: {'; '.join(self.reasons)}"
+
+
+Blame = Callable[[Exception | None], Awaitable[list[Unreadable]]]
+"""Given a stream's error (None for a wrong checksum), finds the inputs that caused it."""
+
+
+@dataclass(slots=True)
+class Staging:
+    """What is staged for one attempt.
+
+    Attributes:
+        streams: The streams that the attempt's worker does not know yet.
+        blames: By stream number, the function that finds the inputs that made the stream fail.
+        notes: What the attempt has read, for its stamp.
+    """
+
+    downloads: Downloads
+    streams: list[Stream] = field(default_factory=list)
+    blames: dict[int, Blame] = field(default_factory=dict)
+    notes: Notes = field(default_factory=Notes)
+
+    @property
+    def spool(self) -> Spool:
+        return self.downloads.spool
+
+    def add(self, stream: Stream, blame: Blame) -> None:
+        self.streams.append(stream)
+        self.blames[stream.number] = blame
+
+    def take_streams(self) -> tuple[Stream, ...]:
+        streams, self.streams = tuple(self.streams), []
+        return streams
+
+
+class Stager:
+    """Brings inputs and job packs to this node.
+
+    Attributes:
+        server: Serves the outputs on this node.
+        shuffle: Reads the outputs of all nodes.
+    """
+
+    def __init__(
+        self,
+        me: str,
+        disk: Disk,
+        rpc: Peers,
+        blobs: Blobs,
+        find_bundle: FindBundle,
+        config: ExecutionConfig,
+    ) -> None:
+        self._me = me
+        self._blobs = blobs
+        self._config = config
+        self._segments = SegmentFetcher(rpc, config)
+        self._local = LocalSegments(disk)
+        self._local.serve(rpc)
+        self.server = ShuffleServer(disk, self._local, rpc, find_bundle, config)
+        self.shuffle = ShuffleClient(me, rpc, self.server, config)
+
+    async def blob(self, blob: str, spool: Spool, name: str) -> str:
+        """Return a blob's path, fetching it if need be. Raises what blobs raise, and OSError."""
+        if (path := await self._blobs.local_path(blob)) is not None:
+            return path
+        async with spool.creating(name) as file:
+            await copy_blob(self._blobs, blob, file)
+        return file.path
+
+    def segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:
+        """Stream a segment of any node, unchecked. Raises ValueError for any other URL."""
+        node, path = split_segment_url(url)
+        return self._segments.stream(node, SegmentRead(path, offset))
+
+    async def check_segment(self, url: str, digest: str, offset: int = 0) -> None:
+        """Have a node check its segment. Raises OSError: SegmentMissing unless it is intact."""
+        node, path = split_segment_url(url)
+        await self._segments.check(node, SegmentRead(path, offset, digest))
+
+    async def inputs(
+        self, given: Sequence[Input], staging: Staging, first: int = 0
+    ) -> list[LocalInput | Unreadable]:
+        """Stage inputs in order, numbering their files from `first`; failures become Unreadable.
+
+        Raises SpoolFull.
+        """
+        staged: dict[int, LocalInput | Unreadable] = {}
+        by_node: dict[str, list[int]] = {}
+        batches: list[tuple[str, list[int]]] = []
+        here: list[int] = []
+        for number, one in enumerate(given):
+            if one.digest:
+                by_node.setdefault(split_segment_url(one.urls[0])[0], []).append(number)
+            elif all(prefix_of(url) in (RAW, FILE) for url in one.urls):
+                here.append(number)
+            else:
+                batches.append(("", [number]))
+        staging.downloads.expect(len(by_node) + len(batches))
+
+        async def stage(batch: tuple[str, list[int]]) -> None:
+            node, numbers = batch
+            inputs = [given[number] for number in numbers]
+            if node:
+                found = await self._stage_outputs(node, inputs, staging)
+            else:
+                found = [await self._stage(given[n], staging, f"in-{first + n}") for n in numbers]
+            for number, one, local in zip(numbers, inputs, found, strict=True):
+                staged[number] = local
+                if (one.origin or one.name or one.split) and isinstance(local, LocalInput):
+                    staged[number] = replace(
+                        local, origin=one.origin, name=one.name, split=one.split
+                    )
+
+        await stage(("", here))
+        await each([*by_node.items(), *batches], stage, self._config.fetches_max)
+        return [staged[number] for number in range(len(given))]
+
+    async def bundles(self, assignment: Assignment, staging: Staging) -> list[Unreadable]:
+        """Make streams of an attempt's bundles; returns what cannot be read."""
+        if (bundled := assignment.bundled) is None:
+            return []
+        bundles = decode(bundled.bundles, tuple[Bundle, ...])
+        staging.downloads.expect(len(bundles))
+        unreadable: list[Unreadable] = []
+
+        async def stage(bundle: Bundle) -> None:
+            selection = OutputSelection(
+                (), assignment.job, assignment.stage, bundle.id, bundled.labels
+            )
+            blame = partial(self._blame_bundle, bundle, selection)
+            try:
+                table, stream = await self.shuffle.open(bundle.node, selection, staging.downloads)
+            except OSError as error:
+                unreadable.extend(await blame(error))
+                return
+            home = segment_url(bundle.node, job_directory(SEGMENTS, assignment.job))
+            staging.add(replace(stream, table=table, home=home), blame)
+
+        # Each task begins with another node, or all would wait for the same ones.
+        turn = assignment.task % max(1, len(bundles))
+        await each([*bundles[turn:], *bundles[:turn]], stage, self._config.fetches_max)
+        return unreadable
+
+    async def _blame_bundle(
+        self, bundle: Bundle, selection: OutputSelection, error: Exception | None
+    ) -> list[Unreadable]:
+        cause = await self.shuffle.diagnose(bundle.node, selection, error)
+        urls, reasons = (segment_url(bundle.node, ""),), (str(cause),)
+        if isinstance(cause, OutputsMissing):
+            return [Unreadable(Input(urls, producer=task), reasons) for task in cause.lost]
+        if isinstance(cause, LookupError):
+            return []
+        name = UNKNOWN_BUNDLE if isinstance(cause, BundleUnknown) else bundle.id
+        return [Unreadable(Input(urls), reasons, is_gone=False, bundle=name)]
+
+    async def _stage_outputs(
+        self, node: str, inputs: Sequence[Input], staging: Staging
+    ) -> Sequence[LocalInput | Unreadable]:
+        """Open one node's indexed outputs as a stream. If any is unreadable, none is opened."""
+        outputs = tuple((split_segment_url(one.urls[0])[1], one.digest) for one in inputs)
+        blame = partial(self._blame_outputs, node, OutputSelection(outputs), inputs)
+        try:
+            table, stream = await self.shuffle.open(
+                node, OutputSelection(outputs), staging.downloads
+            )
+        except OSError as error:
+            found = {one.input: one for one in await blame(error)}
+            return [found.get(one) or LocalInput(one.urls[0], InputKind.RECORDS) for one in inputs]
+        staging.add(stream, blame)
+        staged, offset = [], 0
+        for one, (*_, size, checksum) in zip(inputs, outputs_in(table), strict=True):
+            url = one.urls[0]
+            local = LocalInput(url, InputKind.RECORDS, url, size=size, checksum=checksum)
+            staged.append(replace(local, stream=stream.number, offset=offset))
+            offset += size
+        return staged
+
+    async def _blame_outputs(
+        self,
+        node: str,
+        selection: OutputSelection,
+        inputs: Sequence[Input],
+        error: Exception | None,
+    ) -> list[Unreadable]:
+        cause = await self.shuffle.diagnose(node, selection, error)
+        reasons = (f"segment: {cause}",)
+        if isinstance(cause, OutputsMissing):
+            return [Unreadable(inputs[number], reasons) for number in cause.lost]
+        if isinstance(cause, LookupError):
+            return []
+        return [Unreadable(one, reasons, is_gone=False) for one in inputs]
+
+    async def _stage(self, one: Input, staging: Staging, name: str) -> LocalInput | Unreadable:
+        reasons, is_gone = [], True
+        for url in nearest_first(one.urls, self._me):
+            try:
+                local = await self._open(url, one, staging, name)
+            except SpoolFull:
+                raise
+            except Exception as error:  # any error of a source; the next replica may work
+                why = why_unreadable(error)
+                reasons.append(f"{_scheme(url)}: {why}" if why else type(error).__name__)
+                is_gone = is_gone and isinstance(error, GONE)
+            else:
+                if url.startswith(FIXED) and can_change(one):  # a mirror of this URL can change
+                    staging.notes.versions.note(url, url)
+                return local
+        return Unreadable(one, tuple(reasons) or ("it has no replica",), is_gone)
+
+    async def _open(self, url: str, one: Input, staging: Staging, name: str) -> LocalInput:
+        prefix, spool = prefix_of(url), staging.spool
+        if prefix == RAW:
+            return LocalInput(url, InputKind.TEXT, text=raw_text(url))
+        if prefix == FILE:
+            others = [other for other in one.urls if prefix_of(other) == FILE and other != url]
+            replicas = tuple(map(_file_path, others))
+            return LocalInput(
+                url, InputKind.LINES, _file_path(url), size=one.size, replicas=replicas
+            )
+        if prefix == BLOB:
+            if (path := await self._blobs.local_path(blob_id(url))) is not None:
+                return LocalInput(url, InputKind.LINES, path, size=one.size)
+            opened = await open_blob(self._blobs, blob_id(url), staging.downloads, name)
+            return _remote(url, one, opened, staging)
+        if prefix == SEGMENT:
+            path = await self._segment(url, spool, name)
+            return LocalInput(url, InputKind.RECORDS, path, size=one.size)
+        if prefix in WEB:
+            note = partial(staging.notes.versions.note, url)
+            opened = await open_document(
+                url, one, staging.downloads, name, self._config, note, self.shuffle.movers
+            )
+            return _remote(url, one, opened, staging)
+        if "://" in url:
+            return LocalInput(url, InputKind.LINES, size=one.size)
+        raise ValueError("unsupported URL scheme for an input")
+
+    async def _segment(self, url: str, spool: Spool, name: str) -> str:
+        node, path = split_segment_url(url)
+        if node != self._me:
+            return await self._segments.fetch(node, path, spool, name)
+        async with aclosing(self._local.check(path, "")) as pieces:
+            async for _ in pieces:
+                pass
+        return path
+
+
+def why_unreadable(error: Exception) -> str:
+    """Describe an error for the user; that of a missing blob has only the blob's id."""
+    return f"no node has {error}" if isinstance(error, NoSuchBlob) else str(error)
+
+
+def nearest_first(urls: tuple[str, ...], me: str = "") -> list[str]:
+    """Order URLs: local segments first, and last those that only the worker can open."""
+    ours = segment_url(me, "")
+    return sorted(urls, key=lambda url: (not url.startswith(ours), prefix_of(url) not in STAGED))
+
+
+def _remote(url: str, one: Input, opened: Stream | SpoolFile, staging: Staging) -> LocalInput:
+    """Describe an input of the job that was opened as a stream or copied to the spool."""
+    if not isinstance(opened, Stream):
+        # A blob gets the same size as on a node that has a replica.
+        size = one.size if prefix_of(url) == BLOB else opened.size
+        return LocalInput(url, InputKind.LINES, opened.path, size=size)
+
+    async def blame(error: Exception | None) -> list[Unreadable]:
+        reasons = (f"{_scheme(url)}: {error}",)
+        return [Unreadable(one, reasons, isinstance(error, GONE))] if error else []
+
+    staging.add(opened, blame)
+    path = f"{url} {opened.number}"  # a task may have a URL twice
+    return LocalInput(url, InputKind.LINES, path, size=opened.size, stream=opened.number)
+
+
+def _scheme(url: str) -> str:
+    return url.partition(":")[0].lower()
+
+
+def prefix_of(url: str) -> str:
+    """The prefix in `peerdisco_common.urls` that has the scheme of a URL, in whatever case."""
+    prefix = f"{_scheme(url)}:"
+    return prefix if prefix == BLOB else f"{prefix}//"
+
+
+def _file_path(url: str) -> str:
+    parts = urlsplit(url)
+    if parts.netloc not in ("", "localhost"):
+        raise ValueError(f"a file URL must not have a host; got {parts.netloc}")
+    path = unquote(url.partition(":")[2].removeprefix("//").removeprefix(parts.netloc))
+    if not path.startswith("/"):
+        raise ValueError("a file URL must have an absolute path")
+    return path

@@ -1,0 +1,451 @@
+"""The rules that decide when a schedule starts a run, and which interval the run covers. Pure.
+
+A run is first recorded here under a fixed name, and only then submitted. Submitting is idempotent,
+so any node can finish what another node has begun. The next run begins only after this one's end
+is recorded.
+
+The interval of a failed run normally stays open, and the next run covers it too. That would double
+any rows that the failed run has appended, so such a run *holds* the schedule instead:
+
+    Monday     done     the position moves to Monday
+    Tuesday    failed   before any append; the position stays
+    Wednesday  failed   covers Monday to Wednesday, and has appended; the schedule is held
+    Thursday   no run, until a person undoes, accepts or repeats Wednesday's run (`requests.py`)
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from peerdisco.node.schedules.cron import latest_due, next_due
+from peerdisco.node.schedules.state import Contents, Hold, Interval, Run, Schedule
+from peerdisco.spec import run_logs
+from peerdisco_common.display import few
+from peerdisco_common.rest.schedules import (
+    Cause,
+    HoldView,
+    RunState,
+    ScheduledRunView,
+    ScheduleView,
+)
+from peerdisco_common.urls import tag_url
+
+HISTORY_RUNS_MIN = 20
+"""The history is at least this long, even if a schedule keeps the jobs of fewer runs."""
+HELD_TABLES_MAX = 6
+TABLE_CHARACTERS_MAX = 100
+ERROR_CHARACTERS_MAX = 300
+OVERDUE_AFTER_S = 900.0
+FUTURE_S_MAX = 3600.0
+"""A recorded time that is further in the future comes from a wrong clock, and is ignored."""
+UNCERTAIN_RUNS_MAX = 2
+"""The limit on consecutive runs for changes that the schedule has probably made itself."""
+CHAIN_MAX = 20
+"""The limit on runs that trigger each other in a row. A longer chain is taken for a cycle."""
+
+
+class Now(NamedTuple):
+    """The earliest and latest estimates of the current time, according to the nodes' clocks.
+
+    The estimates differ only if no majority of the clocks agrees.
+    """
+
+    earliest: float
+    latest: float
+
+
+class Authors(NamedTuple):
+    """Records whether a watched tag was changed by the schedule's own run or by other writers.
+
+    Only the changes that are still in the tag's history are known.
+    """
+
+    has_run: bool = False
+    has_others: bool = True
+    is_complete: bool = True
+
+
+class Outcome(NamedTuple):
+    """How a run has ended.
+
+    Attributes:
+        began_at: When the run was submitted.
+        has_used_interval: Whether the program has called `run_interval`.
+        has_appended: Whether the run may have appended to any table.
+        doubled_tables: The tables whose rows would be doubled if the run's appends were repeated.
+    """
+
+    state: RunState
+    error: str = ""
+    began_at: float = 0.0
+    duration_s: float = 0.0
+    has_used_interval: bool = False
+    has_appended: bool = False
+    doubled_tables: tuple[str, ...] = ()
+
+
+# Times.
+
+
+def covered_until(schedule: Schedule, now: Now) -> float | None:
+    """Return the time of the latest run or the schedule's start time, whichever is later.
+
+    No run is needed up to that time. Times too far in the future are ignored, and the result is
+    None if no time remains.
+    """
+    horizon = now.latest + FUTURE_S_MAX
+    times = [run.time for run in schedule.regular_runs if run.time <= horizon][:1]
+    if schedule.starts_at <= horizon:
+        times.append(schedule.starts_at)
+    return max(times, default=None)
+
+
+def succeeded_until(schedule: Schedule, now: Now) -> float:
+    """Return the start of the time interval that the schedule's next run must process.
+
+    That interval includes the intervals of any runs that have failed since the last success.
+    """
+    horizon = now.latest + FUTURE_S_MAX
+    runs = schedule.regular_runs
+    for run in runs:
+        if (run.state is RunState.DONE or run.is_accepted) and run.time <= horizon:
+            return run.time
+        if run.since <= horizon:
+            return run.since
+    return schedule.starts_at if runs else schedule.first_since
+
+
+def next_time(schedule: Schedule, now: Now) -> float:
+    """Return the time at which the next run is due, or infinity if no run is planned.
+
+    Raises ValueError for an unknown time zone.
+    """
+    if schedule.hold is not None:
+        return math.inf
+    times = [_next_new_interval(schedule, now)]
+    if schedule.backfill is not None:
+        times.append(min(schedule.owed_at, now.earliest))
+    if schedule.repeat_at and not schedule.paused:
+        times.append(schedule.repeat_at)
+    return min(times)
+
+
+def _next_new_interval(schedule: Schedule, now: Now) -> float:
+    """Return the time at which the next run is due that is neither a backfill nor a repetition."""
+    definition = schedule.definition
+    times = [math.inf]
+    if schedule.is_triggered or (schedule.owed and not schedule.paused):
+        times.append(min(schedule.owed_at, now.earliest))
+    if definition.cron and not schedule.paused:
+        covered = covered_until(schedule, now) or now.latest
+        times.append(next_due(definition.cron, definition.timezone, covered))
+    return min(times)
+
+
+def is_overdue(schedule: Schedule, now: Now) -> bool:
+    """Return True if a run should have started long ago, or if something prevents its start."""
+    if schedule.paused:
+        return False
+    due = math.inf
+    with suppress(ValueError):  # The scheduler reports this as a problem.
+        due = next_time(schedule, now)
+    return bool(schedule.problem) or now.latest - due > OVERDUE_AFTER_S
+
+
+def follow_clock(schedule: Schedule, now: Now) -> Schedule:
+    """Reset a schedule's start time to now if the clocks were set far back.
+
+    This applies only if all of the schedule's recorded times are now in the future.
+    """
+    if covered_until(schedule, now) is None:
+        return replace(schedule, starts_at=now.latest)
+    return schedule
+
+
+# Runs.
+
+
+def begin_run(schedule: Schedule, name: str, now: Now, contents: Contents) -> Schedule:
+    """Return the schedule with a new active run. A run must be due.
+
+    Unless it is a backfill, this single run covers all cron times, tag changes, triggers and
+    repetitions that are due.
+    """
+    if schedule.backfill is not None and _is_turn_of_backfill(schedule, now):
+        since, time = schedule.backfill.since, schedule.backfill.time
+        run = Run(name, Cause.TRIGGER, since, time, is_backfill=True)
+        return _add_run(replace(schedule, backfill=None), run)
+    is_repeat = _next_new_interval(schedule, now) > now.earliest
+    cause, time = _plan_repeat(schedule, now) if is_repeat else _plan_new_interval(schedule, now)
+    since = succeeded_until(schedule, now)
+    covered = replace(
+        schedule,
+        seen=contents,
+        owed=None,
+        is_triggered=False,
+        repeat_at=0.0,
+        repeats=schedule.repeats + 1 if is_repeat else 0,
+    )
+    return _add_run(covered, Run(name, cause, since, max(since, time)))
+
+
+def _is_turn_of_backfill(schedule: Schedule, now: Now) -> bool:
+    """Let backfills and regular runs take turns, so that neither kind can starve the other."""
+    if schedule.is_triggered:  # Clients of 0.6.0 would take the backfill for their triggered run.
+        return False
+    follows_backfill = bool(schedule.runs) and schedule.runs[0].is_backfill
+    return not follows_backfill or next_time(replace(schedule, backfill=None), now) > now.earliest
+
+
+def _plan_new_interval(schedule: Schedule, now: Now) -> tuple[Cause, float]:
+    definition = schedule.definition
+    cause = Cause.TRIGGER if schedule.is_triggered else schedule.owed or Cause.CRON
+    if cause is not Cause.CRON:
+        return cause, max(now.earliest, covered_until(schedule, now) or 0.0)
+    first = _next_new_interval(schedule, now)
+    return cause, latest_due(definition.cron, definition.timezone, first, now.earliest)
+
+
+def _plan_repeat(schedule: Schedule, now: Now) -> tuple[Cause, float]:
+    """Return the cause and the time of the failed run, unless that run is unknown."""
+    for failed in schedule.regular_runs[:1]:
+        if failed.time <= now.latest + FUTURE_S_MAX:
+            return failed.cause, failed.time
+    return Cause.TRIGGER, now.earliest
+
+
+def _add_run(schedule: Schedule, run: Run) -> Schedule:
+    runs = (replace(run, version=schedule.definition.version), *schedule.runs)
+    return trim_history(
+        replace(schedule, runs=runs, active=schedule.definition, is_cancelled=False)
+    )
+
+
+def trim_history(schedule: Schedule) -> Schedule:
+    """Mark the runs that a schedule no longer keeps for purging, and shorten its history."""
+    kept_count = schedule.policy.keep_runs
+    # No number of backfills may displace the position. It needs two runs, because the newer run
+    # can still be withdrawn.
+    needed = [run.name for run in schedule.regular_runs[:2]]
+    others = [run.name for run in schedule.runs if run.name not in needed]
+    listed = frozenset(needed + others[: max(kept_count, HISTORY_RUNS_MIN) - len(needed)])
+    history = [run for run in schedule.runs if run.name in listed]
+    kept = frozenset(run.name for run in history[:kept_count])
+    expired = [run.name for run in schedule.runs if run.name not in kept and not run.is_purged]
+    return replace(
+        schedule,
+        runs=tuple(replace(run, is_purged=True) if run.name in expired else run for run in history),
+        old_runs=(*schedule.old_runs, *expired),
+    )
+
+
+def set_run_state(schedule: Schedule, state: RunState) -> Schedule:
+    """Change the state of the active run."""
+    return replace(schedule, runs=(replace(schedule.runs[0], state=state), *schedule.runs[1:]))
+
+
+def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
+    """Record the outcome of the active run. After a failure, hold the schedule or plan a repeat."""
+    error = _describe_failure(schedule, outcome)
+    run = replace(
+        schedule.runs[0],
+        state=outcome.state,
+        error=error,
+        duration_s=math.ceil(outcome.duration_s),
+        appends=bool(outcome.doubled_tables),
+    )
+    # The register has room for the error of only one run.
+    earlier = [replace(other, error="") if error else other for other in schedule.runs[1:]]
+    ended = replace(schedule, runs=(run, *earlier), active=None)
+    if not run.is_backfill:
+        ended = replace(ended, error=error)
+    if must_hold(schedule, outcome):
+        return replace(ended, hold=_build_hold(run, outcome), is_triggered=False, backfill=None)
+    # Somebody has decided to stop a killed run, so only a failed run is repeated.
+    may_repeat = run.state is RunState.FAILED and not run.is_backfill and not outcome.has_appended
+    if may_repeat and schedule.repeats < schedule.policy.repeat_failed:
+        return replace(ended, repeat_at=now.earliest + schedule.policy.repeat_delay_s)
+    return ended
+
+
+def _describe_failure(schedule: Schedule, outcome: Outcome) -> str:
+    """Return a run's error, and warn of any appends that the schedule does not guard by a hold."""
+    warning = ""
+    if outcome.error and outcome.doubled_tables and not must_hold(schedule, outcome):
+        tables = few(outcome.doubled_tables)[:TABLE_CHARACTERS_MAX]
+        warning = f" (it had appended to {tables}, so the next run may add the same rows again)"
+    return outcome.error[: ERROR_CHARACTERS_MAX - len(warning)] + warning
+
+
+def withdraw_run(schedule: Schedule) -> Schedule:
+    """Remove an unstarted run from a schedule, so that the run becomes due again.
+
+    The run must be the active run, and it must be certain that its job will never start.
+    """
+    run = schedule.runs[0]
+    withdrawn = replace(
+        schedule,
+        runs=schedule.runs[1:],
+        old_runs=(*schedule.old_runs, run.name),
+        active=None,
+    )
+    if run.is_backfill:
+        if schedule.paused and schedule.is_cancelled:
+            return withdrawn
+        return replace(withdrawn, backfill=schedule.backfill or Interval(run.since, run.time))
+    if schedule.repeats:
+        return replace(withdrawn, repeat_at=run.time, repeats=schedule.repeats - 1)
+    is_triggered = run.cause is Cause.TRIGGER and not schedule.is_cancelled
+    return replace(
+        withdrawn,
+        owed=schedule.owed if run.cause is Cause.CRON else run.cause,
+        owed_at=run.time,
+        is_triggered=schedule.is_triggered or is_triggered,
+    )
+
+
+def note_contents(schedule: Schedule, contents: Contents, authors: Authors, now: Now) -> Schedule:
+    """Mark a run as due if the contents of the schedule's watched tag have changed.
+
+    Changes made by the schedule's own active run are ignored.
+    """
+    if schedule.owed or (contents.digest == schedule.seen.digest and not authors.has_run):
+        return schedule
+    schedule = replace(schedule, seen=contents)
+    if not contents.version:  # A deleted tag has nothing to process.
+        return schedule
+    owing = replace(schedule, owed=Cause.TAG, owed_at=now.earliest)
+    if authors.has_others:
+        return replace(owing, uncertain_runs=0)
+    if not authors.is_complete and schedule.uncertain_runs < UNCERTAIN_RUNS_MAX:
+        return replace(owing, uncertain_runs=schedule.uncertain_runs + 1)
+    return schedule
+
+
+# Holds.
+
+
+def must_hold(schedule: Schedule, outcome: Outcome) -> bool:
+    """Return True if the next run would double rows that a failed run has appended."""
+    if outcome.state is RunState.DONE or not schedule.policy.hold:
+        return False
+    return outcome.has_used_interval and bool(outcome.doubled_tables)
+
+
+def _build_hold(run: Run, outcome: Outcome) -> Hold:
+    tables = outcome.doubled_tables
+    return Hold(
+        run=run.name,
+        since=run.since,
+        time=run.time,
+        is_backfill=run.is_backfill,
+        tables=tuple(table[:TABLE_CHARACTERS_MAX] for table in tables[:HELD_TABLES_MAX]),
+        other_tables=len(tables[HELD_TABLES_MAX:]),
+        began_at=outcome.began_at,
+    )
+
+
+def release_hold(schedule: Schedule) -> Schedule:
+    """Remove a schedule's hold, if any, and mark the list of the run's appends for deletion."""
+    if schedule.hold is None or not schedule.hold.run:
+        return replace(schedule, hold=None)
+    old_tags = (*schedule.old_tags, run_logs.appends_tag(schedule.hold.run))
+    return replace(schedule, hold=None, old_tags=old_tags)
+
+
+def may_append(schedule: Schedule) -> bool:
+    """Return True if the recent runs have appended to a table, or if that is unknown.
+
+    Runs of an earlier program count only until the current program has succeeded once.
+    """
+    if not schedule.runs:  # Resetting the interval clears the history.
+        return schedule.definition.version > 1
+    ended = schedule.runs[1:] if schedule.active and schedule.runs[1:] else schedule.runs
+    current = [run for run in ended if run.version == schedule.definition.version]
+    has_succeeded = any(run.state is RunState.DONE for run in current)
+    return any(run.appends is not False for run in (current if has_succeeded else ended))
+
+
+# Display.
+
+
+def describe_hold(hold: Hold) -> str:
+    """Return a clause that says why a schedule is held."""
+    tables = ", ".join(hold.tables) or "its tables"
+    if hold.other_tables:
+        tables += f" and {hold.other_tables} more"
+    kind = "backfill" if hold.is_backfill else "run"
+    if not hold.run:
+        return (
+            f"the restored backup may contain rows that an unfinished {kind} appended to {tables}"
+        )
+    return f"the {kind} {hold.run} did not succeed, but may have appended to {tables}"
+
+
+def describe(name: str, schedule: Schedule, now: Now) -> ScheduleView:
+    """Return a schedule's settings and status, with its whole history, for display to users."""
+    definition, policy, hold = schedule.definition, schedule.policy, schedule.hold
+    due = math.inf
+    with suppress(ValueError):
+        due = next_time(schedule, now)
+    states = {
+        "held": hold,
+        "paused": schedule.paused,
+        "overdue": is_overdue(schedule, now),
+        "running": schedule.active,
+        "failed": schedule.error,
+    }
+    return ScheduleView(
+        name=name,
+        command=definition.command,
+        owner=definition.owner,
+        cron=definition.cron,
+        timezone=definition.timezone,
+        when=definition.when and tag_url(definition.when),
+        state=next((state for state, applies in states.items() if applies), "waiting"),
+        paused=schedule.paused,
+        error=schedule.error,
+        problem=schedule.problem,
+        next_time=due if due < math.inf else 0.0,
+        since=succeeded_until(schedule, now),
+        program_tag=definition.program_tag,
+        runs=tuple(map(_describe_run, schedule.runs)),
+        held=describe_hold(hold) if hold else "",
+        held_run=_describe_held_run(hold) if hold else None,
+        version=definition.version,
+        previous_version=schedule.previous_version,
+        hold=policy.hold,
+        repeat_failed=policy.repeat_failed,
+        repeat_delay=policy.repeat_delay_s,
+        keep_runs=policy.keep_runs,
+        may_append=may_append(schedule),
+    )
+
+
+def _describe_run(run: Run) -> ScheduledRunView:
+    return ScheduledRunView(
+        name=run.name,
+        cause=run.cause,
+        since=run.since,
+        time=run.time,
+        state=run.state,
+        error=run.error,
+        is_backfill=run.is_backfill,
+        is_accepted=run.is_accepted,
+        version=run.version,
+        duration=run.duration_s,
+    )
+
+
+def _describe_held_run(hold: Hold) -> HoldView:
+    return HoldView(
+        name=hold.run,
+        since=hold.since,
+        time=hold.time,
+        is_backfill=hold.is_backfill,
+        tables=hold.tables,
+    )

@@ -1,0 +1,97 @@
+"""Finds out how a scheduled run has ended, and which of its appends may have taken effect.
+
+A program announces each append in its journal before it sends the request, and the journal is
+closed when the run ends. The journal therefore lists every append that can ever take effect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from peerdisco.errors import BadQuery
+from peerdisco.node.coordination.catalog.job_records import JobRecords
+from peerdisco.node.coordination.errors import NoSuchJob
+from peerdisco.node.coordination.jobs import Jobs
+from peerdisco.node.coordination.ports import Ports
+from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.coordination.state.messages import ArchivedJob, JobStatus, RecordState
+from peerdisco.node.schedules.core import Outcome
+from peerdisco.spec import run_logs
+from peerdisco.spec.run_logs import TableAppend
+from peerdisco.spec.written_output import is_tag
+from peerdisco_common.rest.schedules import RunState
+
+
+class StillWriting(Exception):
+    """A job of a failed run has not ended yet, so the outcome of its append is still open."""
+
+
+async def find_outcome(
+    ports: Ports, jobs: Jobs, run: JobStatus
+) -> tuple[Outcome, Sequence[TableAppend]]:
+    """Return the outcome of a run that has ended, and the appends that must not be repeated.
+
+    Raises StillWriting, JobUnreachable and storage errors.
+    """
+    state, error = _classify(run)
+    _, journal = await ports.tags.entries(run_logs.journal_tag(run.name))
+    entries = [urls[0] for urls in reversed(journal)]
+    refused = frozenset(run_logs.find_markers(entries, run_logs.REFUSED))
+    appends = [
+        append for append in run_logs.find_appends(entries) if append.operation not in refused
+    ]
+    if state is not RunState.DONE:
+        records = JobRecords(ports.registers)
+        appends = [append for append in appends if await _may_be_applied(records, jobs, append)]
+    doubling = [append for append in appends if not append.is_repeatable]
+    outcome = Outcome(
+        state=state,
+        error=error,
+        began_at=run.submitted,
+        duration_s=max(run.ended - run.submitted, 0.0) if run.submitted else 0.0,
+        has_used_interval=run_logs.INTERVAL_USED in entries,
+        has_appended=bool(appends),
+        doubled_tables=tuple(dict.fromkeys(append.table for append in doubling)),
+    )
+    return outcome, doubling
+
+
+def _classify(run: JobStatus) -> tuple[RunState, str]:
+    if run.status is JobPhase.READY:
+        return RunState.DONE, ""
+    if run.status is JobPhase.KILLED or run.error is None:
+        return RunState.KILLED, "the run was killed"
+    message = run.error.message.split("ProgramFailed: ", 1)[-1]
+    return RunState.FAILED, message or "the run failed"
+
+
+async def _may_be_applied(records: JobRecords, jobs: Jobs, append: TableAppend) -> bool:
+    """Return False only if it is certain that an announced append has changed nothing."""
+    record = await records.read(append.job) if append.job else None
+    if record is None:
+        return True
+    if not record.digest:  # The end of the run has blocked the submission.
+        return False
+    if record.state is RecordState.ACTIVE:
+        raise StillWriting
+    try:
+        job = await jobs.archived(append.job)
+    except NoSuchJob:  # The job was purged.
+        return True
+    if job.status.status is JobPhase.READY or job.spec is None:  # A lost job has no spec.
+        return True
+    if append.is_database:
+        return not _has_rolled_back(job)
+    if is_tag(append.table):  # A coordinator changes the tag only for a job that ends as ready.
+        return False
+    return any(commit.opened for commit in job.status.stages[-1:])
+
+
+def _has_rolled_back(job: ArchivedJob) -> bool:
+    """Return True if the database has refused the only attempt of a write.
+
+    Any other attempt may have lost its connection or its node just after its commit.
+    """
+    error = job.status.error
+    attempts = sum(group.count for group in job.errors or ())
+    return attempts == 1 and error is not None and f"{BadQuery.__name__}:" in error.message

@@ -1,0 +1,223 @@
+"""What must finish before a machine can safely be lost, from the living nodes' reports. Pure.
+
+Each node reports its pending work in gossip (`load.py`), with the placement that it refers to, so
+old reports do not count after a change of the layout. What a node has not reported, or an older
+version cannot report, is not guaranteed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from peerdisco.node.status.facts import (
+    FACTS_KEY,
+    LAYOUT_GROUP,
+    LOAD_KEY,
+    NodeLoad,
+    facts_of,
+    has_left,
+    is_drained,
+    lacks_forgetting,
+    lacks_register_sets,
+    load_of,
+    name_of,
+)
+from peerdisco_common.display import few
+from peerdisco_common.rest.messages import Lack, ZoneFacts
+from peerdisco_dht import Layout, NodeState, register_replicas_wanted
+from peerdisco_gossip import Member, MemberState
+
+SETTLE_S = 4.0
+"""For this time after a node joined or left, some nodes may not have reported the effects."""
+REUNION_S = 15.0
+"""For this time after the last dead node has returned, reports of lost majorities are outdated."""
+ZONES_MIN = 3
+AFTER_REPLACEMENT = "more follow when silent nodes return or are replaced (`layout.dead_after_s`)"
+UNREPORTED = -1
+"""The `since` of a node whose version does not report it."""
+
+
+def lacking(layout: Layout, living: Sequence[Member], quiet_s: float) -> tuple[Lack, ...]:
+    """What keeps the cluster from losing as many nodes as its copies allow, the worst first.
+
+    `quiet_s` is the time since a node last joined or left.
+    """
+    down = {one.id for one in layout.placement.candidates()} - {member.id for member in living}
+    lacks = [*_unreported(living), *_unsettled(layout, _loads(living), is_whole=not down)]
+    if names := _draining(layout, living, is_done=False):
+        lacks.append(Lack(what=f"data is still moving off {few(names)}"))
+    if quiet_s < SETTLE_S:
+        left_s = max(1, round(SETTLE_S - quiet_s))
+        lacks.append(Lack(what="a node has just joined or left", seconds=left_s))
+    return tuple(sorted(lacks, key=lambda lack: lack.can_lose))
+
+
+def zone_facts(layout: Layout, living: Sequence[Member]) -> ZoneFacts | None:
+    """Whether a whole zone may be lost; None unless nodes name zones, and there are several."""
+    placement = layout.placement
+    count = len(placement.zone_sizes())
+    if count < 2 or not any(node.zone for node in placement.candidates()):
+        return None
+    alive = {member.id for member in living if member.state is MemberState.ALIVE}
+    down = [node.id for node in placement.candidates() if node.id not in alive]
+    planned = replace(placement, register_replicas=register_replicas_wanted(layout))
+    obstacle = ""
+    if count < ZONES_MIN:
+        obstacle = f"that takes {ZONES_MIN} zones, and there are {count}"
+    elif not placement.survives_zone and planned.survives_zone:
+        obstacle = "tags and jobs are not spread over the zones yet"
+    elif not placement.survives_zone:
+        obstacle = (
+            f"one zone has too many of the {placement.register_set_size} replicas of a tag; "
+            "add nodes to the smaller zones, or another zone"
+        )
+    elif names := [name for name, load in _loads(living).items() if load.needs_zone]:
+        obstacle = f"some files or Raft groups may depend on one zone, as reported by {few(names)}"
+    survives = all(one.survives(down) for one in (placement, *layout.previous))
+    dead = set(down) - {member.id for member in living}
+    return ZoneFacts(
+        count=count,
+        obstacle=obstacle,
+        survives_outage=survives,
+        survives_deaths=all(one.survives(dead) for one in (placement, *layout.previous)),
+    )
+
+
+def find_lost_zones(
+    layout: Layout, members: Sequence[Member], name_by_id: Callable[[str], str]
+) -> dict[str, tuple[str, ...]]:
+    """Return the zones whose storage nodes are all down, with the names of those nodes.
+
+    A node that the layout has dropped for its silence counts for as long as gossip remembers it.
+    """
+    zones = {node.id: node.zone for node in layout.placement.candidates()}
+    for member in members:
+        facts = facts_of(member.metadata.get(FACTS_KEY))
+        is_given_up = member.id in layout.lost
+        if facts.zone and facts.stores and not is_given_up and not has_left(member, layout):
+            zones.setdefault(member.id, facts.zone)
+    living_zones = {zones.get(member.id) for member in members if member.state < MemberState.DEAD}
+    lost: dict[str, list[str]] = {}
+    for node, zone in zones.items():
+        if zone and zone not in living_zones:
+            lost.setdefault(zone, []).append(name_by_id(node))
+    return {zone: tuple(sorted(names)) for zone, names in sorted(lost.items())}
+
+
+def are_all_living(layout: Layout, members: Sequence[Member]) -> bool:
+    """Return True if no node is down that the cluster expects back."""
+    living = {member.id for member in members if member.state < MemberState.DEAD}
+    expected = [member.id for member in members if not has_left(member, layout)]
+    storing = [node.id for node in layout.placement.candidates()]
+    return living.issuperset((*expected, *storing, *layout.voters))
+
+
+def held_back(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
+    """A notice that names the nodes whose release keeps the cluster from surviving more."""
+    names = [name_of(member) for member in living if lacks_register_sets(member)]
+    if not names or not register_replicas_wanted(layout):
+        return ()
+    return (f"Tags and jobs will survive more failures when these are upgraded: {few(names)}.",)
+
+
+def kept_out(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
+    """A notice that names the nodes whose release keeps new nodes from storing data."""
+    names = [name_of(member) for member in living if lacks_forgetting(member)]
+    if not (names and layout.forgetting.epoch and joining(layout, living)):
+        return ()
+    return (f"No further node stores data until these are upgraded or stopped: {few(names)}.",)
+
+
+def drained(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
+    """A notice that names the drained nodes which still run; empty when there are none."""
+    names = _draining(layout, living, is_done=True)
+    return (f"Drained nodes hold nothing, and can be stopped: {few(names)}.",) if names else ()
+
+
+def joining(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
+    """The names of the nodes that will store data once they have been alive for long enough."""
+    placed = {*(node.id for node in layout.nodes), *layout.lost}
+    new = (member for member in living if member.id not in placed)
+    return tuple(
+        sorted(name_of(one) for one in new if facts_of(one.metadata.get(FACTS_KEY)).stores)
+    )
+
+
+def _draining(layout: Layout, living: Sequence[Member], *, is_done: bool) -> list[str]:
+    nodes = {node.id for node in layout.nodes if node.state is NodeState.DRAINING}
+    return [name_of(one) for one in living if one.id in nodes and is_drained(one) is is_done]
+
+
+def stuck(living: Sequence[Member]) -> tuple[str, ...]:
+    """The Raft groups that have lost their majority, as reported by a living node."""
+    loads = [load for load in _loads(living).values() if load.spare < 0]
+    return _groups(loads)
+
+
+def unavailable_groups(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
+    """The groups without a majority, the layout's included even if no living node reports it."""
+    groups, alive = stuck(living), [member.id for member in living]
+    votes = sum(voter in alive for voter in layout.voters)
+    is_lost = bool(layout.voters) and votes <= len(layout.voters) // 2
+    return (*groups, LAYOUT_GROUP) if is_lost and LAYOUT_GROUP not in groups else groups
+
+
+def fewest_copies(living: Sequence[Member]) -> int:
+    """The fewest copies of any under-replicated file; -1 if there is none."""
+    return min((load.copies for load in _loads(living).values() if load.copies), default=-1)
+
+
+def _loads(living: Sequence[Member]) -> Mapping[str, NodeLoad]:
+    return {
+        name_of(each): load_of(each.metadata[LOAD_KEY]) for each in living if _has_reported(each)
+    }
+
+
+def _has_reported(member: Member) -> bool:
+    return LOAD_KEY in member.metadata
+
+
+def _unreported(living: Sequence[Member]) -> Iterator[Lack]:
+    if silent := [name_of(each) for each in living if not _has_reported(each)]:
+        yield Lack(what=f"no status received yet from {few(silent)}")
+    if old := [name for name, load in _loads(living).items() if load.since == UNREPORTED]:
+        yield Lack(
+            what="these nodes run an older version that does not report whether data is safe: "
+            f"{few(old)}"
+        )
+
+
+def _unsettled(layout: Layout, loads: Mapping[str, NodeLoad], *, is_whole: bool) -> Iterator[Lack]:
+    if layout.previous:
+        what = "tags and jobs are moving to other nodes"
+        yield Lack(what=what, seconds=_longest(loads.values()))
+    search = {
+        name: load for name, load in loads.items() if load.since not in (UNREPORTED, layout.since)
+    }
+    if search:
+        what = f"still checking for missing file copies: {few([*search])}"
+        yield Lack(what=what, seconds=_longest(search.values()))
+    if rare := [load for load in loads.values() if load.copies]:
+        copies = min(load.copies for load in rare)
+        nodes = "one node" if copies == 1 else f"{copies} nodes"
+        outlook = "more copies are being made" if is_whole or copies == 1 else AFTER_REPLACEMENT
+        what = f"some files have copies on {nodes} only; {outlook}"
+        yield Lack(what=what, can_lose=copies - 1, seconds=_longest(rare))
+    for spare in range(layout.failures_tolerated):
+        weak = _groups(load for load in loads.values() if load.spare == spare)
+        if (len(layout.voters) - 1) // 2 == spare and LAYOUT_GROUP not in weak:
+            weak = (*weak, LAYOUT_GROUP)  # during an election no node reports it
+        if weak:
+            yield Lack(what=f"too few Raft voters for {few(weak)}", can_lose=spare)
+
+
+def _groups(loads: Iterable[NodeLoad]) -> tuple[str, ...]:
+    return tuple(sorted({group for load in loads for group in load.groups}))
+
+
+def _longest(loads: Iterable[NodeLoad]) -> int:
+    """The longest remaining time of these nodes; -1 if one of them does not know."""
+    times = [load.safe_s for load in loads if load.since != UNREPORTED]
+    return -1 if min(times, default=-1) < 0 else max(times)

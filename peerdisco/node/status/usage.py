@@ -1,0 +1,131 @@
+"""A snapshot of one node's counters and gauges, taken without a message to any other node.
+
+It has no history and nothing about the cluster; `api/cluster/metrics.py` adds the verdict for
+Prometheus.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import asdict
+from typing import Protocol
+
+from peerdisco.machine import Machine
+from peerdisco.node.runner import Runner
+from peerdisco_common.codec import Message
+from peerdisco_dht import Storage
+from peerdisco_election import Groups
+
+
+class Usage(Message, frozen=True, array_like=True):
+    """What a node does now, and has done since it started. Counters never fall while it runs.
+
+    Attributes:
+        at: When this was measured. This and `started_at` are seconds since the epoch.
+        attempts_succeeded: Counter, like the two kinds of failures: a permanent one is an error of
+            the user's code that is not retried.
+        read_bytes: Counter of `Totals`, like `shuffled_bytes` and `result_bytes`.
+        stored_bytes: Counter of the copies of blobs that were written here.
+        jobs_active: The unfinished jobs that this node coordinates.
+        jobs_ready: Counter of jobs that ended under its coordinator, like `jobs_dead` and
+            `jobs_killed`.
+        elections_won: Counter, without the first election of each Raft group.
+        repair_blobs: Copies that the node has yet to send; `repair_bytes` is their size.
+        repaired_bytes: Counter of the copies that it has sent.
+        corrupt_blobs: Corrupt copies that the node has set aside and not replaced yet.
+        node_cpu_s: The daemon's CPU time. `MachineUsage` defines the fields up to `loop_lag_s`.
+        slots_busy_s: Counter of the seconds for which each slot was taken.
+    """
+
+    at: float = 0.0
+    started_at: float = 0.0
+    slots: int = 0
+    slots_busy: int = 0
+    attempts_succeeded: int = 0
+    attempts_failed_transiently: int = 0
+    attempts_failed_permanently: int = 0
+    read_bytes: int = 0
+    shuffled_bytes: int = 0
+    result_bytes: int = 0
+    stored_bytes: int = 0
+    jobs_active: int = 0
+    jobs_ready: int = 0
+    jobs_dead: int = 0
+    jobs_killed: int = 0
+    elections_won: int = 0
+    disk_bytes: int = 0
+    disk_free_bytes: int = 0
+    disk_state: str = "ok"
+    repair_blobs: int = 0
+    repair_bytes: int = 0
+    repaired_bytes: int = 0
+    corrupt_blobs: int = 0
+    node_cpu_s: float = 0.0
+    node_memory_bytes: int = 0
+    tasks_cpu_s: float = 0.0
+    tasks_memory_bytes: int = 0
+    cpus: int = 0
+    memory_bytes: int = 0
+    memory_available_bytes: int = 0
+    loop_lag_s: float = 0.0
+    slots_busy_s: float = 0.0
+
+
+class CoordinatedJobs(Protocol):
+    """The jobs that this node coordinates."""
+
+    ended: Counter[str]
+    """How many jobs have ended in each phase."""
+
+    def active(self) -> list[str]:
+        """The names of the unfinished jobs."""
+
+
+class UsageReader:
+    """Reads the `Usage` of this node from its components."""
+
+    def __init__(
+        self,
+        machine: Machine,
+        runner: Runner,
+        storage: Storage,
+        jobs: CoordinatedJobs,
+        groups: Groups,
+    ) -> None:
+        self._machine = machine
+        self._runner = runner
+        self._health = storage.health
+        self._jobs = jobs
+        self._groups = groups
+        self._started_at = machine.wall_time()
+
+    async def snapshot(self) -> Usage:
+        """The usage now; that of processes and of the disk may be a second or two old."""
+        measured = await self._machine.meter.measure()
+        succeeded, transient, permanent = self._runner.ended
+        storage, ended = self._health.condition(), self._jobs.ended
+        return Usage(
+            at=self._machine.wall_time(),
+            started_at=self._started_at,
+            slots=self._runner.slots,
+            slots_busy=self._runner.taken().slots,
+            slots_busy_s=self._runner.busy_s(),
+            attempts_succeeded=succeeded,
+            attempts_failed_transiently=transient,
+            attempts_failed_permanently=permanent,
+            stored_bytes=self._health.stored_bytes,
+            jobs_active=len(self._jobs.active()),
+            jobs_ready=ended["ready"],
+            jobs_dead=ended["dead"],
+            jobs_killed=ended["killed"],
+            elections_won=self._groups.elections_won,
+            disk_bytes=storage.space.total,
+            disk_free_bytes=storage.space.free,
+            disk_state=storage.space.state.value,
+            repair_blobs=storage.repair.blobs_left,
+            repair_bytes=storage.repair.bytes_left,
+            repaired_bytes=self._health.repaired_bytes,
+            corrupt_blobs=storage.scrub.aside,
+            **asdict(self._runner.totals),
+            **asdict(measured),
+        )
