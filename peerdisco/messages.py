@@ -440,6 +440,8 @@ class TableChange(Message, frozen=True, array_like=True):
         database_table: The table that the job itself changes, if that table is in a database.
         is_repeatable: Whether the rows of an append in a scheduled run were computed from its own
             target, so that a later run would not add them again.
+        keeps_all_rows: Whether a scheduled run replaces a table by all its rows and further rows,
+            which amounts to an append.
     """
 
     mode: str = "replace"
@@ -452,6 +454,7 @@ class TableChange(Message, frozen=True, array_like=True):
     snapshot: TableSnapshot | None = None
     database_table: str = ""
     is_repeatable: bool = False
+    keeps_all_rows: bool = False
 
 
 class RunInfo(Message, frozen=True, array_like=True):

@@ -41,7 +41,8 @@ def schedule() -> None:
     "--since",
     type=datetime.fromisoformat,
     metavar="TIME",
-    help="The start of the next run's interval, such as 2026-01-31T00:00Z.",
+    help="The start of the next run's interval, such as 2026-01-31T00:00Z. With --replace, this "
+    "moves the schedule's position.",
 )
 @click.option(
     "--hold/--no-hold",
@@ -139,7 +140,7 @@ def show_schedule(name: str, cluster: Cluster, output: Printer) -> None:
 @click.argument("name")
 @client_command
 def pause_schedule(name: str, cluster: Cluster, output: Printer) -> None:
-    """Stop starting runs. An active run continues."""
+    """Stop starting runs. An active run continues, but a waiting backfill is cancelled."""
     view = cluster.schedules.pause(name)
     output.value(view, f"Paused the schedule {name}.{_describe_active(view)}")
 
@@ -184,7 +185,10 @@ def resolve_schedule(name: str, cluster: Cluster, output: Printer, **flags: bool
     """
     decisions: list[Any] = [decision for decision, is_given in flags.items() if is_given]
     if len(decisions) != 1:
-        raise click.UsageError("specify exactly one of --undo, --accept and --repeat")
+        choices = _describe_choices(cluster.schedules.show(name))
+        raise click.UsageError(
+            "\n".join(["specify one of --undo, --accept and --repeat", *choices])
+        )
     view = cluster.schedules.resolve(name, decisions[0])
     done = {
         "undo": "Removed the rows that the failed run had appended.",

@@ -479,6 +479,11 @@ class Cluster:
         # A restarted run receives the same name, so it does not create a second copy.
         query = {"name": Steps.current.read(f"rerun {name}", dict, lambda: unique_job_name(prefix))}
         path = f"{_job_path(name)}/rerun"
+        if Steps.current.work.is_watched and self.job(name).appends:
+            raise BadJob(
+                f"a scheduled run cannot rerun {name}, because its schedule would not know of that "
+                "job's append. Repeat the write in the program instead"
+            )
         copy = self.session.call(
             "POST", path, Submitted, query=query, headers=headers, timeout_s=SUBMIT_TIMEOUT_S
         ).name

@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 from urllib.parse import quote
@@ -111,8 +111,9 @@ class Schedules:
                 stays paused if it was. It also keeps `cron`, `when`, `timezone`, `hold`,
                 `repeat_failed`, `repeat_delay` and `keep_runs`, unless you pass them.
             paused: Whether to add the schedule in the paused state.
-            since: The start of the next run's interval. It must have a time zone. With `replace`,
-                this also clears the schedule's history, and releases a hold.
+            since: The start of the next run's interval. Without a time zone, the schedule's zone
+                applies. With `replace`, this moves the schedule's position, clears its history and
+                releases a hold.
             hold: Whether to wait for `resolve` if a run fails after it has appended to a table.
                 The default is True. With False, the next run appends the same interval again.
             repeat_failed: How often to repeat a failed run that has not appended. The default is 0.
@@ -129,11 +130,11 @@ class Schedules:
             Refused: The timing is invalid, a secret is missing, or the schedule already exists.
         """
         _check_name(name)
-        if since is not None and since.utcoffset() is None:
-            raise BadInput("since needs a time zone, as in 2026-01-31T00:00Z")
         _check_range("repeat_failed", repeat_failed, 0, REPEATS_MAX)
         _check_range("repeat_delay", repeat_delay, 0, REPEAT_DELAY_S_MAX)
         _check_range("keep_runs", keep_runs, 1, KEEP_RUNS_MAX)
+        replaced = self._find(name) if replace else None
+        zone = timezone or (replaced.timezone if replaced else "UTC")
         request = NewSchedule(
             pack="",
             cron=cron or "",
@@ -141,13 +142,12 @@ class Schedules:
             when=when or "",
             paused=paused,
             replace=replace,
-            since=_to_seconds("since", since) if since else None,
+            since=_to_seconds("since", since, zone) if since else None,
             hold=hold,
             repeat_failed=repeat_failed,
             repeat_delay=repeat_delay,
             keep_runs=keep_runs,
         )
-        replaced = self._find(name) if replace else None
         stored: list[ScheduleView] = []
 
         def store(pack: str) -> None:
@@ -160,6 +160,7 @@ class Schedules:
             self._warn_if_missing(tag_name(when))
         if replaced is not None:
             _warn_of_dropped_options(replaced, stored[-1])
+            _warn_of_moved_position(replaced, stored[-1])
         return stored[-1]
 
     def show(self, name: str) -> ScheduleView:
@@ -339,18 +340,33 @@ def _warn_of_dropped_options(old: ScheduleView, new: ScheduleView) -> None:
     if flags := format_options(dropped):
         warn(
             f"the new program of {new.name} lacks these options of the old program: "
-            f"{flags}. Add the schedule again with them, or return to the old "
+            f"`{flags}`. Add the schedule again with them, or return to the old "
             f"program with `peerdisco schedule rollback {new.name}`"
         )
 
 
-def _to_seconds(name: str, time: datetime, default_zone: str = "UTC") -> float:
+def _warn_of_moved_position(old: ScheduleView, new: ScheduleView) -> None:
+    """Warn if `since` has rewound a schedule, as it does if a user repeats the first `add`."""
+    if new.since < old.since:
+        position = datetime.fromtimestamp(old.since, UTC).isoformat()
+        warn(
+            f"--since has moved {new.name} back from {old.format_time(old.since)}, so its next run "
+            "loads again what is already loaded. An append would double those rows, and "
+            "replace_where would remove any that the source no longer has. If you did not mean "
+            f"that, repeat this command with --since {position}, and leave out --since afterwards"
+        )
+
+
+def _to_seconds(name: str, time: datetime, default_zone: str) -> float:
     from zoneinfo import ZoneInfo
 
     if not isinstance(time, datetime):
         raise TypeError(f"{name} must be a datetime, as in datetime(2026, 1, 31); got {time!r}")
     if time.utcoffset() is None:
-        time = time.replace(tzinfo=ZoneInfo(default_zone))
+        try:
+            time = time.replace(tzinfo=ZoneInfo(default_zone))
+        except (KeyError, ValueError, OSError):
+            raise BadInput(f"unknown time zone {default_zone!r}: use an IANA name") from None
     if not 0 <= time.timestamp() <= TIME_MAX:
         raise BadInput(f"{name} must be between the years 1970 and 5000; got {time.isoformat()}")
     return time.timestamp()

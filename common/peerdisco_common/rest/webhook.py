@@ -13,6 +13,7 @@ class Event(enum.StrEnum):
     FAILED = "schedule_failed"
     HELD = "schedule_held"
     OVERDUE = "schedule_overdue"
+    REVOKED = "schedule_revoked"
     RECOVERED = "schedule_recovered"
     SUCCEEDED = "schedule_succeeded"
     TOLERANCE_LOST = "fault_tolerance_lost"

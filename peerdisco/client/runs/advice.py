@@ -37,10 +37,10 @@ class Advisor:
             shown = str(value) if len(str(value)) <= VALUE_CHARACTERS_MAX else ""
             self.warn(
                 "constants",
-                f"{name_constant(path)}{shown and f' ({shown})'} {phrase}. If this run restarts, "
-                f"it will fail when it tries to {action} with another value. Use "
+                f"{name_constant(path)}{shown and f' ({shown})'} {phrase}. If a restarted program "
+                f"computes another value, the run will fail when it tries to {action}. Use "
                 "peerdisco.run_time() for the time, and peerdisco.once(function) for other values "
-                "that change.",
+                "that change. A value from the result of a job is safe.",
             )
 
     def check_secrets(self, what: str, pieces: Iterable[bytes | memoryview]) -> None:

@@ -25,8 +25,9 @@ T = TypeVar("T")
 def announce_job(spec: JobSpec) -> None:
     """Announce the append of a job that is about to be submitted, if the job appends."""
     change = spec.output_change
-    # The jobs that only prepare the rows of a write have its mode, but no target.
-    if change is None or change.mode != APPEND or not (spec.output or change.database_table):
+    if change is None or not (change.mode == APPEND or change.keeps_all_rows):
+        return
+    if not (spec.output or change.database_table):  # The job only prepares the rows of a write.
         return
     append = TableAppend(
         table=change.database_table or shown(spec.output),

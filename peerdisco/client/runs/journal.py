@@ -43,7 +43,7 @@ from peerdisco.client.runs.constants import PartsWithConstants, find_constants, 
 from peerdisco.client.runs.current import Attempt, JobCluster, Parts, Steps, current_attempt
 from peerdisco.client.runs.fenced_log import OUTAGE_S_MAX, FencedLog, Interrupted
 from peerdisco.client.runs.folder import FolderWatch, list_names
-from peerdisco.client.runs.replay import OTHER_THREAD, Replay, Request, Step
+from peerdisco.client.runs.replay import ADVICE, DIVERGED, OTHER_THREAD, Replay, Request, Step
 from peerdisco.client.runs.stopping import is_stopped, mark_stopped, refuse_if_stopped
 from peerdisco.client.runs.unawaited import UnawaitedWork
 from peerdisco.errors import PeerdiscoError
@@ -61,11 +61,6 @@ RETRY_IS_SAFE_S = 3000.0
 """For at least this long, a tag recognizes the operation ID of a change that it has applied."""
 TAG_HISTORY_MIN = 32
 """A tag lists this many recent changes, and always recognizes their operation IDs."""
-ADVICE = (
-    "A run must make the same requests in every attempt. Use peerdisco.run_time() instead of the "
-    "current time, and peerdisco.once(function) for IDs, downloads and other values that change. "
-    "The order of a thread's requests must not depend on timing."
-)
 
 _last_ended_job = ContextVar("last_ended_job", default="")
 
@@ -248,6 +243,9 @@ class Journal(Steps):
             with _stopping_if_interrupted(self._attempt):
                 self._log.append_marker(marker)
             self._markers.add(marker)
+
+    def has_marker(self, marker: str) -> bool:
+        return marker in self._markers
 
     def note_ended(self, job: str, *, is_visible: bool = True) -> None:
         if self._thread.step is None and is_visible:
@@ -438,7 +436,7 @@ def _stopping_if_interrupted(attempt: Attempt) -> Iterator[None]:
 
 
 def _fail_diverged(difference: str) -> NoReturn:
-    _fail(f"the restarted program differs from its earlier attempt. {difference}\n{ADVICE}")
+    _fail(f"{DIVERGED} {difference}\n{ADVICE}")
 
 
 def _fail(reason: str) -> NoReturn:

@@ -22,6 +22,7 @@ from peerdisco.client.runs.fenced_log import FencedLog, Interrupted
 from peerdisco.client.runs.folder import FolderWatch, list_names
 from peerdisco.client.runs.output import OutputWriter
 from peerdisco.client.runs.process import ProgramProcess
+from peerdisco.client.runs.replay import ADVICE, DIVERGED
 from peerdisco.spec import run_logs
 from peerdisco.spec.masking import Mask
 from peerdisco.spec.running_task import RUNNING
@@ -152,6 +153,10 @@ def _find_reason(errors: str) -> str:
     This is the text after the last traceback, or the last line if there is no traceback.
     """
     lines = errors.strip().splitlines()
+    if lines and lines[-1].endswith(ADVICE):
+        # A job's error is shown as one line, and must still name the value that differs.
+        report = errors.rpartition(f"peerdisco: {DIVERGED}")[2].removesuffix(f"{ADVICE}\n")
+        return " ".join(f"{DIVERGED} {report}".split())[:REASON_CHARACTERS_MAX]
     frames = [number for number, line in enumerate(lines) if line.startswith('  File "')]
     after = lines[frames[-1] :] if frames else lines[-1:]
     start = next((number for number, line in enumerate(after) if not line.startswith(" ")), 0)

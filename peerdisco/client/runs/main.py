@@ -16,6 +16,7 @@ from typing import Any
 from peerdisco.client.runs.current import Steps, current_attempt
 from peerdisco.client.runs.journal import Journal
 from peerdisco.client.runs.stopping import mark_stopped_on_sigterm
+from peerdisco.client.runs.threads import watch_threads
 from peerdisco.spec.masking import Mask
 from peerdisco.worker.process.stacks import serve_stacks
 
@@ -36,6 +37,8 @@ def main() -> None:
     atexit.register(journal.check_complete)
     _check_before_abrupt_exits(journal)
     mark_stopped_on_sigterm(attempt)
+    if journal.work.is_watched:
+        watch_threads()
     random.seed(attempt.run)
 
     program = sys.modules["__main__"] = ModuleType("__main__")

@@ -20,8 +20,8 @@ def once(function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) 
     and must be the same. Outside a run, `once` only calls the function.
 
     The call is repeated if the node fails before the result is recorded, and in every new run. The
-    function cannot submit jobs or change the cluster. Its result must be picklable, and can take
-    up to 16 MiB.
+    function cannot submit jobs or change the cluster. Its result can take up to 16 MiB, and must
+    be picklable if the program uses it.
 
     Example:
         >>> import uuid, peerdisco

@@ -7,7 +7,7 @@ import pickle
 import random
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NoReturn
 
 from peerdisco.client.jobs.packing import PICKLING
 from peerdisco.client.runs.constants import find_constants, to_texts
@@ -107,10 +107,11 @@ class RecordedCall:
             data = pickle.dumps(result)
             pickle.loads(data)  # noqa: S301 - it was pickled on the line above
         except Exception as error:
-            raise self._refusal(
+            refusal = self._refusal(
                 f"its result cannot be pickled ({error}). Return plain data, such as the body of a "
                 "response instead of the response"
-            ) from None
+            )
+            return pickle.dumps(_UnrecordedResult(str(refusal)))
         return data
 
     def _pickle_error(self, error: Exception) -> bytes:
@@ -128,6 +129,25 @@ class RecordedCall:
 
     def _refusal(self, reason: str) -> PeerdiscoError:
         return PeerdiscoError(f"once() has called {self.name}, but cannot record it: {reason}")
+
+
+class _UnrecordedResult:
+    """Replaces a result that cannot be pickled, and raises PeerdiscoError on any use.
+
+    A call that is made only for its effect, such as sending an email, therefore still works.
+    """
+
+    def __init__(self, reason: str) -> None:
+        self._reason = reason
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _UnrecordedResult, (self._reason,)
+
+    def _refuse(self, *_: object) -> NoReturn:
+        raise PeerdiscoError(self._reason)
+
+    __getattr__ = __bool__ = __str__ = __iter__ = __getitem__ = __call__ = __enter__ = _refuse
+    __exit__ = __eq__ = __hash__ = _refuse
 
 
 class _WithoutConstructor:

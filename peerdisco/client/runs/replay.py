@@ -23,6 +23,12 @@ from peerdisco.client.runs.constants import Texts, find_differences
 from peerdisco_common.codec import Message
 
 OTHER_THREAD = -1
+DIVERGED = "the restarted program differs from its earlier attempt."
+ADVICE = (
+    "A run must make the same requests in every attempt. Use peerdisco.run_time() instead of the "
+    "current time, and peerdisco.once(function) for IDs, downloads and other values that change. "
+    "The order of a thread's requests must not depend on timing."
+)
 
 
 class Request(Message, frozen=True, array_like=True):

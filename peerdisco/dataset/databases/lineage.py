@@ -11,8 +11,9 @@ import re
 
 from peerdisco.dataset.databases.address import Address
 from peerdisco.dataset.databases.target import Target
-from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.sources.listing import Listing
+from peerdisco.dataset.writes.repeating import is_filtered_by
 
 _STRING_OR_COMMENT = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.DOTALL)
 _NAME = r'(?:"[^"]+"|\w+)'
@@ -32,11 +33,10 @@ def list_read_tables(address: Address, statement: str) -> list[Listing]:
     return [Listing(_identify(address, path), frozenset()) for path in sorted(paths)]
 
 
-def reads_table(rows: Node, target: Target) -> bool:
-    """Return True if a query's rows were computed from a `read_sql` of the target table."""
+def is_repeatable(rows: Node, target: Target) -> bool:
+    """Return True if a `read_sql` of the target table can exclude rows from a write."""
     table = _identify(target.address, target.path)
-    sources = (node.source for node in walk(rows) if node.source)
-    return any(listing.table == table for source in sources for listing in source.listings)
+    return is_filtered_by(rows, table)
 
 
 def _split_name(name: str) -> tuple[str, ...]:

@@ -24,7 +24,7 @@ from peerdisco.client.resolve import Peer
 from peerdisco.client.runs.current import current_run
 from peerdisco.client.warnings import warn
 from peerdisco.dataset.databases.jobs import run_database_job
-from peerdisco.dataset.databases.lineage import reads_table
+from peerdisco.dataset.databases.lineage import is_repeatable
 from peerdisco.dataset.databases.target import Target
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column
 from peerdisco.dataset.sources import decoding
@@ -71,7 +71,7 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
             jobs.label,
             earlier=earlier,
             database_table=str(target),
-            is_repeatable=reads_table(rows, target),
+            is_repeatable=is_repeatable(rows, target),
         ),
     )
     if jobs.earlier and values_of_job(job, REPEATED_KEY):

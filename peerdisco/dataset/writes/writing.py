@@ -20,14 +20,13 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.output import check_target
 from peerdisco.client.resolve import Peer
-from peerdisco.client.runs.current import current_attempt
 from peerdisco.dataflow.columns.folders import noted
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Run, pin_listings
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources.listing import Listing
-from peerdisco.dataset.writes import notices
+from peerdisco.dataset.writes import notices, repeating
 from peerdisco.dataset.writes.committing import add_partition_step, build_snapshot, commit
 from peerdisco.dataset.writes.csv_strings import keep_csv_strings
 from peerdisco.dataset.writes.merging import merge
@@ -88,27 +87,26 @@ def _add(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) ->
     if known is not None:
         notices.warn_of_missing_columns(request.target, layout, known)
     change = replace(change, snapshot=build_snapshot(request.target, listings))
-    if request.mode == APPEND and _is_repeatable(rows, run.cluster, request.target):
+    if request.mode == APPEND and repeating.is_repeatable(rows, run.cluster, request.target):
         change = replace(change, is_repeatable=True)
+    if request.mode != APPEND and repeating.keeps_all_rows(rows, request.target):
+        change = replace(change, keeps_all_rows=True)
     result = commit(run, rows, request, layout, change)
+    if request.mode == APPEND and table.paths_with_rows and not change.is_repeatable:
+        repeating.warn_of_first_append(request.target)
     if known is None:
         notices.warn_of_missing_columns(request.target, layout, result.schema)
     return result.job
 
 
-def _is_repeatable(rows: Node, cluster: Cluster, target: str) -> bool:
-    """Return True if a scheduled run computes an append from the current rows of its target."""
-    attempt = current_attempt()
-    if attempt is None or not attempt.schedule:  # Only a schedule needs the answer.
-        return False
-    _, listings = pin_listings(rows, cluster, target)
-    return any(listing.version is None for listing in listings)
-
-
 def _replace(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) -> Job:
     if request.is_plain and not listings:
         return run.result(rows, output=request.target, output_format=request.format).job
-    change = TableChange(REPLACE, snapshot=build_snapshot(request.target, listings))
+    change = TableChange(
+        REPLACE,
+        snapshot=build_snapshot(request.target, listings),
+        keeps_all_rows=repeating.keeps_all_rows(rows, request.target),
+    )
     if request.format != PARQUET:
         return commit(run, rows, request, None, change).job
     layout = Layout(request.partition_by)

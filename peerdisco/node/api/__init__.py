@@ -170,7 +170,7 @@ class Api:
     def _add_secrets(
         self, secrets: SecretStore, notifier: Notifier, machine: Machine, node: str
     ) -> None:
-        self._add(SecretsApi(secrets))
+        self._add(SecretsApi(secrets, notifier.store))
         self._add(WebhookApi(notifier, secrets, machine.entropy, node))
 
     def _add_data(self, machine: Machine, storage: Storage, peers: Peers) -> None:

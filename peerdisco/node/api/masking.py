@@ -26,6 +26,8 @@ _LOGIN = re.compile(
         (?: [^\s@]{0,256}(?=@) | \S{1,256}\Z ) )""",
     re.VERBOSE,
 )
+_REST_OF_LOGIN = re.compile(r"(?<=\*{12})[^\s/@*][^\s/@]{0,256}(?=@)")
+"""A worker masks the scheme of any URL that begins like one of the job's secrets."""
 _QUERY = re.compile(r"(/[^\s/?]*\?)(\S+)")
 """Matches a query, also after a bare path, which is how libraries quote URLs in errors."""
 _CREDENTIAL = re.compile(r"sig|key|token|secret|pass|pw|cred|auth|code|session|mac", re.IGNORECASE)
@@ -36,6 +38,8 @@ def masked(text: str) -> str:
     """A text with `***` for the logins of its URLs, and for what may be secret in their queries."""
     if "://" in text:
         text = _LOGIN.sub(f"://{MASK}", text)
+    if MASK in text:
+        text = _REST_OF_LOGIN.sub(MASK, text)
     return _QUERY.sub(_masked_query, text) if "?" in text else text
 
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from peerdisco.node.notifications import outbox
 from peerdisco.node.notifications.outbox import Outbox, Report
+from peerdisco.node.schedules.requests import REVOKED
 from peerdisco_common.codec import Message
 from peerdisco_common.rest.schedules import RunState, ScheduledRunView, ScheduleView
 from peerdisco_common.rest.webhook import Event
@@ -75,12 +76,14 @@ class Cursor(Message, frozen=True, array_like=True):
         runs: The names of the newest finished runs.
         held_after: The newest finished run when a hold was reported, or None without a hold.
         is_troubled: Whether a problem was reported, and no recovery yet.
+        is_revoked: Whether it was reported that the revocation of a token has paused the schedule.
     """
 
     runs: tuple[str, ...] = ()
     held_after: str | None = None
     overdue: Alarm = Alarm()
     is_troubled: bool = False
+    is_revoked: bool = False
 
 
 class State(Message, frozen=True, array_like=True):
@@ -164,7 +167,7 @@ def _follow_state(
     config: NotificationsConfig,
     reports: list[Report],
 ) -> Cursor:
-    """Report that a schedule has become held or overdue."""
+    """Report that a schedule has become held or overdue, or has lost its token."""
     reported_before = len(reports)
     # A hold is identified by its run, because one may follow another between two observations.
     held_after = "".join(cursor.runs[:1]) if view.held else None
@@ -173,8 +176,12 @@ def _follow_state(
     overdue = _advance_alarm(cursor.overdue, view.state == "overdue", now, config.overdue_after_s)
     if overdue.is_reported and not cursor.overdue.is_reported:
         reports.append(Report(Event.OVERDUE, view.name, detail=view.problem))
+    # Whoever pauses a schedule knows of it, but its owner may not know of a revoked token.
+    is_revoked = view.paused.endswith(REVOKED)
+    if is_revoked and not cursor.is_revoked:
+        reports.append(Report(Event.REVOKED, view.name, detail=view.paused))
     is_troubled = cursor.is_troubled or len(reports) > reported_before
-    return Cursor(cursor.runs, held_after, overdue, is_troubled)
+    return Cursor(cursor.runs, held_after, overdue, is_troubled, is_revoked)
 
 
 def _follow_health(

@@ -18,6 +18,10 @@ _SENTENCES: dict[str, tuple[str, str]] = {
         "Run `peerdisco schedule resolve {schedule}`.",
     ),
     Event.OVERDUE: ("The schedule `{schedule}` is overdue, and cannot start its next run", _SHOW),
+    Event.REVOKED: (
+        "The schedule `{schedule}` is paused",
+        "To continue it, run `peerdisco schedule resume {schedule}`.",
+    ),
     Event.RECOVERED: ("The schedule `{schedule}` has recovered", "Its latest run has succeeded."),
     Event.SUCCEEDED: ("A {kind} of the schedule `{schedule}` has succeeded", ""),
     Event.TOLERANCE_LOST: (

@@ -75,8 +75,8 @@ class Outcome(NamedTuple):
     Attributes:
         began_at: When the run was submitted.
         has_used_interval: Whether the program has called `run_interval`.
-        has_appended: Whether the run may have appended to any table.
-        doubled_tables: The tables whose rows would be doubled if the run's appends were repeated.
+        appended_tables: The tables to which the run may have appended.
+        doubled_tables: Those tables whose rows would be doubled if the run's appends were repeated.
     """
 
     state: RunState
@@ -84,7 +84,7 @@ class Outcome(NamedTuple):
     began_at: float = 0.0
     duration_s: float = 0.0
     has_used_interval: bool = False
-    has_appended: bool = False
+    appended_tables: tuple[str, ...] = ()
     doubled_tables: tuple[str, ...] = ()
 
 
@@ -127,7 +127,7 @@ def next_time(schedule: Schedule, now: Now) -> float:
     if schedule.hold is not None:
         return math.inf
     times = [_next_new_interval(schedule, now)]
-    if schedule.backfill is not None:
+    if schedule.backfills:
         times.append(min(schedule.owed_at, now.earliest))
     if schedule.repeat_at and not schedule.paused:
         times.append(schedule.repeat_at)
@@ -175,10 +175,10 @@ def begin_run(schedule: Schedule, name: str, now: Now, contents: Contents) -> Sc
     Unless it is a backfill, this single run covers all cron times, tag changes, triggers and
     repetitions that are due.
     """
-    if schedule.backfill is not None and _is_turn_of_backfill(schedule, now):
-        since, time = schedule.backfill.since, schedule.backfill.time
-        run = Run(name, Cause.TRIGGER, since, time, is_backfill=True)
-        return _add_run(replace(schedule, backfill=None), run)
+    if schedule.backfills and _is_turn_of_backfill(schedule, now):
+        interval = schedule.backfills[0]
+        run = Run(name, Cause.TRIGGER, interval.since, interval.time, is_backfill=True)
+        return _add_run(replace(schedule, backfills=schedule.backfills[1:]), run)
     is_repeat = _next_new_interval(schedule, now) > now.earliest
     cause, time = _plan_repeat(schedule, now) if is_repeat else _plan_new_interval(schedule, now)
     since = succeeded_until(schedule, now)
@@ -198,7 +198,7 @@ def _is_turn_of_backfill(schedule: Schedule, now: Now) -> bool:
     if schedule.is_triggered:  # Clients of 0.6.0 would take the backfill for their triggered run.
         return False
     follows_backfill = bool(schedule.runs) and schedule.runs[0].is_backfill
-    return not follows_backfill or next_time(replace(schedule, backfill=None), now) > now.earliest
+    return not follows_backfill or next_time(replace(schedule, backfills=()), now) > now.earliest
 
 
 def _plan_new_interval(schedule: Schedule, now: Now) -> tuple[Cause, float]:
@@ -264,10 +264,14 @@ def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
     if not run.is_backfill:
         ended = replace(ended, error=error)
     if must_hold(schedule, outcome):
-        return replace(ended, hold=_build_hold(run, outcome), is_triggered=False, backfill=None)
+        return replace(ended, hold=_build_hold(run, outcome), is_triggered=False)
     # Somebody has decided to stop a killed run, so only a failed run is repeated.
-    may_repeat = run.state is RunState.FAILED and not run.is_backfill and not outcome.has_appended
-    if may_repeat and schedule.repeats < schedule.policy.repeat_failed:
+    may_repeat = run.state is RunState.FAILED and not run.is_backfill
+    if (
+        may_repeat
+        and not outcome.appended_tables
+        and schedule.repeats < schedule.policy.repeat_failed
+    ):
         return replace(ended, repeat_at=now.earliest + schedule.policy.repeat_delay_s)
     return ended
 
@@ -275,9 +279,9 @@ def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
 def _describe_failure(schedule: Schedule, outcome: Outcome) -> str:
     """Return a run's error, and warn of any appends that the schedule does not guard by a hold."""
     warning = ""
-    if outcome.error and outcome.doubled_tables and not must_hold(schedule, outcome):
-        tables = few(outcome.doubled_tables)[:TABLE_CHARACTERS_MAX]
-        warning = f" (it had appended to {tables}, so the next run may add the same rows again)"
+    if outcome.error and outcome.appended_tables and not must_hold(schedule, outcome):
+        tables = few(outcome.appended_tables)[:TABLE_CHARACTERS_MAX]
+        warning = f" (it had appended to {tables}: check that the next run skips those rows)"
     return outcome.error[: ERROR_CHARACTERS_MAX - len(warning)] + warning
 
 
@@ -296,7 +300,7 @@ def withdraw_run(schedule: Schedule) -> Schedule:
     if run.is_backfill:
         if schedule.paused and schedule.is_cancelled:
             return withdrawn
-        return replace(withdrawn, backfill=schedule.backfill or Interval(run.since, run.time))
+        return replace(withdrawn, backfills=(Interval(run.since, run.time), *schedule.backfills))
     if schedule.repeats:
         return replace(withdrawn, repeat_at=run.time, repeats=schedule.repeats - 1)
     is_triggered = run.cause is Cause.TRIGGER and not schedule.is_cancelled

@@ -50,7 +50,7 @@ async def find_outcome(
         began_at=run.submitted,
         duration_s=max(run.ended - run.submitted, 0.0) if run.submitted else 0.0,
         has_used_interval=run_logs.INTERVAL_USED in entries,
-        has_appended=bool(appends),
+        appended_tables=tuple(dict.fromkeys(append.table for append in appends)),
         doubled_tables=tuple(dict.fromkeys(append.table for append in doubling)),
     )
     return outcome, doubling

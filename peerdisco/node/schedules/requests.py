@@ -13,6 +13,9 @@ from peerdisco.node.schedules.state import Definition, Hold, Interval, Schedule
 from peerdisco_common.rest.errors import Conflict
 from peerdisco_common.rest.schedules import Decision
 
+REVOKED = "was revoked"
+"""Ends the reason for a pause that the revocation of a token has caused."""
+
 
 def redefine(old: Schedule, new: Schedule, *, keeps_place: bool) -> Schedule:
     """Replace a schedule's definition and policy. An active run continues with the old program."""
@@ -94,7 +97,7 @@ def pause(schedule: Schedule, reason: str) -> Schedule:
 
     No further runs start, except for triggers and backfills that are requested after this call.
     """
-    return replace(schedule, paused=reason, is_triggered=False, backfill=None, is_cancelled=True)
+    return replace(schedule, paused=reason, is_triggered=False, backfills=(), is_cancelled=True)
 
 
 def revoke(schedule: Schedule, token: str) -> Schedule:
@@ -104,7 +107,7 @@ def revoke(schedule: Schedule, token: str) -> Schedule:
     """
     if schedule.token != token:
         return schedule
-    return replace(pause(schedule, f"the token {token} was revoked"), token="")
+    return replace(pause(schedule, f"the token {token} {REVOKED}"), token="")
 
 
 def trigger(schedule: Schedule, request_id: str, now: Now) -> Schedule:
@@ -118,14 +121,16 @@ def trigger(schedule: Schedule, request_id: str, now: Now) -> Schedule:
 def backfill(schedule: Schedule, interval: Interval, now: Now, *, is_confirmed: bool) -> Schedule:
     """Request a run for a past interval, which starts as soon as the schedule has no active run."""
     _refuse_if_held(schedule)
-    if schedule.backfill is not None:
+    if schedule.backfills:
         raise Conflict("another backfill is still waiting for its start. Try again after it")
-    if not is_confirmed and core.may_append(schedule):
+    # Nothing is known yet of a new program, and its first run would cover this interval again.
+    precedes_first_run = not schedule.runs and interval.time > schedule.first_since
+    if not is_confirmed and (precedes_first_run or core.may_append(schedule)):
         raise Conflict(
             "this schedule's runs may append to a table, so a backfill would double any rows that "
             "another run loads for the same interval. If you are sure, pass --yes (confirmed=True)"
         )
-    return replace(schedule, backfill=interval, owed_at=now.earliest)
+    return replace(schedule, backfills=(interval,), owed_at=now.earliest)
 
 
 def _refuse_if_held(schedule: Schedule) -> None:
@@ -157,7 +162,8 @@ def resolve(schedule: Schedule, decision: Decision, run: str, now: Now) -> Sched
     if decision is Decision.ACCEPT:
         return _accept(released, hold)
     if hold.is_backfill:
-        return replace(released, backfill=Interval(hold.since, hold.time), owed_at=now.earliest)
+        backfills = (Interval(hold.since, hold.time), *schedule.backfills)
+        return replace(released, backfills=backfills, owed_at=now.earliest)
     return replace(released, repeat_at=now.earliest)
 
 

@@ -125,7 +125,7 @@ class Schedule(Message, frozen=True, array_like=True):
         hold: Set while the schedule waits for a person's decision.
         repeat_at: When the latest failed interval is to be repeated, or 0.
         repeats: How often the latest interval has been repeated.
-        backfill: The backfill that waits for its start, if any.
+        backfills: The backfills that wait for their start. Only a repeated backfill makes two.
         previous_tag, previous_version: The program to which a rollback returns, if any.
         request_id: Like `trigger_id`, for backfills, rollbacks and decisions about a hold.
     """
@@ -154,7 +154,7 @@ class Schedule(Message, frozen=True, array_like=True):
     hold: Hold | None = None
     repeat_at: float = 0.0
     repeats: int = 0
-    backfill: Interval | None = None
+    backfills: tuple[Interval, ...] = ()
     previous_tag: str = ""
     previous_version: int = 0
     request_id: str = ""

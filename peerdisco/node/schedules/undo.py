@@ -11,6 +11,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Collection, Sequence
 from contextlib import suppress
+from itertools import takewhile
 from typing import NamedTuple
 
 from peerdisco.node.schedules.state import Hold
@@ -109,7 +110,7 @@ class Undo:
         events = await self._read_history(tag)
         if any(event.detail == self._source for event in events):
             return None
-        own = [event for event in events if event.what == "append" and event.detail in authors]
+        own = [event for event in events if self._is_own_append(event, authors)]
         oldest = events[-1]
         if oldest.at > self._hold.began_at and not (oldest.creates and own):
             raise CannotUndo(f"the history of the tag {tag} no longer reaches back to the run")
@@ -121,8 +122,17 @@ class Undo:
         for event in own:
             entries = await self._take_back(tag, event, entries)
         # Programs test whether a table exists, so a tag that only this run has touched goes too.
-        is_own_tag = all(event in own or (event.creates and not event.entries) for event in events)
+        later = list(takewhile(lambda event: not event.creates, events))
+        is_own_tag = len(later) < len(events) and all(
+            event in own or (event.creates and not event.entries)
+            for event in events[: len(later) + 1]
+        )
         return _Removal(current.version, None if is_own_tag and not entries else entries)
+
+    def _is_own_append(self, event: Event, authors: Collection[str]) -> bool:
+        """Return True for an append of the run. A job may append by replacing the whole tag."""
+        is_by_job = event.detail != self._hold.run
+        return event.detail in authors and (is_by_job or event.what == "append")
 
     async def _read_history(self, tag: str) -> list[Event]:
         """Return a tag's changes, newest first, at least back to the start of the run."""
@@ -147,6 +157,8 @@ class Undo:
         if tuple(entries) == after:
             return before
         added = Counter(after) - Counter(before)
+        if any(map(_has_rows, Counter(before) - Counter(after))):
+            raise CannotUndo(f"the run has rewritten the tag {tag}, which has changed since then")
         if any(map(_has_rows, added - Counter(entries))):
             raise CannotUndo(
                 f"a later write has rewritten or removed some of the run's rows in the tag {tag} "

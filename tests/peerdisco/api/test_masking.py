@@ -3,6 +3,7 @@
 import pytest
 
 from peerdisco.node.api.masking import masked
+from peerdisco.spec.masking import Mask
 
 pytestmark = pytest.mark.quick
 
@@ -39,3 +40,8 @@ def test_credentials_are_masked(text, shown):
 )
 def test_all_else_stays(text):
     assert text == masked(text)
+
+
+def test_a_login_is_masked_although_a_secret_has_hidden_the_scheme_of_its_url():
+    printed = Mask(["postgresql://ana:first-password@db"]).apply("postgresql://ben:other@db/shop")
+    assert masked(printed) == "*" * 16 + "@db/shop"

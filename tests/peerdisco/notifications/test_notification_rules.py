@@ -70,6 +70,12 @@ def test_each_hold_is_reported_even_if_it_precedes_the_webhook():
     assert observer.see(view("failed", "failed", "done")) == ["recovered 2"]
 
 
+def test_a_pause_is_reported_only_if_a_revoked_token_has_caused_it():
+    observer, revoked = Observer(), view(paused="the token 7 was revoked")
+    assert observer.see(view(paused="by ana")) == []
+    assert [observer.see(revoked), observer.see(revoked)] == [["revoked"], []]
+
+
 def test_only_a_lasting_delay_is_reported():
     observer, overdue = Observer(), view(state="overdue")
     assert observer.see(overdue) + observer.see(view(), after_s=100) + observer.see(overdue) == []

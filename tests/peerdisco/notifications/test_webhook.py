@@ -76,11 +76,11 @@ def test_the_commands_set_test_and_remove_the_webhook(cluster, receiver, run):
     assert "no successful runs" in run("webhook", "show").output
     cluster.secrets.set("HOOK", receiver.url)
     assert cluster.webhook.set(secret="HOOK", successes=True) == cluster.webhook.show()
-    cluster.secrets.remove("HOOK")
     assert "peerdisco.webhook" not in [secret.name for secret in cluster.secrets.list()]
-    with pytest.raises(PeerdiscoError, match="no secret named HOOK"):
-        cluster.webhook.test()
+    with pytest.raises(Refused, match="webhook rm"):
+        cluster.secrets.remove("HOOK")
     assert run("webhook", "rm").exit_code == 0
+    cluster.secrets.remove("HOOK")
     with pytest.raises(NotFound, match="no webhook"):
         cluster.webhook.test()
 

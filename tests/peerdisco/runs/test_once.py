@@ -71,9 +71,10 @@ def test_what_a_restart_could_not_replay_is_refused(start, finish, cluster):
             lambda: open(__file__),
         ):
             try:
-                peerdisco.once(function)
+                print(peerdisco.once(function))
             except peerdisco.PeerdiscoError as error:
                 print(error)
+        peerdisco.once(open, os.devnull)  # Nothing uses this result, so it need not be pickled.
         peerdisco.once(pathlib.Path("download.csv").touch)
         print(peerdisco.once(lambda: peerdisco.once(ddfs.exists, "t")))
         """)

@@ -30,6 +30,17 @@ def run_scheduled(cluster, finish, tmp_path):
         ("peerdisco.map(int, ['1', 'x'])[0]; os._exit(0)", "1 item of the map map@"),
         ("peerdisco.Executor().submit(int, 'x'); os._exit(0)", "a call of int has failed (Value"),
         ("peerdisco.Executor().map(int, ['1', 'x']); sys.exit(0)", "a call of int has failed"),
+        (
+            "import threading\nthreading.Thread(target=submit(map=lambda *_: 1 / 0).wait).start()",
+            "a call of a thread's function has failed (JobError",
+        ),
+        (
+            (
+                "from concurrent.futures import ThreadPoolExecutor\n"
+                "ThreadPoolExecutor().submit(submit(map=lambda *_: 1 / 0).result)"
+            ),
+            "a call of result has failed (ZeroDivisionError",
+        ),
         ("job = submit(map=lambda *_: 1 / 0)\nwhile not job.done(): pass", "has failed, and the"),
         (
             (
@@ -48,6 +59,7 @@ def test_an_unseen_failure_fails_the_run(run_scheduled, source, message):
 
 def test_cancelled_allowed_and_caught_failures_are_exempt_after_a_restart(run_scheduled):
     run = run_scheduled("""
+        from concurrent.futures import ThreadPoolExecutor
         from contextlib import suppress
 
         slow = submit(map=lambda *_: time.sleep(100))
@@ -60,6 +72,8 @@ def test_cancelled_allowed_and_caught_failures_are_exempt_after_a_restart(run_sc
             peerdisco.map(int, ["1", "y"])[1]
         with suppress(ZeroDivisionError):
             submit(map=lambda *_: 1 / 0).result()
+        with ThreadPoolExecutor() as pool, suppress(ZeroDivisionError):
+            pool.submit(submit(map=lambda *_: 1 / 0).result).result()
         crash_once()
         with peerdisco.Executor() as executor:
             executor.submit(int, "x").exception()

@@ -1,5 +1,6 @@
 """A run that fails after an append holds its schedule, until a person decides."""
 
+import re
 from datetime import UTC, datetime
 
 import pytest
@@ -64,6 +65,8 @@ def test_undo_keeps_later_changes_and_repeats_the_interval(cluster, add, mail, n
     add(f"{LOAD}rows.write('tag://sales', mode='append'){MAIL}", mail)
     held = fail(cluster)
     assert (held.state, held.next_time, held.held_run.tables) == ("held", 0, ("tag://sales",))
+    printed = peerdisco.Run(held.runs[0].name, cluster).printed()
+    assert b"tag://sales already has rows" in b"".join(data for _, data in printed)
     with pytest.raises(Refused, match=r"held.*tag://sales"):
         cluster.schedules.trigger("load")
     wait_until(lambda: "Held schedules: load" in str(cluster.status().facts.notices), "a notice")
@@ -98,6 +101,19 @@ def test_undo_changes_nothing_if_one_table_was_rewritten(cluster, add, mail):
         cluster.schedules.resolve("load", "undo")
 
 
+def test_a_union_with_the_target_counts_as_an_append(cluster, add, mail):
+    write(cluster, 0)
+    union = "peerdisco.read('tag://sales').union(rows).write('tag://sales', mode='replace')"
+    add(LOAD + union + MAIL, mail, paused=True)
+    assert fail(cluster).held
+    cluster.schedules.resolve("load", "undo")
+    assert read(cluster) == [0]
+    fail(cluster)
+    write(cluster, 7)
+    with pytest.raises(Refused, match="has rewritten the tag sales"):
+        cluster.schedules.resolve("load", "undo")
+
+
 def test_an_append_to_a_folder_holds_but_cannot_be_undone(cluster, add, mail, tmp_path):
     add(f"{LOAD}rows.write('file://{tmp_path}/sales/', mode='append'){MAIL}", mail)
     assert f"{tmp_path}/sales"[:80] in fail(cluster).held
@@ -120,10 +136,11 @@ def test_undo_removes_only_the_entries_that_the_program_itself_has_appended(clus
 
 def test_undo_deletes_a_tag_that_the_run_has_created(cluster, add, mail):
     add(f"{RAW}{LOAD}rows.write('tag://sales', mode='append'){MAIL}", mail)
-    fail(cluster)
     cluster.schedules.pause("load")
-    cluster.schedules.resolve("load", "undo")
-    assert not any(map(peerdisco.DDFS(cluster).exists, ("log", "sales")))
+    for _ in range(2):
+        fail(cluster)
+        cluster.schedules.resolve("load", "undo")
+        assert not any(map(peerdisco.DDFS(cluster).exists, ("log", "sales")))
 
 
 def test_undo_is_refused_without_the_earlier_versions(cluster, add, mail):
@@ -267,6 +284,26 @@ def test_a_replacement_warns_of_dropped_options_and_can_be_rolled_back(cluster, 
     assert cluster.schedules.show("load").options["env"] == "REGION"
     (run,) = cluster.schedules.trigger("load", wait=True).runs
     assert b"".join(data for _, data in peerdisco.Run(run.name, cluster).printed()) == b"old\n"
+
+
+def test_repeating_the_first_start_warns_that_the_position_moves_back(cluster, add):
+    options = {"since": datetime.fromisoformat("2024-01-01"), "timezone": "Asia/Tokyo"}
+    assert add(**options).since == datetime.fromisoformat("2024-01-01T00:00+09:00").timestamp()
+    position = cluster.schedules.trigger("load", wait=True).since
+    with pytest.warns(UserWarning, match="moved load back") as caught:
+        add(replace=True, **options)
+    advised = str(caught[0].message).rpartition("with --since ")[2].partition(",")[0]
+    restored = add(replace=True, since=datetime.fromisoformat(advised))
+    assert restored.since == pytest.approx(position, abs=1e-6)
+
+
+def test_the_error_of_a_differing_restart_names_the_value(cluster, add, mail):
+    restart = "if not os.path.exists(sys.argv[1]): open(sys.argv[1], 'w'); os.kill(os.getpid(), 9)"
+    add(
+        f"peerdisco.DDFS().tag('log', [[f'raw://{{os.path.exists(sys.argv[1])}}']])\n{restart}",
+        mail,
+    )
+    assert re.search("differs.*raw://False.*raw://True", fail(cluster).error)
 
 
 def test_the_kept_runs_of_all_schedules_are_limited(cluster, add, tmp_path):

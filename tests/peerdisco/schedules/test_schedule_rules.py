@@ -24,7 +24,11 @@ DAY_S = 86400
 START = 20_000 * DAY_S
 DAILY = Schedule(Definition("pack", "tag", "a.py", "ada", "@daily", "UTC", ""), START)
 APPENDED = Outcome(
-    RunState.FAILED, "oops", has_used_interval=True, has_appended=True, doubled_tables=("tag://t",)
+    RunState.FAILED,
+    "oops",
+    has_used_interval=True,
+    appended_tables=("tag://t",),
+    doubled_tables=("tag://t",),
 )
 
 
@@ -176,8 +180,7 @@ def last_interval(schedule):
 def test_only_a_failed_run_that_would_double_rows_holds_its_schedule(outcome, policy, is_held):
     schedule = run_once(replace(DAILY, policy=policy), 1, outcome)
     assert (live([2], schedule)[1] == []) == is_held
-    is_unguarded = outcome.doubled_tables and not is_held
-    assert ("may add the same rows again" in schedule.error) == bool(outcome.error and is_unguarded)
+    assert ("it had appended to tag://t" in schedule.error) != is_held
 
 
 @pytest.mark.parametrize(
@@ -208,7 +211,7 @@ def test_a_failed_run_is_repeated_a_few_times_after_a_delay():
 
 
 @pytest.mark.parametrize(
-    "outcome", [Outcome(RunState.FAILED, has_appended=True), Outcome(RunState.KILLED)]
+    "outcome", [Outcome(RunState.FAILED, appended_tables=("tag://t",)), Outcome(RunState.KILLED)]
 )
 def test_a_run_that_has_appended_or_was_killed_is_not_repeated(outcome):
     schedule = run_once(replace(DAILY, policy=Policy(repeat_failed=3)), 1, outcome)
@@ -228,10 +231,20 @@ def test_no_number_of_backfills_moves_the_position():
     assert live([3], withdrawn)[1] == [(2, 3)]
 
 
+def test_a_waiting_backfill_survives_the_hold_of_an_earlier_backfill():
+    schedule = requests.backfill(DAILY, Interval(1, 2), on(0), is_confirmed=True)
+    schedule = core.begin_run(schedule, "first", on(0), Contents())
+    schedule = requests.backfill(schedule, Interval(2, 3), on(0), is_confirmed=True)
+    schedule = requests.resolve(core.end_run(schedule, APPENDED, on(0)), Decision.REPEAT, "", on(0))
+    for _ in range(2):
+        schedule = run_once(schedule, 0, Outcome(RunState.DONE))
+    assert [(run.since, run.time) for run in schedule.runs] == [(2, 3), (1, 2), (1, 2)]
+
+
 def test_backfills_and_regular_runs_take_turns():
     schedule, kinds = DAILY, []
     for day in (1, 2, 3, 4):
-        if schedule.backfill is None:
+        if not schedule.backfills:
             schedule = requests.backfill(schedule, Interval(1, 2), on(day), is_confirmed=True)
         schedule = run_once(schedule, day, Outcome(RunState.DONE))
         kinds.append(schedule.runs[0].is_backfill)
@@ -242,7 +255,7 @@ def test_a_backfill_needs_confirmation_if_runs_append_or_are_from_an_earlier_rel
     appending = run_once(DAILY, 1, APPENDED._replace(state=RunState.DONE))
     quiet_night = run_once(appending, 2, Outcome(RunState.DONE))
     upgraded = replace(appending, runs=(replace(appending.runs[0], version=0, appends=None),))
-    for schedule in (appending, quiet_night, upgraded):
+    for schedule in (DAILY, appending, quiet_night, upgraded):
         with pytest.raises(Conflict, match="--yes"):
             requests.backfill(schedule, Interval(1, 2), on(2), is_confirmed=False)
     new = Schedule(replace(DAILY.definition, pack="rewritten"), on(2).earliest)

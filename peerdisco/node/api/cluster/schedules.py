@@ -122,8 +122,10 @@ class SchedulesApi:
     async def _backfill(self, request: web.Request) -> web.Response:
         wanted = await read_json(request, Backfill)
         self._require_upgrade("backfills")
-        if not 0 < wanted.since < wanted.until:
-            raise BadRequest("the interval of a backfill must start after 1970, and before its end")
+        if not wanted.since:
+            raise BadRequest("the interval of a backfill must start after 1970-01-01T00:00Z")
+        if wanted.since >= wanted.until:
+            raise BadRequest("the interval of a backfill must start before its end")
 
         def add_backfill(old: Schedule, now: Now) -> Schedule:
             if wanted.until > now.latest + core.FUTURE_S_MAX:

@@ -8,8 +8,9 @@ from aiohttp import web
 
 from peerdisco.node.access.secret_store import SecretStore
 from peerdisco.node.api.failures import translated
+from peerdisco.node.notifications.store import NotificationStore
 from peerdisco.spec.variables import SECRET_BYTES_MAX, SECRET_NAME, SECRET_NAME_RULE, is_valid_value
-from peerdisco_common.rest.errors import BadRequest, NotFound
+from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
 from peerdisco_common.rest.secrets import NewSecret, SecretPage
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -21,8 +22,9 @@ logger = logging.getLogger(__name__)
 class SecretsApi:
     """The routes of the cluster's secrets."""
 
-    def __init__(self, store: SecretStore) -> None:
+    def __init__(self, store: SecretStore, notifications: NotificationStore) -> None:
         self._store = store
+        self._notifications = notifications
 
     def routes(self) -> tuple[Route, ...]:
         return (
@@ -54,6 +56,12 @@ class SecretsApi:
     async def _remove(self, request: web.Request) -> web.Response:
         name = _name_in(request)
         with translated():
+            webhook = (await self._notifications.read()).webhook
+            if webhook is not None and webhook.secret == name:
+                raise Conflict(
+                    f"the secret {name} contains the URL of the cluster's webhook. To stop all "
+                    "notifications, run `peerdisco webhook rm`"
+                )
             has_existed = await self._store.remove(name)
         if not has_existed:
             raise NotFound(f"the cluster has no secret {name}: see `peerdisco secret list`")

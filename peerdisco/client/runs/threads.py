@@ -1,0 +1,70 @@
+"""Notices the errors of jobs that have ended a thread of a scheduled program, but not the program.
+
+Raising a job's error normally excuses the job (`unawaited.py`), because the program either handles
+the error or fails. In a thread, neither has to happen: Python only prints an uncaught exception,
+and a thread pool keeps the exception in a future that nobody may read.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any
+
+from peerdisco.client.errors import JobError
+from peerdisco.client.items.watched_calls import WatchedCalls
+
+
+class _ReadFuture(Future[Any]):
+    """A thread pool's future, which excuses its call once the program has read the outcome."""
+
+    call: WatchedCalls
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        error = super().exception(timeout)
+        self.call.excuse()
+        return error
+
+    def result(self, timeout: float | None = None) -> Any:
+        self.exception(timeout)
+        return super().result()
+
+
+def watch_threads() -> None:
+    """Report each job's error that no code of the program has received, from now on."""
+    print_exception = threading.excepthook
+    submit = ThreadPoolExecutor.submit
+
+    def report_and_print(uncaught: threading.ExceptHookArgs) -> None:
+        if uncaught.exc_value is not None and _is_from_job(uncaught.exc_value):
+            WatchedCalls("a thread's function").note_failure(uncaught.exc_value)
+        print_exception(uncaught)
+
+    def submit_and_watch(
+        pool: ThreadPoolExecutor, function: Callable[..., Any], /, *arguments: Any, **keywords: Any
+    ) -> Future[Any]:
+        future = submit(pool, function, *arguments, **keywords)
+        _watch_future(future, WatchedCalls(getattr(function, "__name__", "a function")))
+        return future
+
+    threading.excepthook = report_and_print
+    setattr(ThreadPoolExecutor, "submit", submit_and_watch)  # noqa: B010 - mypy forbids assignment
+
+
+def _watch_future(future: Future[Any], call: WatchedCalls) -> None:
+    """Report the error of a job in a future, until the program asks for the future's outcome."""
+
+    def note_outcome(ended: Future[Any]) -> None:
+        error = None if ended.cancelled() else Future.exception(ended)
+        if error is not None and _is_from_job(error):
+            call.note_failure(error)
+
+    future.__class__ = _ReadFuture
+    vars(future)["call"] = call
+    future.add_done_callback(note_outcome)
+
+
+def _is_from_job(error: BaseException) -> bool:
+    """Return True for a JobError, and for a function's own exception that a job has passed on."""
+    return isinstance(error, JobError) or isinstance(error.__cause__, JobError)

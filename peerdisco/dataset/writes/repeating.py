@@ -1,0 +1,79 @@
+"""Finds out whether a later run of a schedule would double the rows of a write."""
+
+from __future__ import annotations
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.runs.current import Steps, current_attempt
+from peerdisco.client.warnings import warn
+from peerdisco.dataset.execution.running import pin_listings
+from peerdisco.dataset.plan.join_step import Join
+from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.partitions import Partition
+from peerdisco.dataset.plan.python_steps import Union
+from peerdisco.dataset.plan.sql_steps import Filter, Sort
+from peerdisco.dataset.sources.listing import table_id
+from peerdisco.spec import run_logs
+from peerdisco.spec.written_output import shown
+
+
+def is_repeatable(rows: Node, cluster: Cluster, target: str) -> bool:
+    """Return True if a scheduled run's append can skip the rows that its target already has."""
+    if not _is_scheduled():  # Only a schedule needs the answer, which takes a listing.
+        return False
+    return is_filtered_by(pin_listings(rows, cluster, target)[0], table_id(target))
+
+
+def is_filtered_by(rows: Node, table: str) -> bool:
+    """Return True if the current rows of a table can exclude other rows from a query's result.
+
+    A query that only looks up values in the table, such as its highest ID, excludes nothing.
+    Stored rows hide how they were computed, so any use of the table counts for them.
+    """
+    for node in walk(rows):
+        if node.source and node.source.is_stored and _reads(node, table):
+            return True
+        step = node.step
+        is_selective_join = isinstance(step, Join) and (step.how == "anti" or bool(step.where))
+        if is_selective_join or isinstance(step, Filter):
+            sources = [_reads(leaf, table) for leaf in walk(node) if leaf.source]
+            if any(sources) and not all(sources):
+                return True
+    return False
+
+
+def keeps_all_rows(rows: Node, target: str) -> bool:
+    """Return True if a scheduled run replaces a table by `read(target).union(new_rows)`.
+
+    The listings of `rows` must already be pinned.
+    """
+    while isinstance(rows.step, Sort | Partition):
+        rows = rows.inputs[0]
+    if not (_is_scheduled() and isinstance(rows.step, Union)):
+        return False
+    readers = [branch for branch in rows.inputs if _reads(branch, table_id(target))]
+    return len(readers) == 1 and readers[0].source is not None
+
+
+def warn_of_first_append(target: str) -> None:
+    """Warn if a schedule's first run appends all history to a table that already has rows."""
+    attempt = current_attempt()
+    if (
+        attempt is not None
+        and not attempt.since
+        and Steps.current.has_marker(run_logs.INTERVAL_USED)
+    ):
+        warn(
+            f"this run's interval has no start, but {shown(target)} already has rows. If they "
+            f"come from the same source, they are now doubled. To take over an existing table, "
+            "add the schedule with --since"
+        )
+
+
+def _reads(rows: Node, table: str) -> bool:
+    listings = (listing for node in walk(rows) if node.source for listing in node.source.listings)
+    return any(listing.table == table and listing.version is None for listing in listings)
+
+
+def _is_scheduled() -> bool:
+    attempt = current_attempt()
+    return attempt is not None and bool(attempt.schedule)
