@@ -113,6 +113,7 @@ from peerdisco.dataset.tables.schemas import (
     visible_names,
     visible_schema,
 )
+from peerdisco.dataset.writes.repeating import note_filters
 from peerdisco.dataset.writes.request import DEFAULT_MODE, build_request
 from peerdisco.dataset.writes.writing import write
 from peerdisco.errors import BadQuery
@@ -929,7 +930,7 @@ class Dataset:
         query, listings = pin_listings(self._table, run.cluster, None)
         source = replace(
             run.result(query, is_reused=True).source(),
-            listings=listings,
+            listings=note_filters(query, listings),
             is_from_csv=is_from_csv(query),
         )
         return _dataset_from_source(source, options.get("peer") or self._peer)

@@ -30,7 +30,10 @@ def list_read_tables(address: Address, statement: str) -> list[Listing]:
     text = " ".join(_STRING_OR_COMMENT.sub(" ", statement).split())
     common_tables = set(map(_split_name, _COMMON_TABLE.findall(text)))
     paths = set(map(_split_name, _TABLE.findall(text))) - common_tables
-    return [Listing(_identify(address, path), frozenset()) for path in sorted(paths)]
+    # The server has run the statement, so it is unknown how each table was used.
+    return [
+        Listing(_identify(address, path), frozenset(), has_filtered=True) for path in sorted(paths)
+    ]
 
 
 def is_repeatable(rows: Node, target: Target) -> bool:

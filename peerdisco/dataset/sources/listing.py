@@ -38,12 +38,15 @@ class Listing:
         paths: The paths of all part files, including files that the query skips.
         version: The version that the user requested, or None for the current version.
         changed_columns: A description of any column changes since the query was built.
+        has_filtered: Whether the table may already have excluded rows from a source that is the
+            stored result of an earlier query.
     """
 
     table: str
     paths: frozenset[str]
     version: int | None = None
     changed_columns: str = ""
+    has_filtered: bool = False
 
 
 def table_id(location: str) -> str:

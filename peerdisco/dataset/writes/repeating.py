@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from dataclasses import replace
+
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.runs.current import Steps, current_attempt
 from peerdisco.client.warnings import warn
@@ -11,7 +14,7 @@ from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Union
 from peerdisco.dataset.plan.sql_steps import Filter, Sort
-from peerdisco.dataset.sources.listing import table_id
+from peerdisco.dataset.sources.listing import Listing, table_id
 from peerdisco.spec import run_logs
 from peerdisco.spec.written_output import shown
 
@@ -27,10 +30,10 @@ def is_filtered_by(rows: Node, table: str) -> bool:
     """Return True if the current rows of a table can exclude other rows from a query's result.
 
     A query that only looks up values in the table, such as its highest ID, excludes nothing.
-    Stored rows hide how they were computed, so any use of the table counts for them.
     """
     for node in walk(rows):
-        if node.source and node.source.is_stored and _reads(node, table):
+        listings = node.source.listings if node.source else ()
+        if any(listing.has_filtered and listing.table == table for listing in listings):
             return True
         step = node.step
         is_selective_join = isinstance(step, Join) and (step.how == "anti" or bool(step.where))
@@ -39,6 +42,15 @@ def is_filtered_by(rows: Node, table: str) -> bool:
             if any(sources) and not all(sources):
                 return True
     return False
+
+
+def note_filters(rows: Node, listings: Sequence[Listing]) -> Sequence[Listing]:
+    """Record which tables filter a query, before `persist` hides how its rows were computed."""
+    if not _is_scheduled():
+        return listings
+    return [
+        replace(listing, has_filtered=is_filtered_by(rows, listing.table)) for listing in listings
+    ]
 
 
 def keeps_all_rows(rows: Node, target: str) -> bool:

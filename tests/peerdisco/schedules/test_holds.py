@@ -101,6 +101,14 @@ def test_undo_changes_nothing_if_one_table_was_rewritten(cluster, add, mail):
         cluster.schedules.resolve("load", "undo")
 
 
+def test_an_append_that_only_looks_up_a_value_in_its_target_holds(cluster, add, mail):
+    write(cluster, 5)
+    numbered = "select id + (select max(id) from sales) as id from new"
+    query = f"peerdisco.query('{numbered}', new=rows, sales=peerdisco.read('tag://sales'))"
+    add(f"{LOAD}{query}.write('tag://sales', mode='append'){MAIL}", mail)
+    assert fail(cluster).held
+
+
 def test_a_union_with_the_target_counts_as_an_append(cluster, add, mail):
     write(cluster, 0)
     union = "peerdisco.read('tag://sales').union(rows).write('tag://sales', mode='replace')"
@@ -159,7 +167,9 @@ def test_undo_is_refused_without_the_earlier_versions(cluster, add, mail):
 def test_appends_that_cannot_double_rows_do_not_hold(cluster, add, mail):
     write(cluster, 1)
     program = """
-rows.join(peerdisco.read("tag://sales"), "id", how="anti").write("tag://sales", mode="append")
+new = rows.join(peerdisco.read("tag://sales"), "id", how="anti")
+new.persist().write("tag://sales", mode="append")
+new.write("tag://sales", mode="append")
 try:
     peerdisco.connect().append("sales", [["raw://refused"]], if_version=0)
 except peerdisco.Refused:
