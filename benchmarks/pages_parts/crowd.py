@@ -39,7 +39,7 @@ from peerdisco.messages import Finished, Output
 from peerdisco.node.node import Node, run_node
 from peerdisco.node.startup.settings import setting_lookup
 from peerdisco_dht.capacity.inventory import NodeInventory
-from peerdisco_gossip.broadcast import Rumours
+from peerdisco_gossip.broadcast import RumourQueue
 from peerdisco_webui.pages import Pages
 
 SETTINGS = {
@@ -105,7 +105,7 @@ class Crowd:
 
         One core cannot spread the rumours of so many joins, so each asks the seed again instead.
         """
-        with patch.object(Rumours, "put", lambda *_: None):
+        with patch.object(RumourQueue, "put", lambda *_: None):
             for root, port in zip(roots, free_ports(HOST, len(roots)), strict=True):
                 group.create_task(self._run(root, port))
             nodes = [await self._ready.get() for _ in roots]

@@ -27,7 +27,7 @@ from peerdisco.host.tls import MutualTls
 from peerdisco.node.peers import Peers
 from peerdisco.security.secrets import ClusterSecret, node_id_of_private
 from peerdisco_election import Group, Groups, Network, RaftError
-from peerdisco_gossip import Datagrams, KeyRing, Seal, open_asyncio_port
+from peerdisco_gossip import Datagrams, KeyRing, PacketCipher, open_asyncio_port
 
 HOST = "127.0.0.1"
 PAYLOAD = bytes(100)
@@ -72,7 +72,9 @@ class Node:
             lambda peer, frame: self.groups.receive(peer, frame),
             lambda peer: self.groups.link_lost(peer),
         )
-        self.seal = Seal(KeyRing([ClusterSecret(secret).gossip_key]), self.me, os.urandom(8))
+        self.seal = PacketCipher(
+            KeyRing([ClusterSecret(secret).gossip_key]), self.me, os.urandom(8)
+        )
         self.groups: Groups
         self.watched = asyncio.Event()
         self.standing_down = False

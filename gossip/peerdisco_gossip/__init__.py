@@ -3,6 +3,7 @@
 `README.md` is the manual; start reading the code at `core.py`.
 """
 
+from peerdisco_gossip.cipher import PacketCipher
 from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.datagrams import (
     CHANNEL_DHT,
@@ -16,7 +17,6 @@ from peerdisco_gossip.limits import PAYLOAD_BYTES_MAX
 from peerdisco_gossip.members import Address, Member, MemberChanged, MemberState
 from peerdisco_gossip.membership import Exchange, Membership, addresses_in
 from peerdisco_gossip.port import Port, open_aioudp_port, open_asyncio_port
-from peerdisco_gossip.seal import Seal
 
 __all__ = [
     "Membership",
@@ -32,7 +32,7 @@ __all__ = [
     "CHANNEL_DHT",
     "CHANNEL_HEARTBEATS",
     "PAYLOAD_BYTES_MAX",
-    "Seal",
+    "PacketCipher",
     "KeyRing",
     "Port",
     "open_aioudp_port",

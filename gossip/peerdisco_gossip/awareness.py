@@ -1,14 +1,20 @@
-"""Lifeguard's local health (section IV.A): how reliably this node receives. Pure.
+"""Lifeguard's local health score (section IV.A), which estimates how reliable this node is.
 
-A node that misses responses may itself be the faulty one. Its score rises, and it gives all other
-nodes more time.
+A node that misses responses may itself be the faulty one, for example because its CPU is
+overloaded. Its score then rises, and it waits longer for responses. Without the score, one slow
+node would accuse many healthy ones.
+
+This module is pure.
 """
 
 from __future__ import annotations
 
 
 class Awareness:
-    """A score from 0 (healthy) to `limit - 1`; probe times are multiplied by the score plus one."""
+    """This node's health score, from 0 (healthy) to `limit - 1` (very unhealthy).
+
+    Probe intervals and probe timeouts are multiplied by the score plus one.
+    """
 
     def __init__(self, limit: int) -> None:
         assert limit >= 1
@@ -17,14 +23,14 @@ class Awareness:
 
     @property
     def multiplier(self) -> int:
-        """The factor by which probe intervals and timeouts are extended."""
+        """The factor by which an unhealthy node lengthens its probe intervals and timeouts."""
         return self.score + 1
 
     def improve(self) -> None:
-        """Lower the score, after a response that arrived in time."""
+        """Move the health score one step towards healthy, because a probe was answered in time."""
         self.score = max(0, self.score - 1)
 
     def worsen(self, by: int = 1) -> None:
-        """Raise the score, after a missing response or a stall of this node."""
+        """Move the health score `by` steps towards unhealthy, up to its limit."""
         assert by >= 0
         self.score = min(self._limit - 1, self.score + by)

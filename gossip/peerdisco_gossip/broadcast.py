@@ -1,12 +1,17 @@
-"""The queue of rumours, and which of them go into the next packet. Pure.
+"""`BroadcastQueue`: holds the updates that this node is spreading, and picks some per packet.
 
-Fresh rumours go first (SWIM, section 4.1): those sent least often, and among them the newest. A
-rumour is sent a logarithmic number of times and then dropped; a newer one about the same subject
-replaces it. Gossip skips members that know all rumours, because they sent them or got them from
-this node. In a small cluster that ends most rumours early.
+An update that is being spread is called a rumour. The rumours that were sent least often go first
+(SWIM, section 4.1), and among those the newest. A rumour is dropped after a number of transmissions
+that grows with the logarithm of the cluster size, or when a newer rumour about the same subject
+replaces it.
 
-Queues are bounded in bytes, and metadata has a share of every packet, so that many membership
-changes cannot starve it.
+The queue remembers who has sent or received each rumour, so that gossip can skip members that have
+nothing to learn. In a small cluster, this ends most rumours early.
+
+Claims and metadata wait in separate queues of limited size. Part of every packet is reserved for
+metadata, so that a burst of membership changes cannot starve it.
+
+This module is pure.
 """
 
 from __future__ import annotations
@@ -19,23 +24,24 @@ from peerdisco_gossip.limits import UPDATE_OVERHEAD_BYTES
 from peerdisco_gossip.messages import Metadata, Update
 
 DELIVERIES = 6
-"""How often a member gets a rumour from all others together; at least once from each of them."""
+"""How many copies of a rumour a member should receive in total. Each node may send at least one."""
 METADATA_EXTRA_TRANSMISSIONS = 3
-"""Transmissions of metadata by each node beyond those that reach all members without losses."""
-KNOWN = 1 << 30
-"""Marks a member that a rumour was received from; larger than any count of transmissions."""
+"""How many extra times a node sends a metadata update, to make up for lost packets."""
+ALREADY_KNOWS = 1 << 30
+"""The delivery count of a member that sent us the rumour. It exceeds any real count."""
 
 _MISSES_MAX = 16
-"""A packet is full after this many rumours that do not fit."""
+"""A packet is considered full once more than this many rumours have failed to fit."""
 
 
 @dataclass(slots=True)
 class Rumour:
-    """An update to spread, encoded once.
+    """A membership or metadata update that is waiting to be gossiped, with its encoded bytes.
 
     Attributes:
-        key: The subject of the rumour; a newer rumour with this key replaces it.
-        recipients: How often this node has sent it to each member; `KNOWN` for its senders.
+        key: The subject of the rumour. A newer rumour with the same key replaces this one.
+        recipients: How many times this node has sent the rumour to each member. The count is
+            `ALREADY_KNOWS` for members that have sent the rumour to this node.
     """
 
     key: str
@@ -48,14 +54,17 @@ class Rumour:
         self.size_bytes = len(self.encoded) + UPDATE_OVERHEAD_BYTES
 
 
-class Rumours:
-    """A queue of rumours. Bucket i holds the rumours that were sent i times, oldest first."""
+class RumourQueue:
+    """A size-limited queue of updates to gossip, which prefers those that were sent least often.
+
+    Bucket i holds the rumours that were sent i times, oldest first.
+    """
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._buckets: list[dict[str, Rumour]] = []
         self.transmissions: dict[str, int] = {}
-        """How often each subject's rumour was sent, which is its bucket."""
+        """How many times each rumour was sent, by key. This is also the index of its bucket."""
         self._bytes = 0
         self._taken: list[Rumour] = []
         self.dropped = 0
@@ -64,21 +73,27 @@ class Rumours:
         return len(self.transmissions)
 
     def put(self, rumour: Rumour) -> None:
-        """Add a rumour, replacing an older one about the same subject."""
+        """Add a rumour, replacing any older rumour about the same subject.
+
+        If the queue exceeds its size limit, the rumours that were sent most often are dropped.
+        """
         self.withdraw(rumour.key)
         self._insert(rumour, 0)
         while self._bytes > self._bytes_max:
             self.dropped += 1
             self.withdraw(self._most_transmitted())
 
-    def heard(self, key: str, update: Update, by: str) -> None:
-        """Note that the member `by` knows this update already, if the update is queued."""
-        place = self.transmissions.get(key)
-        if place is not None and (rumour := self._buckets[place][key]).update == update:
-            rumour.recipients[by] = KNOWN
+    def note_known_by(self, key: str, update: Update, by: str) -> None:
+        """Record that the member `by` already knows a queued update, so gossip can skip it."""
+        bucket_index = self.transmissions.get(key)
+        if bucket_index is None:
+            return
+        rumour = self._buckets[bucket_index][key]
+        if rumour.update == update:
+            rumour.recipients[by] = ALREADY_KNOWS
 
-    def has_news_for(self, member: str, times: int) -> bool:
-        """Whether there is a rumour that this member got fewer than `times` times."""
+    def has_rumours_for(self, member: str, times: int) -> bool:
+        """Return True if any queued rumour was sent to `member` fewer than `times` times."""
         return any(
             rumour.recipients.get(member, 0) < times
             for bucket in self._buckets
@@ -91,16 +106,20 @@ class Rumours:
         self._bytes = 0
 
     def withdraw(self, key: str) -> None:
-        place = self.transmissions.pop(key, None)
-        if place is not None:
-            self._bytes -= self._buckets[place].pop(key).size_bytes
+        bucket_index = self.transmissions.pop(key, None)
+        if bucket_index is not None:
+            self._bytes -= self._buckets[bucket_index].pop(key).size_bytes
 
     @property
     def size_bytes(self) -> int:
         return self._bytes
 
     def take(self, free_bytes: int, transmissions_max: int) -> tuple[list[bytes], int]:
-        """Take the freshest rumours that fit, counting them as sent; also return the free bytes."""
+        """Choose the least-sent rumours that fit into `free_bytes`, and count them as sent.
+
+        A rumour leaves the queue once it has been sent `transmissions_max` times. Returns the
+        encoded rumours and the number of bytes that remain free.
+        """
         chosen: list[Rumour] = []
         misses = 0
         for bucket in self._buckets:
@@ -122,8 +141,8 @@ class Rumours:
         self._taken = chosen
         return [rumour.encoded for rumour in chosen], free_bytes
 
-    def sent_to(self, member: str) -> None:
-        """Note that the rumours taken last go to this member."""
+    def note_sent_to(self, member: str) -> None:
+        """Record that the rumours returned by the last call of `take` were sent to `member`."""
         for rumour in self._taken:
             rumour.recipients[member] = rumour.recipients.get(member, 0) + 1
 
@@ -140,11 +159,18 @@ class Rumours:
 
 
 class BroadcastQueue:
-    """All rumours, in two classes: membership and metadata."""
+    """The updates that this node is gossiping, in one queue for claims and one for metadata.
+
+    Args:
+        bytes_max: The size limit of each of the two queues.
+        metadata_share: The fraction of a packet's free space that is reserved for metadata.
+        retransmit_mult: Multiplied by the logarithm of the cluster size, this limits how many times
+            an update is sent.
+    """
 
     def __init__(self, bytes_max: int, metadata_share: float, retransmit_mult: int) -> None:
-        self._membership = Rumours(bytes_max)
-        self._metadata = Rumours(bytes_max)
+        self._membership = RumourQueue(bytes_max)
+        self._metadata = RumourQueue(bytes_max)
         self._metadata_share = metadata_share
         self._retransmit_mult = retransmit_mult
 
@@ -152,12 +178,12 @@ class BroadcastQueue:
         return len(self._membership) + len(self._metadata)
 
     @property
-    def has_news(self) -> bool:
+    def has_rumours(self) -> bool:
         return bool(self._membership.transmissions or self._metadata.transmissions)
 
     @property
     def dropped(self) -> int:
-        """The number of rumours dropped because of the size limits."""
+        """The number of rumours that were dropped because a queue was full."""
         return self._membership.dropped + self._metadata.dropped
 
     def clear(self) -> None:
@@ -165,38 +191,50 @@ class BroadcastQueue:
         self._metadata.clear()
 
     def put(self, update: Update) -> None:
-        self._class_of(update).put(Rumour(_key(update), encode(update), update))
+        self._queue_for(update).put(Rumour(_subject_of(update), encode(update), update))
 
-    def heard(self, update: Update, by: str) -> None:
-        self._class_of(update).heard(_key(update), update, by)
+    def note_known_by(self, update: Update, by: str) -> None:
+        self._queue_for(update).note_known_by(_subject_of(update), update, by)
 
-    def has_news_for(self, member: str, present: int) -> bool:
-        """Whether there is a rumour that the member may lack, with `present` live members."""
-        times = max(1, DELIVERIES // max(1, present - 1))
+    def has_rumours_for(self, member: str, live_count: int) -> bool:
+        """Return True if any queued update has not yet been sent to `member` often enough.
+
+        The more live members there are, the fewer copies each of them needs to send.
+        """
+        times = max(1, DELIVERIES // max(1, live_count - 1))
         queues = (self._membership, self._metadata)
-        return any(queue.has_news_for(member, times) for queue in queues)
+        return any(queue.has_rumours_for(member, times) for queue in queues)
 
-    def _class_of(self, update: Update) -> Rumours:
+    def _queue_for(self, update: Update) -> RumourQueue:
         return self._metadata if isinstance(update, Metadata) else self._membership
 
-    def take(self, free_bytes: int, present: int, to: str = "") -> list[bytes]:
-        """Choose the rumours for one packet to the member `to`, with `present` live members."""
-        # The natural logarithm (SWIM, 4.1): with log10, one of ten nodes often stays uninformed.
-        rounds = math.ceil(math.log(present + 1))
+    def take(self, free_bytes: int, live_count: int, to: str = "") -> list[bytes]:
+        """Return the encoded updates to piggyback on one packet, and count them as sent.
+
+        Args:
+            free_bytes: The space that is left in the packet.
+            live_count: The number of live members, which determines how often an update is sent.
+            to: The ID of the packet's receiver, or "" if the delivery should not be recorded.
+        """
+        # An epidemic needs O(log n) rounds to reach everyone (SWIM, section 4.1). We use the
+        # natural logarithm, because with log10 one node in ten often misses an update.
+        rounds = math.ceil(math.log(live_count + 1))
         transmissions_max = max(1, self._retransmit_mult * rounds)
-        # A member that missed metadata gets it with its next ping of the owner.
+        # Metadata needs fewer repeats: a member that misses it catches up when it pings the owner.
         metadata_transmissions_max = min(transmissions_max, rounds + METADATA_EXTRA_TRANSMISSIONS)
-        # Metadata gets its share, and what membership does not need.
+        # Each queue may use the space that the other does not need.
         share = int(free_bytes * self._metadata_share)
         unclaimed = free_bytes - self._membership.size_bytes
         metadata_bytes = max(share, unclaimed)
-        metadata, left = self._metadata.take(metadata_bytes, metadata_transmissions_max)
-        membership, _ = self._membership.take(free_bytes - metadata_bytes + left, transmissions_max)
+        metadata, unused_bytes = self._metadata.take(metadata_bytes, metadata_transmissions_max)
+        membership, _ = self._membership.take(
+            free_bytes - metadata_bytes + unused_bytes, transmissions_max
+        )
         if to:
-            self._membership.sent_to(to)
-            self._metadata.sent_to(to)
+            self._membership.note_sent_to(to)
+            self._metadata.note_sent_to(to)
         return membership + metadata
 
 
-def _key(update: Update) -> str:
+def _subject_of(update: Update) -> str:
     return f"{update.id}/{update.key}" if isinstance(update, Metadata) else update.id

@@ -1,7 +1,7 @@
-"""All times and limits of the membership protocol, in one frozen value.
+"""`GossipConfig`: the timing and the limits of the membership protocol.
 
-The default is for a local network. `local()` is for several nodes on one machine, where the network
-has no latency and CPU time is scarce.
+The defaults suit a local network. `GossipConfig.local()` suits several nodes on one machine, where
+the network has no latency but CPU time is scarce.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class GossipConfig:
-    """Times in seconds; names of Lifeguard's parameters in parentheses.
+    """Settings for failure detection and gossip. All times are in seconds.
 
     Attributes:
         probe_interval_s: One member is probed per interval (SWIM's protocol period).
@@ -30,24 +30,25 @@ class GossipConfig:
         hint_timeout_s: The ping timeout after a sign of failure, such as a refused connection.
         hint_suspicion_s: The suspicion timeout after a sign of failure, such as a refused
             connection.
-        awareness_max: Number of levels of local health; worse health slows down probes (S).
+        awareness_max: The largest factor by which a node slows its probes when it doubts its own
+            health (Lifeguard's local health multiplier).
         stall_tolerance_s: How late a timer may fire before the node concludes that it has stalled.
-        gossip_interval_s: How often rumours are sent while there are any.
-        gossip_fanout: Number of members that get rumours per interval.
+        gossip_interval_s: The time between rounds of gossip, while there are updates to spread.
+        gossip_fanout: The number of members that receive updates in each round of gossip.
         retransmit_mult: How many times a node sends each update, multiplied by the natural
             logarithm of the cluster size (SWIM's lambda).
-        metadata_share: Share of the updates in a packet that is reserved for metadata.
-        queue_bytes_max: Longest queue of rumours, per class.
+        metadata_share: The fraction of a packet's space for updates that is reserved for metadata.
+        queue_bytes_max: The size limit of each of the two update queues, for states and metadata.
         gossip_to_dead_s: How long members that were declared dead still receive gossip, so that
             they can refute the declaration.
-        push_pull_interval_s: How often views are compared with a random member (TCP).
-        reconnect_interval_s: How often a dead member is retried.
+        push_pull_interval_s: How often a node compares member lists with a random member over TCP.
+        reconnect_interval_s: How often the cluster tries to contact each dead member.
         remember_s: How long members that died or left are remembered.
         remember_ephemeral_s: How long ephemeral members that died or left are remembered.
-        members_max: Maximum number of members; the one that has been absent longest is forgotten
-            for a new one.
+        members_max: The maximum number of members. At the limit, the member that has been absent
+            longest is forgotten to make room for a new one.
         leave_timeout_s: How long a leaving node waits until its departure has spread.
-        exchange_timeout_s: Timeout of one push-pull exchange.
+        exchange_timeout_s: The timeout for comparing member lists with one member (a push-pull).
     """
 
     probe_interval_s: float = 1.0
@@ -84,10 +85,10 @@ class GossipConfig:
 
     @classmethod
     def local(cls) -> GossipConfig:
-        """For nodes that share one machine.
+        """Return settings with short timeouts, for a cluster whose nodes share one machine.
 
-        The shortest suspicion (1.4 s) lets a node stall for a second without being declared dead:
-        it needs that second, and a moment to refute the suspicion.
+        The minimum suspicion timeout is 1.4 seconds. A node can therefore stall for a second and
+        still have time to refute the suspicion before it is declared dead.
         """
         return cls(
             probe_interval_s=0.35,

@@ -1,12 +1,19 @@
-"""The membership protocol of one node, without clock, network or tasks. Pure.
+"""`Core`: the membership protocol of one node, as a state machine. Start reading here.
 
-Inputs are methods that take `now`; each returns the effects that the driver performs in order. The
-driver calls `tick` when `deadline` has passed, and before it delivers a message that arrived
-later than the deadline. A late tick shows that this node stalled: probes and suspicions are then
-extended by the time in which it could not listen.
+Every node keeps its own table of the cluster's members. Four mechanisms keep the tables accurate:
 
-Start reading here. `ledger.py` decides what to believe, `detector.py` which members to probe,
-`outbox.py` what to send. The driver is `membership.py`.
+- Failure detection (`detector.py`). Each node pings one member per interval. A member that does not
+  respond is suspected, and is declared dead unless it refutes the suspicion in time.
+- Gossip (`merger.py`, `broadcast.py`). A node that learns something new passes it on, both on its
+  probe packets and in extra packets to a few random members.
+- Push-pull (`checksums.py`). Now and then, two nodes compare their tables over TCP, to repair
+  whatever gossip has missed. This is also how a node joins.
+- Reconnection (`Core._reconnect`). Dead members are pinged occasionally, so that partitions heal.
+
+This module is pure: it has no clock, network or tasks. Each input is a method that receives the
+current time and returns effects, which the driver (`membership.py`) performs in order. The driver
+calls `tick` once `deadline` has passed, and does so before it delivers any later message. A late
+tick thus tells the core that this node has stalled, and must not blame others for their silence.
 """
 
 from __future__ import annotations
@@ -19,49 +26,49 @@ from msgspec.structs import replace
 
 from peerdisco_gossip.awareness import Awareness
 from peerdisco_gossip.broadcast import BroadcastQueue
+from peerdisco_gossip.checksums import find_differing_buckets
 from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.detector import Detector
-from peerdisco_gossip.duplicates import KNOWN_S, Duplicate, continues, known_s
-from peerdisco_gossip.ledger import Ledger
+from peerdisco_gossip.duplicates import KNOWN_S, Duplicate, known_s, may_continue
 from peerdisco_gossip.members import (
     Address,
     MemberChanged,
-    Members,
     MemberState,
+    MemberTable,
     Record,
     SaysEphemeral,
 )
+from peerdisco_gossip.merger import ClaimMerger
 from peerdisco_gossip.messages import (
     Ack,
     Alive,
     Body,
     Gossip,
+    MemberList,
     Nack,
     Ping,
     PingRequest,
-    Roster,
     Row,
-    Start,
+    StartInfo,
     Update,
 )
 from peerdisco_gossip.outbox import Effect, Outbox
-from peerdisco_gossip.rosters import differing
 
 DEPART_FANOUT = 32
-"""Members that a leaving node notifies directly."""
+"""The number of members that a departing node notifies directly."""
 
 RESTORED_TRIES = 3
-"""Peers from before a restart that are contacted per reconnect interval."""
+"""How many peers from the saved member list are contacted in each reconnect interval."""
 
 RETURN_COMPARISONS_PER_S = 50
-"""All members compare views with one that returns; at most this many do so per second."""
+"""The average rate at which the cluster starts push-pulls with a member that has come back."""
 
 
 class Received(NamedTuple):
-    """An authenticated, well-formed packet.
+    """An incoming gossip packet that has been authenticated and decoded.
 
     Attributes:
-        address: The packet's source address, to which responses go.
+        address: The packet's source address, to which responses are sent.
     """
 
     sender: str
@@ -71,14 +78,16 @@ class Received(NamedTuple):
 
 
 class Core:
-    """One node's view of the cluster, and its part in the protocol.
+    """The SWIM membership state machine of one node, which performs no I/O.
+
+    Its methods return effects, such as packets to send, which the caller must perform in order.
 
     Args:
-        generation: How often this node has started, including this one.
+        generation: How many times this node has started, including this start.
         advertise: The IP address and port at which other nodes reach this node.
-        rng: A random stream that is not shared.
-        now: The loop's time. Nothing is due before `start`.
-        says_ephemeral: Recognises ephemeral members by their metadata; by default there are none.
+        rng: A random number generator that nothing else uses.
+        now: The current event loop time. No timer runs until `start` is called.
+        says_ephemeral: Recognises short-lived members by their metadata. By default there are none.
     """
 
     def __init__(
@@ -97,224 +106,272 @@ class Core:
         self._queue = BroadcastQueue(
             config.queue_bytes_max, config.metadata_share, config.retransmit_mult
         )
-        self.members = Members(says_ephemeral)
+        self.members = MemberTable(says_ephemeral)
         self._outbox = Outbox(self._queue, self.members)
-        record = Record(me, advertise, generation, 0, MemberState.ALIVE, now)
-        self.ledger = Ledger(
-            record, self.members, self._queue, self._outbox, self.awareness, config
+        record = Record(
+            id=me,
+            address=advertise,
+            generation=generation,
+            incarnation=0,
+            state=MemberState.ALIVE,
+            since=now,
         )
-        self.detector = Detector(self.ledger, self._outbox, self.awareness, config, rng)
+        self.merger = ClaimMerger(
+            me=record,
+            members=self.members,
+            queue=self._queue,
+            outbox=self._outbox,
+            awareness=self.awareness,
+            config=config,
+        )
+        self.detector = Detector(self.merger, self._outbox, self.awareness, config, rng)
         self._next_gossip = self._next_push_pull = self._next_reconnect = math.inf
         self._push_pull_pause = config.probe_interval_s / 2
         """The pause doubles after each push-pull, so that a new cluster converges quickly."""
         self._returned: Record | None = None
-        self.deadline = self._planned = math.inf
-        """When to call `tick` at the latest."""
+        self._timer_due_at = math.inf
+        """The next deadline apart from gossip. A tick long after it reveals a stall."""
+        self.deadline = math.inf
+        """The time at which the driver must next call `tick`."""
         self._restored: dict[str, Row] = {}
-        self._born = now
-        self._known_at = now
-        """Since when other nodes have seen this one without interruption."""
+        self._started_at = now
+        self._known_since = now
+        """The time since which other nodes have seen this node without interruption."""
         self._was_away = False
         self.duplicate: Duplicate | None = None
         self.must_stop = False
-        """Whether this node has to stop because another node has the same id."""
+        """True if this node must stop because another node has the same ID."""
         self.stats = {"stalls": 0, "push_pulls": 0, "reconnects": 0}
 
-    # -- time
+    # Timers.
 
     def start(self, now: float) -> None:
-        """Start the timers at random phases: nodes that start together must not tick in step."""
+        """Start the protocol's timers, at random offsets so that nodes do not act in lockstep."""
         self.detector.start(now)
         self._next_gossip = now + self._rng.random() * self._config.gossip_interval_s
         self._next_push_pull = now + self._rng.random() * self._push_pull_pause
         self._next_reconnect = now
-        self._plan()
+        self._update_deadline()
 
-    def _plan(self) -> None:
-        """Compute the next deadline. Every input calls this last.
-
-        `_planned` leaves out gossip: a rumour may arrive long after the interval has passed, and
-        sending it late is no sign of a stall.
-        """
-        self._planned = min(
+    def _update_deadline(self) -> None:
+        """Recompute when `tick` must next be called. Every input ends with this."""
+        # Gossip is left out, because its timer is idle while the queue is empty. A new rumour may
+        # find it long overdue, and that is no sign of a stall.
+        self._timer_due_at = min(
             self.detector.deadline,
-            self.ledger.next_death,
+            self.merger.next_timeout,
             self._next_push_pull,
             self._next_reconnect,
         )
-        has_news = self._queue.has_news
-        self.deadline = min(self._planned, self._next_gossip) if has_news else self._planned
+        has_rumours = self._queue.has_rumours
+        self.deadline = (
+            min(self._timer_due_at, self._next_gossip) if has_rumours else self._timer_due_at
+        )
 
     def tick(self, now: float) -> list[Effect]:
-        """Run the probes, gossip, push-pulls and reconnects that are due."""
-        self._notice_stall(now)
+        """Run the probes, suspicion timeouts, gossip, push-pulls and reconnects that are due."""
+        self._handle_stall(now)
         if self.members.present_count == 1 and (len(self.members) > 1 or self._restored):
-            self._known_at = now  # other nodes exist, and they do not see this one
+            self._known_since = now  # other nodes exist, and they do not see this one
         self.detector.tick(now)
-        self.ledger.declare_overdue_dead(now)
-        if self._next_gossip <= now and self.has_news:
+        self.merger.declare_overdue_dead(now)
+        if self._next_gossip <= now and self.has_rumours:
             self._next_gossip = now + self._config.gossip_interval_s
             self._gossip(self._config.gossip_fanout, now)
         if self._next_push_pull <= now:
             self._push_pull_pause = min(2 * self._push_pull_pause, self._push_pull_interval())
             self._next_push_pull = now + self._push_pull_pause
-            self._compare()
+            self._start_periodic_push_pull()
         if self._next_reconnect <= now:
             self._next_reconnect = now + self._config.reconnect_interval_s
             self._reconnect(now)
-            self.ledger.forget_old(now)
-        return self._finish()
+            self.merger.forget_old(now)
+        return self._collect_effects()
 
-    def _notice_stall(self, now: float) -> None:
-        """After a late tick, extend probes and suspicions: this node could not receive responses.
+    def _handle_stall(self, now: float) -> None:
+        """If this tick is late, extend all probes and suspicions by the time that was lost.
 
-        The lateness is only the part of the stall after the deadline, and responses that arrived
-        meanwhile are still unread. So every deadline is at least one probe timeout away.
+        A node that was paused or overloaded could not read responses. Without the extension, it
+        would wake up and accuse healthy members.
         """
-        late = now - self._planned
-        if late <= self._config.stall_tolerance_s:
+        late_s = now - self._timer_due_at
+        if late_s <= self._config.stall_tolerance_s:
             return
         self.stats["stalls"] += 1
         if self._is_dead_to_others(now):
-            self._known_at, self._was_away = now, True
+            self._known_since = now
+            self._was_away = True
         self.awareness.worsen()
+        # The stall may have begun well before the deadline, and responses are still unread. So
+        # every timeout gets at least one more probe timeout.
         earliest = now + self._config.probe_timeout_s
-        self.detector.postpone(late, earliest)
-        self.ledger.postpone(late, earliest)
+        self.detector.postpone(late_s, earliest)
+        self.merger.postpone(late_s, earliest)
 
-    # -- messages
+    # Incoming packets.
 
     def receive(self, message: Received, now: float) -> list[Effect]:
-        """Process a packet: its rumours first, since they may change the response."""
-        self.ledger.hear(now)
+        """Process an incoming packet, and return the effects to perform."""
+        self.merger.note_message_received(now)
+        # Updates come first, so that an Ack can already carry the refutation of an accusation.
         for update in message.updates:
-            self.ledger.apply(update, now)
-            self._queue.heard(update, message.sender)
-        if not self.ledger.is_leaving:
-            self._process(message, now)
-        return self._finish()
+            self.merger.apply(update, now)
+            self._queue.note_known_by(update, message.sender)
+        if not self.merger.is_leaving:
+            self._dispatch(message, now)
+        return self._collect_effects()
 
-    def _process(self, message: Received, now: float) -> None:
+    def _dispatch(self, message: Received, now: float) -> None:
         match message.body:
             case Ping():
-                is_behind = any(map(self.ledger.is_refuted, message.updates))
-                self.detector.hear_ping(message.sender, message.address, message.body, is_behind)
+                has_stale_claim = any(map(self.merger.is_refuted, message.updates))
+                self.detector.on_ping(
+                    message.sender, message.address, message.body, has_stale_claim
+                )
             case Ack():
-                self.detector.hear_ack(message.sender, message.body)
+                self.detector.on_ack(message.sender, message.body)
             case PingRequest():
-                self.detector.hear_request(message.address, message.body, now)
+                self.detector.on_ping_request(message.address, message.body, now)
             case Nack():
-                self.detector.hear_nack(message.sender, message.body)
+                self.detector.on_nack(message.sender, message.body)
             case Gossip():
                 pass
 
-    def roster(self, now: float) -> Roster:
-        return self.ledger.roster(now)
+    def member_list(self, now: float) -> MemberList:
+        return self.merger.member_list(now)
 
-    def merge(self, roster: Roster, now: float) -> list[Effect]:
-        self.ledger.merge(roster, now)
-        return self._finish()
+    def merge(self, member_list: MemberList, now: float) -> list[Effect]:
+        self.merger.merge(member_list, now)
+        return self._collect_effects()
 
-    # -- push-pull: both sides of comparing two views (see `rosters.py`)
+    # Push-pull. `checksums.py` shows a whole exchange.
 
-    def ask(self, now: float) -> Roster:
-        """The first request of a push-pull, which asks which buckets differ."""
-        return Roster(self.ledger.me.id, (), self.members.sums(), start=self._present(now))
+    def begin_push_pull(self, now: float) -> MemberList:
+        """Return the first request of a push-pull, which holds our member table's checksums."""
+        return MemberList(
+            sender=self.merger.me.id,
+            rows=(),
+            checksums=self.members.checksums(),
+            start=self._describe_start(now),
+        )
 
-    def respond(self, request: Roster, now: float) -> tuple[Roster, list[Effect]]:
-        """Respond to a push-pull with the buckets that differ, or with the requested rows."""
-        self.ledger.hear(now)
-        if request.sender == self.ledger.me.id:
-            present = self._present(now)
-            return Roster(request.sender, (), start=present), self._meet(present, request, now)
-        if request.sums:
-            buckets = differing(self.members.sums(), request.sums)
-            return Roster(self.ledger.me.id, (), buckets=buckets), self._finish()
-        ours = self._state(request.buckets, now)
-        return ours, self.merge(request, now)
+    def answer_push_pull(self, request: MemberList, now: float) -> tuple[MemberList, list[Effect]]:
+        """Handle a peer's push-pull request, and return the response and the resulting effects.
 
-    def conclude(
-        self, request: Roster, response: Roster, now: float
-    ) -> tuple[Roster | None, list[Effect]]:
-        """Process the response to a request; returns the next request, if there is one.
-
-        A node of wire version 1 does not know the first request. It responds with its whole view,
-        and gets ours.
+        A request with checksums is answered with the buckets that differ. A request with rows
+        is merged, and is answered with our own rows for the same buckets.
         """
-        self.ledger.hear(now)
-        if response.sender == self.ledger.me.id:
-            return None, self._meet(request.start or self._present(now), response, now)
-        self.detector.hear_exchange(response.sender, now)
-        is_first = len(self.members) == 1
+        self.merger.note_message_received(now)
+        my_id = self.merger.me.id
+        if request.sender == my_id:
+            start = self._describe_start(now)
+            response = MemberList(sender=my_id, rows=(), start=start)
+            return response, self._resolve_duplicate_id(start, request, now)
+        if request.checksums:
+            buckets = find_differing_buckets(self.members.checksums(), request.checksums)
+            return MemberList(sender=my_id, rows=(), buckets=buckets), self._collect_effects()
+        # Select before merging, or the peer's own suspicions would return to it as confirmations.
+        response = self._select_members(request.buckets, now)
+        return response, self.merge(request, now)
+
+    def continue_push_pull(
+        self, request: MemberList, response: MemberList, now: float
+    ) -> tuple[MemberList | None, list[Effect]]:
+        """Merge a peer's response to our push-pull request.
+
+        Returns the next request, or None if the exchange is complete, and the effects to perform. A
+        peer with wire version 1 does not understand checksums. It responds with its whole member
+        list, and then receives ours.
+        """
+        self.merger.note_message_received(now)
+        if response.sender == self.merger.me.id:
+            return None, self._resolve_duplicate_id(
+                request.start or self._describe_start(now), response, now
+            )
+        self.detector.on_push_pull_response(response.sender, now)
+        is_joining = len(self.members) == 1
         effects = self.merge(response, now)
-        if is_first:
-            self.ledger.announce()
-        if not request.sums or response.buckets == "":
+        if is_joining:
+            self.merger.announce_self()
+        if not request.checksums or response.buckets == "":
             return None, effects
-        return self._state(response.buckets, now), effects
+        return self._select_members(response.buckets, now), effects
 
-    def _state(self, buckets: str | None, now: float) -> Roster:
+    def _select_members(self, buckets: str | None, now: float) -> MemberList:
         if buckets is None:
-            return self.ledger.roster(now)
-        return self.ledger.roster_of(buckets, now)
+            return self.merger.member_list(now)
+        return self.merger.member_list_for(buckets, now)
 
-    # -- another node with the same id (see `duplicates.py`)
+    # Duplicate node IDs. `duplicates.py` explains the rule.
 
-    def _present(self, now: float) -> Start:
-        """Describe this start of the node, so that it and a duplicate can decide which stays."""
-        me, known_s = self.ledger.me, now - self._known_at
-        has_just_woken = self._was_away and known_s < KNOWN_S
-        if self.ledger.is_leaving or has_just_woken or self._is_dead_to_others(now):
-            known_s = 0.0
+    def _describe_start(self, now: float) -> StartInfo:
+        """Report when this node started and how long the cluster has known it.
+
+        If two nodes have the same ID, they compare these reports to decide which must stop.
+        """
+        me = self.merger.me
+        known_for_s = now - self._known_since
+        has_just_woken = self._was_away and known_for_s < KNOWN_S
+        if self.merger.is_leaving or has_just_woken or self._is_dead_to_others(now):
+            # The other node may be this one's replacement, so let it win.
+            known_for_s = 0.0
         claim = Alive(me.id, me.generation, me.incarnation, *me.address)
-        return Start(claim, self._born, known_s)
+        return StartInfo(claim=claim, started_at=self._started_at, known_s=known_for_s)
 
     def _is_dead_to_others(self, now: float) -> bool:
-        """Whether this node has stalled for as long as the shortest suspicion."""
-        return now - self._planned > self._config.suspicion_mult * self._config.probe_interval_s
+        """Return True if this node has stalled for long enough to have been declared dead."""
+        return (
+            now - self._timer_due_at > self._config.suspicion_mult * self._config.probe_interval_s
+        )
 
-    def _meet(self, mine: Start, roster: Roster, now: float) -> list[Effect]:
-        """Decide whether this node continues, or the other node that has the same id."""
-        theirs = roster.start
-        if self.ledger.is_leaving or (theirs is not None and theirs.born == mine.born):
-            return self._finish()  # this node has contacted itself
+    def _resolve_duplicate_id(
+        self, ours: StartInfo, member_list: MemberList, now: float
+    ) -> list[Effect]:
+        """Decide whether this node must stop, after meeting a node that has the same ID."""
+        theirs = member_list.start
+        if self.merger.is_leaving or (theirs is not None and theirs.started_at == ours.started_at):
+            return self._collect_effects()  # this node has contacted itself
         claim = theirs and theirs.claim
-        address = (claim.host, claim.port) if claim else self.ledger.duplicate_at
-        self.duplicate = Duplicate(address, continues(known_s(theirs), mine.known_s))
-        if continues(mine.known_s, known_s(theirs)):
+        address = (claim.host, claim.port) if claim else self.merger.duplicate_at
+        self.duplicate = Duplicate(address, stays=may_continue(known_s(theirs), ours.known_s))
+        if may_continue(ours.known_s, known_s(theirs)):
             if theirs is not None:
-                self.ledger.apply(theirs.claim, now)
+                # Refute the duplicate's claim, so that the cluster returns to our address.
+                self.merger.apply(theirs.claim, now)
         else:
-            self.must_stop = self.ledger.is_leaving = True
-            self._fall_silent()
+            # Stop without announcing a departure, which would also apply to the other node.
+            self.must_stop = True
+            self.merger.is_leaving = True
+            self._stop_timers()
             self._queue.clear()
-        return self._finish()
+        return self._collect_effects()
 
-    def _fall_silent(self) -> None:
+    def _stop_timers(self) -> None:
         self.detector.stop()
         self._next_push_pull = self._next_reconnect = math.inf
 
-    # -- peers from before a restart
+    # Peers from before a restart.
 
-    def restore(self, roster: Roster, now: float) -> None:
-        """Contact the members of a saved roster, some of them at once.
+    def restore(self, member_list: MemberList, now: float) -> None:
+        """Start contacting the peers in a member list that was saved before this node restarted.
 
-        A saved peer becomes a member only when a running node confirms that it exists.
+        The list may be outdated, so a saved peer becomes a member only when a running node confirms
+        that it exists.
         """
-        for row in roster.rows[: self._config.members_max]:
-            if row.state != MemberState.LEFT and row.id != self.ledger.me.id:
+        for row in member_list.rows[: self._config.members_max]:
+            if row.state != MemberState.LEFT and row.id != self.merger.me.id:
                 self._restored[row.id] = row
         if self._next_reconnect < math.inf:
             self._next_reconnect = now
-            self._plan()
+            self._update_deadline()
 
-    def unmet(self, now: float) -> list[Row]:
-        """Restored peers that have not been heard from since the start.
+    def uncontacted_peers(self, now: float) -> list[Row]:
+        """Return the peers from the saved member list that we have not heard of since starting.
 
-        Their absence is counted only while this node runs, summed over all its starts. They are
-        remembered for as long as dead members.
+        Like dead members, they are dropped after an absence of `remember_s`. Only time during which
+        this node was running counts as absence.
         """
-        running_s = now - self._born
+        running_s = now - self._started_at
         return [
             replace(row, absent_s=row.absent_s + running_s)
             for row in self._restored.values()
@@ -322,80 +379,94 @@ class Core:
             and row.absent_s + running_s <= self._config.remember_s
         ]
 
-    def saved(self, now: float) -> Roster:
-        """The roster to save for the next start: all permanent members, and the unmet peers."""
-        rows = (record.row(now) for record in self.members.all() if not record.is_ephemeral)
-        return Roster(self.ledger.me.id, (*rows, *self.unmet(now)))
+    def list_to_save(self, now: float) -> MemberList:
+        """Return the member list to save, so that this node finds its peers after a restart.
 
-    # -- inputs from this node
+        It omits ephemeral members, and includes previously saved peers that have not been heard of
+        yet.
+        """
+        rows = (record.row(now) for record in self.members.all() if not record.is_ephemeral)
+        return MemberList(self.merger.me.id, (*rows, *self.uncontacted_peers(now)))
+
+    # Requests from the rest of this node.
 
     def suspect(self, node_id: str, now: float) -> list[Effect]:
-        """Probe a member at once, because of a failure hint from outside the protocol."""
+        """Probe a member at once, after a sign of failure such as a refused connection."""
         record = self.members.get(node_id)
-        if record is not None and record.is_present and record is not self.ledger.me:
+        if record is not None and record.is_present and record is not self.merger.me:
             self.detector.probe_after_hint(record, now)
-        return self._finish()
+        return self._collect_effects()
 
     def set_metadata(self, key: str, value: bytes) -> list[Effect]:
-        self.ledger.set_metadata(key, value)
-        return self._finish()
+        self.merger.set_metadata(key, value)
+        return self._collect_effects()
 
     def move(self, address: Address) -> list[Effect]:
-        self.ledger.move(address)
-        return self._finish()
+        self.merger.move(address)
+        return self._collect_effects()
 
     def depart(self, now: float, back_in_s: float | None) -> list[Effect]:
-        """Leave permanently (None), or stop and announce a return in `back_in_s` seconds.
+        """Announce that this node is stopping for `back_in_s` seconds, or for good if that is None.
 
-        A departure cannot be undone until the node restarts.
+        The node stops probing and answering probes. Only a restart can undo this.
         """
-        if not self.ledger.is_leaving:
-            self.ledger.depart(now, back_in_s)
-            self._fall_silent()
+        if not self.merger.is_leaving:
+            self.merger.depart(now, back_in_s)
+            self._stop_timers()
             self._gossip(DEPART_FANOUT, now)
-        return self._finish()
+        return self._collect_effects()
 
     @property
-    def has_news(self) -> bool:
-        return self._queue.has_news
+    def has_rumours(self) -> bool:
+        return self._queue.has_rumours
 
     @property
     def rumours_dropped(self) -> int:
         return self._queue.dropped
 
-    # -- dissemination
+    # Gossip, periodic push-pulls and reconnection.
 
     def _gossip(self, fanout: int, now: float) -> None:
-        """Send rumours to members that lack them, also to recently dead ones, which may refute."""
+        """Send queued updates to at most `fanout` random members that may not have them yet.
+
+        Recently dead members are included, so that a member that was wrongly declared dead finds
+        out and can refute the claim.
+        """
         dead_since = now - self._config.gossip_to_dead_s
-        me, present = self.ledger.me, self.members.present_count
+        me = self.merger.me
+        live_count = self.members.present_count
 
-        def listens(record: Record) -> bool:
-            is_dead = record.state == MemberState.DEAD and record.since > dead_since
-            is_there = record is not me and (record.is_present or is_dead)
-            return is_there and self._queue.has_news_for(record.id, present)
+        def needs_gossip(record: Record) -> bool:
+            is_recently_dead = record.state == MemberState.DEAD and record.since > dead_since
+            may_be_running = record is not me and (record.is_present or is_recently_dead)
+            return may_be_running and self._queue.has_rumours_for(record.id, live_count)
 
-        listeners = self.members.sample(fanout, listens, self._rng)
-        if not listeners:
-            self._queue.clear()  # a node that joins later gets the whole view
-        for record in listeners:
-            if not self.has_news:
+        receivers = self.members.sample(fanout, needs_gossip, self._rng)
+        if not receivers:
+            self._queue.clear()  # a node that joins later receives the whole member list anyway
+        for record in receivers:
+            if not self.has_rumours:
                 return
-            self._outbox.send(record.address, Gossip(), record.accusation(), to=record.id)
+            self._outbox.send(record.address, Gossip(), record.claims_to_refute(), to=record.id)
 
     def _push_pull_interval(self) -> float:
-        """The time between push-pulls, which grows with the cluster to bound the traffic."""
+        """Return the seconds between push-pulls, which grow with the size of the cluster."""
         count = self.members.present_count
         scale = 1 if count <= 32 else math.ceil(math.log2(count) - 5) + 1
         return self._config.push_pull_interval_s * scale
 
-    def _compare(self) -> None:
-        """Compare views with a member that has returned, or with a random one."""
-        me, returned, self._returned = self.ledger.me, self._returned, None
-        found = [returned] if returned is not None and returned.is_present else None
-        for record in found or self.members.sample(
-            1, lambda record: record.is_present and record is not me, self._rng
-        ):
+    def _start_periodic_push_pull(self) -> None:
+        """Compare member lists with a member that has just come back, or else with a random one."""
+        returned = self._returned
+        self._returned = None
+        if returned is not None and returned.is_present:
+            self._push_pull(returned.address)
+            return
+
+        def is_live_peer(record: Record) -> bool:
+            return record.is_present and record is not self.merger.me
+
+        for record in self.members.sample(1, is_live_peer, self._rng):
             self._push_pull(record.address)
 
     def _push_pull(self, address: Address) -> None:
@@ -403,33 +474,39 @@ class Core:
         self._outbox.push_pull(address)
 
     def _reconnect(self, now: float) -> None:
-        """Retry dead members, so that partitions heal, and saved peers not met since the start.
+        """Try to reach dead members, and saved peers that have not been heard of since the restart.
 
-        The live nodes together retry each dead member about once per interval. Ephemeral ones are
-        drawn separately: many of them must not keep permanent ones from finding each other.
+        Without this, the two sides of a healed partition would never talk again, because each has
+        declared the other dead.
         """
         all_dead = [record for record in self.members.absent() if record.state == MemberState.DEAD]
+        # Ephemeral members are drawn separately, so that many dead ones cannot keep permanent
+        # members from finding each other.
         for is_ephemeral in (False, True):
             dead = [record for record in all_dead if record.is_ephemeral is is_ephemeral]
+            # With this probability, the cluster as a whole pings each dead member about once.
             if dead and self._rng.random() < len(dead) / max(1, self.members.present_count):
                 self.stats["reconnects"] += 1
-                self.detector.retry(self._rng.choice(dead))
-        self._restored = {row.id: self._restored[row.id] for row in self.unmet(now)}
-        unmet = [(row.host, row.port) for row in self._restored.values()]
-        for address in self._rng.sample(unmet, min(RESTORED_TRIES, len(unmet))):
+                self.detector.ping_dead_member(self._rng.choice(dead))
+        self._restored = {row.id: self._restored[row.id] for row in self.uncontacted_peers(now)}
+        addresses = [(row.host, row.port) for row in self._restored.values()]
+        for address in self._rng.sample(addresses, min(RESTORED_TRIES, len(addresses))):
             self._push_pull(address)
 
-    def _finish(self) -> list[Effect]:
-        """Plan what follows from an input, and return its effects."""
-        returned, self.ledger.returned = self.ledger.returned, None
-        if returned is not None and not self.ledger.is_leaving:
-            # Compare views at a random moment, as all members have just heard of this return.
+    def _collect_effects(self) -> list[Effect]:
+        """Finish handling an input: update the timers, and return the effects to perform."""
+        returned = self.merger.returned
+        self.merger.returned = None
+        if returned is not None and not self.merger.is_leaving:
+            # All members hear of the return at once. A random delay keeps their push-pulls from
+            # overwhelming the member that has come back.
             spread_s = len(self.members) / RETURN_COMPARISONS_PER_S
             due = returned.since + self._rng.random() * spread_s
-            self._returned, self._next_push_pull = returned, min(self._next_push_pull, due)
+            self._returned = returned
+            self._next_push_pull = min(self._next_push_pull, due)
         effects = self._outbox.drain()
         for effect in effects:
             if isinstance(effect, MemberChanged):
-                self.detector.notice(effect.member)
-        self._plan()
+                self.detector.add_member(effect.member)
+        self._update_deadline()
         return effects

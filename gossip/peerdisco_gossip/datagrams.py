@@ -1,8 +1,8 @@
-"""Encrypted datagrams in channels, so that all parts of a node share one UDP port.
+"""`Datagrams`: lets all parts of a node share one encrypted UDP port.
 
-A payload is encrypted together with the number of its channel. That channel's handler gets it with
-the id of the authenticated sender. Delivery is best effort: packets that cannot be sent or
-authenticated are dropped and counted.
+Each payload is encrypted together with a channel number. The receiver passes the payload to that
+channel's handler, along with the ID of the authenticated sender. Delivery is best effort: packets
+that cannot be sent or authenticated are dropped and counted.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from peerdisco_gossip.cipher import PacketCipher
 from peerdisco_gossip.limits import PAYLOAD_BYTES_MAX
 from peerdisco_gossip.port import Address, OpenPort, Port, open_aioudp_port
-from peerdisco_gossip.seal import Seal
 
 CHANNEL_GOSSIP: Final = 0
 CHANNEL_DHT: Final = 1
@@ -21,25 +21,36 @@ CHANNEL_HEARTBEATS: Final = 2
 _PREFIXES: Final = tuple(bytes((channel,)) for channel in range(256))
 
 Handler = Callable[[str, Address, bytes], None]
-"""Takes the sender's id, its source address, and the payload."""
+"""A callback that receives the sender's node ID, the source address and the payload."""
 
 
 class Datagrams:
-    """One UDP socket. Created by `open`, released by `aclose`."""
+    """An encrypted UDP socket that carries several numbered channels.
 
-    def __init__(self, me: str, seal: Seal) -> None:
+    Create it with `open`, and release it with `aclose`.
+    """
+
+    def __init__(self, me: str, cipher: PacketCipher) -> None:
         self._me = me
-        self._seal = seal
+        self._cipher = cipher
         self._port: Port | None = None
         self._handlers: dict[int, Handler] = {}
         self._stats = {"own": 0, "no_handler": 0, "too_long": 0}
 
     @classmethod
     async def open(
-        cls, me: str, seal: Seal, host: str, port: int, open_port: OpenPort = open_aioudp_port
+        cls,
+        me: str,
+        cipher: PacketCipher,
+        host: str,
+        port: int,
+        open_port: OpenPort = open_aioudp_port,
     ) -> Datagrams:
-        """Bind the socket; port 0 takes any. Raises OSError if that fails."""
-        opened = cls(me, seal)
+        """Bind an encrypted UDP socket. If `port` is 0, any free port is used.
+
+        Raises OSError if the socket cannot be bound.
+        """
+        opened = cls(me, cipher)
         opened._port = await open_port(host, port, opened._receive)
         return opened
 
@@ -50,31 +61,42 @@ class Datagrams:
 
     @property
     def stats(self) -> dict[str, int]:
-        """All counters, including those of the port and the encryption."""
+        """The packet and error counters of the socket, the cipher and the channels, by name."""
         port = self._port.stats if self._port is not None else {}
-        return {**port, **self._seal.stats, **self._stats}
+        return {**port, **self._cipher.stats, **self._stats}
 
     def send(self, address: Address, channel: int, payload: bytes) -> bool:
-        """Encrypt and send up to PAYLOAD_BYTES_MAX bytes; returns False if they were dropped."""
+        """Encrypt a payload and send it on a channel, without waiting for delivery.
+
+        Returns False if the payload was dropped, for example because it is longer than
+        `PAYLOAD_BYTES_MAX`.
+        """
         if self._port is None:
             return False
         if len(payload) > PAYLOAD_BYTES_MAX:
             self._stats["too_long"] += 1
             return False
-        return self._port.send(address, self._seal.seal(_PREFIXES[channel] + payload))
+        return self._port.send(address, self._cipher.encrypt(_PREFIXES[channel] + payload))
 
     def subscribe(self, channel: int, handler: Handler) -> None:
-        """Call this handler for every payload of a channel; it must not block."""
+        """Call `handler` for every payload that arrives on `channel`.
+
+        A channel can have only one handler, and the handler must not block.
+        """
         assert channel not in self._handlers, f"channel {channel} already has a handler"
         self._handlers[channel] = handler
 
     async def aclose(self) -> None:
-        """Close the socket. Idempotent."""
+        """Close the socket. Calling this again has no effect."""
         if self._port is not None:
             await self._port.aclose()
 
     def _receive(self, address: Address, packet: bytes) -> bool:
-        opened = self._seal.open(packet)
+        """Decrypt a packet and pass its payload to the channel's handler.
+
+        Returns True if the packet is authentic and came from another node.
+        """
+        opened = self._cipher.decrypt(packet)
         if opened is None:
             return False
         sender, payload = opened

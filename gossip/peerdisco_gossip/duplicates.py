@@ -1,8 +1,11 @@
-"""Two nodes with the same id, made by copying a data directory: which of them continues.
+"""Decides which of two nodes with the same ID keeps running.
 
-Both would vote under one name and be asked for each other's data. They find each other when one
-hears that its id is in use at another address (`ledger.py`), and compare what `Start` says of each.
-Both see the same two numbers, so at most one of them continues.
+Copying a data directory creates a second node with the same ID. Both nodes would vote under one
+name, and each would be asked for the other's data, so at least one must stop.
+
+A node discovers its duplicate when it hears that its ID is in use at another address (`merger.py`).
+It starts a push-pull with that address, in which each side reports how long the cluster has known
+it (`StartInfo`). Both sides apply `may_continue` to the same two numbers, so at most one continues.
 """
 
 from __future__ import annotations
@@ -11,38 +14,46 @@ from dataclasses import dataclass
 from typing import Final
 
 from peerdisco_gossip.members import Address
-from peerdisco_gossip.messages import Start
+from peerdisco_gossip.messages import StartInfo
 
 KNOWN_S: Final = 5.0
-"""A node that others have known for less than this is new."""
-UNMET_S: Final = 60.0
-"""Duplicates find each other within seconds. If both have been known for this long, the older one
-was away when the other started, without noticing: a suspended machine's clock stands still."""
+"""A node counts as new until the cluster has known it for this many seconds."""
+SUSPENDED_S: Final = 60.0
+"""If both duplicates claim to have been known for this long, the older one was suspended.
+
+Running duplicates find each other within seconds. A suspended machine cannot notice its own
+absence, because its clock stands still.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Duplicate:
-    """Another node with the same id.
+    """Another running node that has the same node ID as this one.
 
     Attributes:
-        stays: Whether the other node continues. Both nodes may have to stop.
+        stays: True if the other node keeps running. It is possible that both nodes must stop.
     """
 
     address: Address
     stays: bool
 
 
-def continues(mine_s: float, theirs_s: float) -> bool:
-    """Whether the node that others have known for `mine_s` without interruption continues.
+def may_continue(our_known_s: float, their_known_s: float) -> bool:
+    """Return True if this node may keep running although another node has the same ID.
 
-    A node that was away or is about to stop reports 0, and yields even to a new one. If both nodes
-    are new, both stop.
+    Each argument is the number of seconds for which the cluster has known that node without
+    interruption. Normally the node that has been known longer continues. A node that was away or is
+    about to stop reports 0, and so yields even to a new node. If both nodes are new, both stop.
     """
-    if min(mine_s, theirs_s) >= UNMET_S:
-        return mine_s < theirs_s
-    return mine_s > theirs_s and (mine_s >= KNOWN_S or theirs_s == 0.0)
+    if min(our_known_s, their_known_s) >= SUSPENDED_S:
+        # The older node must have been suspended, and the younger one has taken its place.
+        return our_known_s < their_known_s
+    return our_known_s > their_known_s and (our_known_s >= KNOWN_S or their_known_s == 0.0)
 
 
-def known_s(start: Start | None) -> float:
-    """How many seconds a duplicate has been known; `KNOWN_S` for releases that do not say."""
+def known_s(start: StartInfo | None) -> float:
+    """Return the number of seconds for which the cluster has known a node with a duplicate ID.
+
+    Older releases send no `StartInfo`. They are assumed to have been known for `KNOWN_S`.
+    """
     return KNOWN_S if start is None else start.known_s

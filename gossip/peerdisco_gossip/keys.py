@@ -1,11 +1,12 @@
-"""The cluster's gossip keys, and the subkeys that encrypt packets (see `seal.py`).
+"""The cluster's gossip keys, and the subkeys that encrypt packets (see `cipher.py`).
 
-For every start, each sender derives a subkey from the cluster's key, its id and a random salt
-(HKDF). So a counter can be the nonce, and no nonce is used twice, not even after a restored disk
-image. Only a virtual machine that is resumed twice from the same memory snapshot would repeat some.
+AES-GCM is secure only if no nonce is used twice with the same key. So each time a node starts, it
+derives its own subkey with HKDF from the cluster key, its node ID and a random salt. A simple
+counter can then serve as the nonce, even after a disk image was restored. Only a virtual machine
+that is resumed twice from the same memory snapshot would repeat nonces.
 
-To rotate keys, install the new key second everywhere, then first everywhere, then remove the old
-one.
+To rotate keys, first add the new key in second place on every node. Then move it to first place on
+every node, and finally remove the old key.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _IDS_CACHED_MAX: Final = 16_384
 
 
 def id_to_bytes(node_id: str) -> bytes:
-    """The 20 bytes of a printed node id; raises ValueError if it is invalid."""
+    """Convert a base32 node ID to its 20 raw bytes. Raises ValueError if the ID is invalid."""
     raw = base64.b32decode(node_id.upper())
     if len(raw) != ID_BYTES or node_id != id_from_bytes(raw):
         raise ValueError(f"invalid node id {node_id!r}")
@@ -37,18 +38,18 @@ def id_to_bytes(node_id: str) -> bytes:
 
 @functools.lru_cache(_IDS_CACHED_MAX)  # every packet carries a node id
 def id_from_bytes(raw: bytes) -> str:
-    """The printed form of a node id: 32 lower-case base32 characters."""
+    """Convert the raw bytes of a node ID to its usual form of 32 lowercase base32 characters."""
     return base64.b32encode(raw).decode("ascii").lower()
 
 
 @dataclass(frozen=True, slots=True)
 class GossipKey:
-    """One cluster-wide key.
+    """A secret key that all nodes of the cluster share to encrypt UDP packets.
 
     Attributes:
-        secret: 32 bytes, never printed.
-        check: One byte derived from the secret. Packets carry it, so that a receiver with several
-            keys knows which to try.
+        secret: The 32 key bytes, which `repr` omits.
+        check: One byte derived from the secret. Every packet carries it, so that a receiver with
+            several keys knows which key to try.
     """
 
     secret: bytes
@@ -64,7 +65,10 @@ def _derive(secret: bytes, info: bytes, length: int) -> bytes:
 
 
 class KeyRing:
-    """Up to eight keys. The first one encrypts, any of them decrypts."""
+    """The cluster's keys for UDP packets, of which there are several during a key rotation.
+
+    The first key encrypts outgoing packets. Any of the keys, at most eight, can decrypt.
+    """
 
     def __init__(self, secrets: Sequence[bytes]) -> None:
         self._keys: tuple[GossipKey, ...] = ()
@@ -72,7 +76,7 @@ class KeyRing:
         self.replace(secrets)
 
     def replace(self, secrets: Sequence[bytes]) -> None:
-        """Replace all keys; raises ValueError, and changes nothing, if they are invalid."""
+        """Replace all keys. If `secrets` is invalid, raise ValueError and keep the old keys."""
         if not 1 <= len(secrets) <= KEYS_MAX:
             raise ValueError(f"invalid key ring: expected 1 to {KEYS_MAX} keys")
         if any(len(secret) != KEY_BYTES for secret in secrets):
@@ -81,7 +85,7 @@ class KeyRing:
             GossipKey(bytes(secret), _derive(secret, b"check", 1)[0]) for secret in secrets
         )
         self._by_check = {
-            key.check: tuple(each for each in self._keys if each.check == key.check)
+            key.check: tuple(candidate for candidate in self._keys if candidate.check == key.check)
             for key in self._keys
         }
 
@@ -90,12 +94,15 @@ class KeyRing:
         return self._keys[0]
 
     def matching(self, check: int) -> tuple[GossipKey, ...]:
-        """The keys that may have encrypted a packet with this check byte."""
+        """Return the keys whose check byte equals `check`, the byte in a packet's header."""
         return self._by_check.get(check, ())
 
 
-def sub_key(key: GossipKey, sender: bytes, salt: bytes) -> AESGCM:
-    """Derive the cipher that a sender uses until its next restart."""
+def derive_sender_cipher(key: GossipKey, sender: bytes, salt: bytes) -> AESGCM:
+    """Derive the AES-GCM cipher with which a node encrypts its packets until it restarts.
+
+    `sender` is the node's raw ID, and `salt` is the random value that it chose at startup.
+    """
     assert len(sender) == ID_BYTES
     assert len(salt) == SALT_BYTES
     return AESGCM(_derive(key.secret, b"sender" + sender + salt, KEY_BYTES))

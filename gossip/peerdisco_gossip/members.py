@@ -1,10 +1,11 @@
-"""The table of members, and the order of claims about them. Pure.
+"""`MemberTable`: what this node knows about each member, and how claims about members are ordered.
 
-Claims are ordered by (generation, incarnation, state). The generation counts the starts of the
-node, the incarnation its refutations within one start; with equal numbers the more severe state
-wins. Only the node itself raises its numbers, so it can refute every claim.
+A claim is a statement about a member's state, such as "C is suspect". Claims are ordered by
+(generation, incarnation, state), and the greatest wins. The generation counts the member's starts,
+and the incarnation counts its refutations since it last started. If both are equal, the more severe
+state wins. Only the member itself raises these numbers, so it can overrule any claim about itself.
 
-`ledger.py` decides what changes here.
+`merger.py` applies claims to the table. This module is pure.
 """
 
 from __future__ import annotations
@@ -15,41 +16,41 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
 
-from peerdisco_gossip.limits import BUCKETS, COUNT_MAX, SUM_BYTES
+from peerdisco_gossip.checksums import HashedFields, fingerprint
+from peerdisco_gossip.limits import BUCKETS, CHECKSUM_BYTES, COUNT_MAX
 from peerdisco_gossip.messages import Alive, Claim, Dead, Entry, Left, Row, Suspect
-from peerdisco_gossip.rosters import Facts, fingerprint
 from peerdisco_gossip.suspicion import Suspicion
 
 Address = tuple[str, int]
 Precedence = tuple[int, int, int]
 SaysEphemeral = Callable[[str, bytes], bool]
-"""Whether a key and value of a member's metadata say that it is ephemeral."""
+"""A function that returns True if a metadata key and value mark a member as ephemeral."""
 
 
 class MemberState(enum.IntEnum):
-    """The state of a member; the greater value is the more severe claim."""
+    """Whether a member is alive, suspected, dead or gone, in order of increasing severity."""
 
     ALIVE = 1
     """The member responds."""
     SUSPECT = 2
-    """The member did not respond, and has a while to refute that. It still counts as alive."""
+    """The member failed a probe. It counts as alive until the suspicion times out."""
     DEAD = 3
-    """The member did not refute the suspicion in time, or said that it stops. It is retried."""
+    """The member did not refute a suspicion in time, or announced a shutdown. It may return."""
     LEFT = 4
     """The member announced that it leaves permanently."""
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A node as the membership list sees it.
+    """An immutable snapshot of what this node knows about one cluster member.
 
     Attributes:
         address: The host and port for datagrams and for HTTP between nodes.
-        generation: How often the node has started.
-        incarnation: How often the node has refuted a claim since its start.
-        metadata: Small values that the node publishes.
-        back_by: When the node expects to be back, in this loop's time; None if not announced.
-        is_ephemeral: Whether the node is known to come and go, so that it is forgotten soon.
+        generation: How many times the member has started.
+        incarnation: A counter that the member raises to refute a claim, such as that it is dead.
+        metadata: Small values that the member publishes.
+        back_by: The event loop time by which a stopped member expects to return, if it said so.
+        is_ephemeral: True for a short-lived node, which is forgotten soon after it dies or leaves.
     """
 
     id: str
@@ -64,22 +65,32 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class MemberChanged:
-    """A member is new or has changed; `previous` is its earlier state, None for a new one."""
+    """An event that reports a new member, or a change to a member's state, address or metadata.
+
+    `previous` is the member's state before the change, or None if the member is new.
+    """
 
     member: Member
     previous: MemberState | None
 
 
 def precedence_of(claim: Claim) -> Precedence:
-    """The claim's place in the order: the greatest wins."""
+    """Return a claim's sort key. Of two claims about a member, the greater one wins."""
     return (claim.generation, claim.incarnation, claim.state)
 
 
 @dataclass(slots=True)
 class Record:
-    """What is known of one member. `suspicion` is set exactly while the state is SUSPECT.
+    """The mutable entry for one member in this node's member table.
 
-    Call `Members.changed` after writing to it; that updates `fingerprint` and `is_ephemeral`.
+    Call `MemberTable.changed` after every write, to update the derived fields and the indexes.
+
+    Attributes:
+        since: When this node accepted the member's current state.
+        metadata: The version and the value of each metadata key.
+        suspicion: The suspicion timer, which is set if and only if the state is SUSPECT.
+        accuser: The ID of the node that claimed that the member is suspect or dead.
+        fingerprint: The record's hash, which is part of a push-pull checksum.
     """
 
     id: str
@@ -100,36 +111,40 @@ class Record:
         return (self.generation, self.incarnation, self.state)
 
     @property
-    def life(self) -> tuple[int, int]:
+    def claim_version(self) -> tuple[int, int]:
         return (self.generation, self.incarnation)
 
     @property
     def digest(self) -> int:
-        """Sum of the metadata's versions, equal to the member's own if nothing is missing."""
+        """The sum of the member's metadata versions, which pings carry to detect outdated metadata.
+
+        Versions only grow, so the sum equals the member's own sum only if no update is missing.
+        """
         if not self.metadata:
             return 0
         return sum(version for version, _ in self.metadata.values()) & COUNT_MAX
 
     @property
     def is_present(self) -> bool:
+        """True if the member is alive or merely suspected, and False if it is dead or has left."""
         return self.state <= MemberState.SUSPECT
 
     def snapshot(self) -> Member:
-        """A frozen copy for subscribers."""
+        """Return an immutable copy of this record, for use outside the gossip package."""
         metadata = {key: value for key, (_, value) in sorted(self.metadata.items())}
         return Member(
-            self.id,
-            self.address,
-            self.state,
-            self.generation,
-            self.incarnation,
-            MappingProxyType(metadata),
-            self.back_by,
-            self.is_ephemeral,
+            id=self.id,
+            address=self.address,
+            state=self.state,
+            generation=self.generation,
+            incarnation=self.incarnation,
+            metadata=MappingProxyType(metadata),
+            back_by=self.back_by,
+            is_ephemeral=self.is_ephemeral,
         )
 
     def claim(self) -> Claim:
-        """The known state, as a claim for others."""
+        """Return the member's current state as an Alive, Suspect, Dead or Left message."""
         match self.state:
             case MemberState.ALIVE:
                 return Alive(self.id, self.generation, self.incarnation, *self.address)
@@ -140,26 +155,35 @@ class Record:
             case MemberState.LEFT:
                 return Left(self.id, self.generation, self.incarnation)
 
-    def accusation(self) -> tuple[Claim, ...]:
-        """The claim that this member should refute, if any; sent first to it (Lifeguard, IV.C)."""
+    def claims_to_refute(self) -> tuple[Claim, ...]:
+        """Return the claim that this member is suspect, dead or gone, or nothing if it is alive.
+
+        Packets to the member carry this claim first, so that the member can refute it as early as
+        possible (Lifeguard, section IV.C).
+        """
         return () if self.state == MemberState.ALIVE else (self.claim(),)
 
     def row(self, now: float) -> Row:
-        """The known state, as a row of a roster."""
+        """Convert this record to a row of a member list, to be sent to a peer or saved."""
         entries = sorted(self.metadata.items())
         return Row(
-            self.id,
-            self.generation,
-            self.incarnation,
-            int(self.state),
-            *self.address,
+            id=self.id,
+            generation=self.generation,
+            incarnation=self.incarnation,
+            state=int(self.state),
+            host=self.address[0],
+            port=self.address[1],
             back_in_s=max(0.0, self.back_by - now) if self.back_by is not None else 0.0,
             metadata=tuple(Entry(key, version, value) for key, (version, value) in entries),
             absent_s=0.0 if self.is_present else max(0.0, now - self.since),
         )
 
     def agrees_with(self, row: Row) -> bool:
-        """Whether a row equals this record. Never for a suspect, whose row is a confirmation."""
+        """Return True if a peer's row matches this record, so that merging it can be skipped.
+
+        A row in the SUSPECT state never matches, because it may count as a confirmation of the
+        suspicion.
+        """
         return (
             self.state == row.state != MemberState.SUSPECT
             and self.generation == row.generation
@@ -172,8 +196,8 @@ class Record:
             )
         )
 
-    def facts(self) -> Facts:
-        """The parts of the record that both sides of a comparison should agree on."""
+    def hashed_fields(self) -> HashedFields:
+        """Return the fields that two nodes compare by checksum, which excludes all local times."""
         metadata = tuple(sorted(self.metadata.items())) if self.metadata else ()
         state = int(self.state)
         return (self.id, self.generation, self.incarnation, state, *self.address, metadata)
@@ -183,8 +207,12 @@ _SCANNED_MAX = 32
 _TRIES_PER_MEMBER = 4
 
 
-class Members:
-    """All records by id, with an index of absent members and of suspects."""
+class MemberTable:
+    """The records of all known members by node ID, including this node and dead members.
+
+    The table also maintains indexes of absent and suspected members, and the checksums with which
+    two nodes compare their tables.
+    """
 
     def __init__(self, says_ephemeral: SaysEphemeral | None = None) -> None:
         self._says_ephemeral = says_ephemeral
@@ -192,7 +220,7 @@ class Members:
         self._list: list[Record] = []
         self._absent: dict[str, None] = {}
         self._suspects: dict[str, None] = {}
-        self._sums = dict.fromkeys(BUCKETS, 0)
+        self._checksums = dict.fromkeys(BUCKETS, 0)
 
     def __len__(self) -> int:
         return len(self._records)
@@ -207,9 +235,11 @@ class Members:
         self.changed(record)
 
     def changed(self, record: Record) -> None:
-        """Update indexes and checksums, after every write to a record."""
-        before, record.fingerprint = record.fingerprint, fingerprint(record.facts())
-        self._sums[record.id[0]] ^= before ^ record.fingerprint
+        """Update the table's indexes and checksums. Call this after every write to a record."""
+        old_fingerprint = record.fingerprint
+        record.fingerprint = fingerprint(record.hashed_fields())
+        # XOR is its own inverse, so this removes the old fingerprint and adds the new one.
+        self._checksums[record.id[0]] ^= old_fingerprint ^ record.fingerprint
         record.is_ephemeral = self.is_ephemeral(
             (key, value) for key, (_, value) in record.metadata.items()
         )
@@ -217,19 +247,21 @@ class Members:
         _update_index(self._suspects, record.id, belongs=record.state == MemberState.SUSPECT)
 
     def is_ephemeral(self, metadata: Iterable[tuple[str, bytes]]) -> bool:
-        says = self._says_ephemeral
-        return says is not None and any(says(key, value) for key, value in metadata)
+        says_ephemeral = self._says_ephemeral
+        return says_ephemeral is not None and any(
+            says_ephemeral(key, value) for key, value in metadata
+        )
 
     def forget(self, node_id: str) -> None:
         record = self._records.pop(node_id)
         self._list.remove(record)
-        self._sums[node_id[0]] ^= record.fingerprint
+        self._checksums[node_id[0]] ^= record.fingerprint
         self._absent.pop(node_id, None)
         self._suspects.pop(node_id, None)
 
     @property
     def present_count(self) -> int:
-        """Number of members that are ALIVE or SUSPECT."""
+        """The number of members that are alive or suspected, including this node."""
         return len(self._records) - len(self._absent)
 
     def all(self) -> list[Record]:
@@ -239,37 +271,41 @@ class Members:
         return [record for record in self._list if record.is_present]
 
     def sample(
-        self, count: int, fits: Callable[[Record], bool], rng: random.Random
+        self, count: int, predicate: Callable[[Record], bool], rng: random.Random
     ) -> list[Record]:
-        """Choose up to `count` different members for which `fits` is true, in random order.
+        """Return up to `count` distinct random members for which `predicate` is true.
 
-        In a large cluster a few random tries usually find them without a look at all members.
+        In a large cluster, a few random picks usually find enough members without a scan of the
+        whole table.
         """
         chosen: dict[str, Record] = {}
         if len(self._list) > _SCANNED_MAX:
             for _ in range(_TRIES_PER_MEMBER * count):
                 record = self._list[rng.randrange(len(self._list))]
-                if fits(record):
+                if predicate(record):
                     chosen[record.id] = record
                     if len(chosen) == count:
                         return list(chosen.values())
-        fitting = [record for record in self._list if fits(record)]
-        return rng.sample(fitting, min(count, len(fitting)))
+        candidates = [record for record in self._list if predicate(record)]
+        return rng.sample(candidates, min(count, len(candidates)))
 
     def absent(self) -> list[Record]:
-        """All members that died or left."""
+        """Return the records of all members that have died or left."""
         return [self._records[node_id] for node_id in self._absent]
 
-    def first_absent(self, besides: Record) -> Record | None:
-        others = (node_id for node_id in self._absent if node_id != besides.id)
+    def first_absent(self, excluding: Record) -> Record | None:
+        """Return the earliest member to be recorded as dead or left, other than `excluding`."""
+        others = (node_id for node_id in self._absent if node_id != excluding.id)
         return self._records.get(next(others, ""))
 
     def suspects(self) -> list[Record]:
         return [self._records[node_id] for node_id in self._suspects]
 
-    def sums(self) -> bytes:
-        """The concatenated checksums of all buckets of members."""
-        return b"".join(number.to_bytes(SUM_BYTES, "big") for number in self._sums.values())
+    def checksums(self) -> bytes:
+        """Return the checksums of the table's 32 buckets, for comparison with a peer's."""
+        return b"".join(
+            number.to_bytes(CHECKSUM_BYTES, "big") for number in self._checksums.values()
+        )
 
 
 def _update_index(index: dict[str, None], node_id: str, *, belongs: bool) -> None:

@@ -1,8 +1,8 @@
-"""The driver of the membership protocol: it feeds the core, and performs its effects.
+"""`Membership`: connects the membership state machine to the clock and the network.
 
-One timer wakes the core at its deadline. The deadline is also checked before each datagram, so that
-a flood cannot delay timers. Subscribers are called one after the other, in the order of changes.
-All decisions are made in `core.py`.
+All decisions are made in `core.py`. This driver passes it packets and timer events, and performs
+the effects that it returns. One timer wakes the core at its deadline. The deadline is also checked
+before each datagram, so that a flood of packets cannot delay the protocol's timeouts.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from peerdisco_gossip.core import Core, Received
 from peerdisco_gossip.datagrams import CHANNEL_GOSSIP
 from peerdisco_gossip.duplicates import Duplicate
 from peerdisco_gossip.members import Address, Member, MemberChanged, MemberState, SaysEphemeral
-from peerdisco_gossip.messages import Roster, decode_packet, decode_roster
+from peerdisco_gossip.messages import MemberList, decode_member_list, decode_packet
 from peerdisco_gossip.outbox import Effect, PushPull, Send
 
 PUSH_PULLS_MAX: Final = 4
-"""Maximum number of concurrent push-pulls. Further ones are skipped until the next interval."""
+"""The maximum number of concurrent push-pulls. Any beyond this are skipped, not queued."""
 
 Subscriber = Callable[[MemberChanged], None]
 
@@ -35,32 +35,34 @@ _log = logging.getLogger(__name__)
 
 
 class Channels(Protocol):
-    """Encrypted datagrams, in channels."""
+    """An encrypted UDP socket that carries several numbered channels. `Datagrams` implements it."""
 
     def send(self, address: Address, channel: int, payload: bytes) -> bool:
-        """Send a payload; returns False if it was dropped."""
+        """Send a payload on a channel. Returns False if it was dropped instead of being sent."""
 
     def subscribe(self, channel: int, handler: Callable[[str, Address, bytes], None]) -> None:
-        """Receive a channel's payloads, with their authenticated senders."""
+        """Call `handler` with the sender's ID, address and payload of each datagram received."""
 
 
 class Exchange(Protocol):
-    """One request over TCP to the node at an address."""
+    """A function that sends one request over TCP to another node, and returns the response."""
 
     async def __call__(self, address: Address, request: bytes, *, timeout: float) -> bytes:
-        """Send the request and return the response; raises OSError."""
+        """Send `request` to `address` and return the response. Raises OSError if that fails."""
 
 
 class Membership:
-    """The members of the cluster, as this node sees them. Create it inside a running loop.
+    """Tracks which nodes belong to the cluster and which of them have failed.
+
+    Create it inside a running event loop, keep `run` running in a task, and then call `join`.
 
     Args:
-        generation: How often this node has started, including this one.
+        generation: How many times this node has started, including this start.
         advertise: The IP address and port at which other nodes reach this node.
-        datagrams: The encrypted socket; only its gossip channel is used.
-        exchange: Sends a request over TCP.
-        rng: A random stream that is not shared.
-        says_ephemeral: Recognises ephemeral members by their metadata; by default there are none.
+        datagrams: The encrypted UDP socket. Only its gossip channel is used.
+        exchange: Sends a request to another node over TCP.
+        rng: A random number generator that nothing else uses.
+        says_ephemeral: Recognises short-lived members by their metadata. By default there are none.
     """
 
     def __init__(
@@ -76,12 +78,20 @@ class Membership:
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._config = config
-        self._core = Core(me, generation, advertise, config, rng, self._loop.time(), says_ephemeral)
+        self._core = Core(
+            me=me,
+            generation=generation,
+            advertise=advertise,
+            config=config,
+            rng=rng,
+            now=self._loop.time(),
+            says_ephemeral=says_ephemeral,
+        )
         self._datagrams = datagrams
         self._exchange = exchange
-        self._alarm: asyncio.TimerHandle | None = None
-        self._armed_for = math.inf
-        self._broken: asyncio.Future[None] = self._loop.create_future()
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = math.inf
+        self._failure: asyncio.Future[None] = self._loop.create_future()
         self._ticked = asyncio.Event()
         self._must_stop = asyncio.Event()
         self._logged_duplicate: Duplicate | None = None
@@ -100,12 +110,12 @@ class Membership:
             ),
             0,
         )
-        datagrams.subscribe(CHANNEL_GOSSIP, self._take)
+        datagrams.subscribe(CHANNEL_GOSSIP, self._on_datagram)
 
-    # -- queries
+    # Queries.
 
     def members(self) -> list[Member]:
-        """All members that are remembered, this node included, sorted by id."""
+        """Return all known members sorted by ID, including this node and dead members."""
         return sorted(
             (record.snapshot() for record in self._core.members.all()),
             key=lambda member: member.id,
@@ -120,10 +130,10 @@ class Membership:
         return record.address if record is not None else None
 
     def resident(self, address: Address) -> str | None:
-        """The id of the member at an address, once it has been alive there for a while.
+        """Return the ID of the member that has been alive at `address` for a while, or None.
 
-        By then no connection to the member is left from before a partition; such a connection would
-        only time out.
+        The member must have been alive for at least `exchange_timeout_s`. By then, no connection to
+        it remains from before a partition. Such a connection would only time out.
         """
         since = self._loop.time() - self._config.exchange_timeout_s
         return next(
@@ -138,18 +148,20 @@ class Membership:
         )
 
     def alive(self) -> list[str]:
-        """The ids of members that are ALIVE or SUSPECT, this node included, sorted."""
+        """Return the sorted IDs of all members that are alive or suspected, including this node."""
         return sorted(record.id for record in self._core.members.present())
 
     def permanent(self) -> list[str]:
-        """The ids of the live members that are not known to be ephemeral."""
-        return sorted(one.id for one in self._core.members.present() if not one.is_ephemeral)
+        """Return the sorted IDs of all alive or suspected members, except ephemeral ones."""
+        return sorted(
+            record.id for record in self._core.members.present() if not record.is_ephemeral
+        )
 
     def known(self, absent_s: float = math.inf) -> list[str]:
-        """The ids of all members that have not left, sorted.
+        """Return the sorted IDs of all members that have not left the cluster for good.
 
-        That includes dead ones, and peers from before a restart that were not met again, unless
-        they have been absent for longer than `absent_s`.
+        This includes dead members, and saved peers that have not been heard of since this node
+        restarted, unless they have been absent for more than `absent_s` seconds.
         """
         now = self._loop.time()
         staying = [
@@ -158,46 +170,54 @@ class Membership:
             if record.is_present
             or (record.state == MemberState.DEAD and now - record.since <= absent_s)
         ]
-        unmet = [row.id for row in self._core.unmet(now) if row.absent_s <= absent_s]
-        return sorted([*staying, *unmet])
+        uncontacted = [
+            row.id for row in self._core.uncontacted_peers(now) if row.absent_s <= absent_s
+        ]
+        return sorted([*staying, *uncontacted])
 
     async def must_stop(self) -> Duplicate:
-        """Wait until another node runs with this one's id, and this one has to stop."""
+        """Wait until this node must stop because another has the same ID, and return that node."""
         await self._must_stop.wait()
         assert self._core.duplicate is not None
         return self._core.duplicate
 
     def subscribe(self, callback: Subscriber) -> None:
-        """Call the callback for every change of a member from now on; it must not block.
+        """Call `callback` whenever a member is added or changes. The callback must not block.
 
-        Its exceptions are logged and counted. Other subscribers are called regardless.
+        Changes are reported in order. If the callback raises an exception, it is logged, and the
+        other subscribers are still called.
         """
         self._subscribers.append(callback)
 
     @property
     def stats(self) -> dict[str, int]:
-        """All counters, and the local health score."""
+        """The membership protocol's event counters and this node's health score, by name."""
         core = self._core
-        parts = (self._stats, core.stats, core.ledger.stats, core.detector.stats)
+        parts = (self._stats, core.stats, core.merger.stats, core.detector.stats)
         merged = {name: count for part in parts for name, count in part.items()}
         return merged | {
             "local_health": core.awareness.score,
             "rumours_dropped": core.rumours_dropped,
         }
 
-    # -- inputs
+    # Commands.
 
     def set_metadata(self, key: str, value: bytes) -> None:
-        """Publish a small value under this node's name; raises ValueError if it is too large."""
+        """Publish a small key-value pair about this node to all members.
+
+        Raises ValueError if the key or the value is too long, or if there are too many keys.
+        """
         self._perform(self._core.set_metadata(key, value))
 
     def move(self, address: Address) -> None:
+        """Tell the cluster that this node is now reachable at `address`."""
         self._perform(self._core.move(address))
 
     def suspect(self, node_id: str, reason: str) -> None:
-        """Take a failure hint, such as a refused connection: the member is probed at once.
+        """Report a sign that a member has failed, such as a refused connection.
 
-        If it does not respond, its suspicion is short. `reason` is for the log.
+        The member is probed at once. If it does not respond, it is declared dead sooner than usual.
+        `reason` is only logged.
         """
         record = self._core.members.get(node_id)
         is_news = record is not None and record.state == MemberState.ALIVE
@@ -210,115 +230,125 @@ class Membership:
         self._perform(self._core.suspect(node_id, self._loop.time()))
 
     async def join(self, addresses: Sequence[Address]) -> list[Member]:
-        """Exchange views with the first address that responds, and return all members.
+        """Join the cluster through the first of `addresses` that responds, and return all members.
 
-        If none does, raises OSError with the error of every address.
+        Raises OSError, with the error for each address, if none responds.
         """
         errors: list[str] = []
         for address in addresses:
             now = self._loop.time()
-            first = replace(self._core.roster(now), start=self._core.ask(now).start)
-            error = await self._push_pull(address, first)
+            first_request = replace(
+                self._core.member_list(now), start=self._core.begin_push_pull(now).start
+            )
+            error = await self._push_pull(address, first_request)
             if error is None:
                 return self.members()
             errors.append(f"{address[0]}:{address[1]}: {error}")
         raise OSError("no member responded: " + ("; ".join(errors) or "no address was given"))
 
     async def leave(self) -> None:
-        """Leave the cluster permanently, and wait a moment until that has spread."""
+        """Leave the cluster for good, and wait up to `leave_timeout_s` for the news to spread."""
         await self._depart(None)
 
     async def stopping(self, back_by_s: float) -> None:
-        """Announce that this node stops and expects to be back in `back_by_s` seconds."""
+        """Announce that this node is stopping, and expects to be back in `back_by_s` seconds."""
         await self._depart(back_by_s)
 
     async def _depart(self, back_in_s: float | None) -> None:
         self._perform(self._core.depart(self._loop.time(), back_in_s))
         try:
             async with asyncio.timeout(self._config.leave_timeout_s):
-                while self._core.has_news:
+                while self._core.has_rumours:
                     self._ticked.clear()
                     await self._ticked.wait()
         except TimeoutError:
             _log.info("departure_not_spread timeout_s=%s", self._config.leave_timeout_s)
 
     def roster(self) -> bytes:
-        """The members, to be saved for the next start, with peers from earlier starts."""
-        return encode(self._core.saved(self._loop.time()))
+        """Return the encoded member list, to be saved and passed to `restore` after a restart."""
+        return encode(self._core.list_to_save(self._loop.time()))
 
     def restore(self, roster: bytes) -> None:
-        """Contact the peers in a saved roster. Raises BadMessage, without changing anything."""
-        self._core.restore(decode_roster(roster), self._loop.time())
-        self._arm()
+        """Start contacting the peers in a member list that was saved before this node restarted.
+
+        Raises BadMessage, and changes nothing, if the data is invalid.
+        """
+        self._core.restore(decode_member_list(roster), self._loop.time())
+        self._reset_timer()
 
     async def serve_exchange(self, sender: str, request: bytes) -> bytes:
         """Respond to a peer's push-pull request. Raises BadMessage if the request is invalid."""
-        roster = decode_roster(request)
-        if roster.sender != sender:
-            raise BadMessage(f"{sender} sent the member list of {roster.sender}")
-        response, effects = self._core.respond(roster, self._loop.time())
+        member_list = decode_member_list(request)
+        if member_list.sender != sender:
+            raise BadMessage(f"{sender} sent the member list of {member_list.sender}")
+        response, effects = self._core.answer_push_pull(member_list, self._loop.time())
         self._perform(effects)
-        self._note_duplicate()
+        self._report_duplicate()
         return encode(response)
 
-    # -- the service
+    # Timers and incoming datagrams.
 
     async def run(self) -> None:
-        """Run the protocol until cancelled."""
+        """Run failure detection and gossip until the task is cancelled."""
         self._core.start(self._loop.time())
         async with asyncio.TaskGroup() as self._tasks:
             try:
-                self._arm()
-                await self._broken
+                self._reset_timer()
+                await self._failure
             finally:
                 self._tasks = None
-                self._broken.cancel()
-                self._arm()
+                self._failure.cancel()
+                self._reset_timer()
 
-    def _arm(self) -> None:
-        """Set the timer to the core's deadline, or cancel it if the protocol is not running."""
-        is_running = self._tasks is not None and not self._broken.done()
+    def _reset_timer(self) -> None:
+        """Set the timer to the state machine's next deadline, or cancel it if `run` has ended."""
+        is_running = self._tasks is not None and not self._failure.done()
         deadline = self._core.deadline if is_running else math.inf
-        if deadline == self._armed_for:
+        if deadline == self._timer_at:
             return
-        if self._alarm is not None:
-            self._alarm.cancel()
-        self._alarm = self._loop.call_at(deadline, self._ring) if deadline < math.inf else None
-        self._armed_for = deadline
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._loop.call_at(deadline, self._on_timer) if deadline < math.inf else None
+        self._timer_at = deadline
 
-    def _ring(self) -> None:
-        """Tick the core if its deadline has passed: the timer may fire a little early."""
-        self._alarm, self._armed_for = None, math.inf
+    def _on_timer(self) -> None:
+        """Run the protocol's due work when the timer fires, and then set the timer again."""
+        self._timer = None
+        self._timer_at = math.inf
         now = self._loop.time()
         try:
+            # The event loop may fire a timer slightly early.
             if self._core.deadline <= now:
                 self._tick(now)
         except Exception as error:
-            self._break(error)
-        self._arm()
+            self._fail(error)
+        self._reset_timer()
 
     def _tick(self, now: float) -> None:
         self._perform(self._core.tick(now))
         self._ticked.set()
 
-    def _take(self, sender: str, address: Address, payload: bytes) -> None:
-        if self._broken.done():
+    def _on_datagram(self, sender: str, address: Address, payload: bytes) -> None:
+        if self._failure.done():
             self._stats["heard_too_late"] += 1
             return
         now = self._loop.time()
         try:
+            # Tick first, so that the core notices a stall before it reads the delayed packets.
             if self._core.deadline <= now:
                 self._tick(now)
-            self._hear(sender, address, payload, now)
+            self._decode_and_receive(sender, address, payload, now)
         except Exception as error:
-            self._break(error)
+            self._fail(error)
 
-    def _break(self, error: Exception) -> None:
-        """Make `run` raise an exception that occurred in a callback."""
-        if not self._broken.done():
-            self._broken.set_exception(error)
+    def _fail(self, error: Exception) -> None:
+        """Make `run` raise `error`, so that an exception in a loop callback is not lost."""
+        if not self._failure.done():
+            self._failure.set_exception(error)
 
-    def _hear(self, sender: str, address: Address, payload: bytes, now: float) -> None:
+    def _decode_and_receive(
+        self, sender: str, address: Address, payload: bytes, now: float
+    ) -> None:
         try:
             body, updates = decode_packet(payload)
         except BadMessage as error:
@@ -327,22 +357,26 @@ class Membership:
             return
         self._perform(self._core.receive(Received(sender, address, body, updates), now))
 
-    # -- effects
+    # Performing the core's effects.
 
     def _perform(self, effects: Sequence[Effect]) -> None:
-        """Perform effects in order, including those that subscribers cause meanwhile."""
+        """Send packets, start push-pulls and report member changes, as the core requests.
+
+        A subscriber may call back into this class and cause more effects. Those are queued, so that
+        all subscribers see changes in the same order.
+        """
         self._effects.extend(effects)
         if self._is_performing:
             return
         self._is_performing = True
         try:
             while self._effects:
-                self._perform_one(self._effects.popleft())
+                self._perform_effect(self._effects.popleft())
         finally:
             self._is_performing = False
-            self._arm()
+            self._reset_timer()
 
-    def _perform_one(self, effect: Effect) -> None:
+    def _perform_effect(self, effect: Effect) -> None:
         match effect:
             case Send():
                 self._datagrams.send(effect.address, CHANNEL_GOSSIP, encode(effect.packet))
@@ -370,13 +404,13 @@ class Membership:
 
     async def _background_push_pull(self, address: Address) -> None:
         try:
-            error = await self._push_pull(address, self._core.ask(self._loop.time()))
+            error = await self._push_pull(address, self._core.begin_push_pull(self._loop.time()))
         finally:
             self._push_pulls -= 1
         if error is not None:
             _log.debug("push_pull_failed address=%s:%d error=%s", *address, error)
 
-    def _note_duplicate(self) -> None:
+    def _report_duplicate(self) -> None:
         duplicate = self._core.duplicate
         if self._core.must_stop:
             self._must_stop.set()
@@ -388,19 +422,20 @@ class Membership:
                 *duplicate.address,
             )
 
-    async def _push_pull(self, address: Address, first: Roster) -> Exception | None:
-        """Exchange the differences between two views; returns the error, or None."""
+    async def _push_pull(self, address: Address, first_request: MemberList) -> Exception | None:
+        """Synchronize member lists with the node at `address`, and return any error."""
         timeout_s = self._config.exchange_timeout_s
-        request: Roster | None = first
+        request: MemberList | None = first_request
         try:
             async with asyncio.timeout(timeout_s):
                 while request is not None:
                     data = await self._exchange(address, encode(request), timeout=timeout_s)
-                    response, now = decode_roster(data), self._loop.time()
-                    request, effects = self._core.conclude(request, response, now)
+                    response = decode_member_list(data)
+                    now = self._loop.time()
+                    request, effects = self._core.continue_push_pull(request, response, now)
                     self._perform(effects)
-                    if response.sender == self._core.ledger.me.id:
-                        self._note_duplicate()
+                    if response.sender == self._core.merger.me.id:
+                        self._report_duplicate()
                         raise ConnectionRefusedError("this is the node's own address")
         except (OSError, BadMessage) as error:
             self._stats["push_pull_failures"] += 1
@@ -409,5 +444,5 @@ class Membership:
 
 
 def addresses_in(roster: bytes) -> list[Address]:
-    """The addresses in a saved roster. Raises BadMessage if it is invalid."""
-    return [(row.host, row.port) for row in decode_roster(roster).rows]
+    """Return the members' addresses in a saved member list. Raises BadMessage if it is invalid."""
+    return [(row.host, row.port) for row in decode_member_list(roster).rows]

@@ -1,11 +1,13 @@
-"""The wire format of gossip, and its decoders. Pure.
+"""The wire format of the gossip protocol, and the functions that decode it.
 
-A packet is one body (a request or a response of the failure detector) and as many updates as fit.
-Updates are encoded separately, so that a rumour is encoded only once and its size is known before
-it is chosen. A roster is a view of the members, for exchanges over TCP.
+A UDP packet holds one body, which `detector.py` handles, and as many updates as fit, which
+`merger.py` handles. Updates are encoded separately, so that each is encoded only once and its size
+is known before it is chosen for a packet. Over TCP, nodes exchange a `MemberList`.
 
-Append fields with a default, never reorder them. The only error is `BadMessage`. `ledger.py`
-processes the updates, `detector.py` the bodies.
+Messages are CBOR arrays, so never reorder fields. Add new fields at the end, with a default.
+Decoding raises only `BadMessage`.
+
+This module is pure.
 """
 
 from __future__ import annotations
@@ -20,12 +22,12 @@ import msgspec
 from peerdisco_common.codec import BadMessage, Message, decode
 from peerdisco_gossip.limits import (
     ACCEPTED_BYTES_MAX,
+    ALL_CHECKSUMS_BYTES,
     COUNT_MAX,
     EXCHANGE_BYTES_MAX,
     METADATA_KEY_BYTES_MAX,
     METADATA_KEYS_MAX,
     METADATA_VALUE_BYTES_MAX,
-    SUMS_BYTES,
 )
 
 T = TypeVar("T")
@@ -35,14 +37,14 @@ Count = Annotated[int, msgspec.Meta(ge=0, le=COUNT_MAX)]
 PortNumber = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 Key = Annotated[str, msgspec.Meta(min_length=1, max_length=METADATA_KEY_BYTES_MAX)]
 Value = Annotated[bytes, msgspec.Meta(max_length=METADATA_VALUE_BYTES_MAX)]
-Sums = Annotated[bytes, msgspec.Meta(max_length=SUMS_BYTES)]
+Checksums = Annotated[bytes, msgspec.Meta(max_length=ALL_CHECKSUMS_BYTES)]
 Buckets = Annotated[str, msgspec.Meta(pattern=r"\A[a-z2-7]{0,32}\Z")]
 
 BACK_IN_S_MAX = 7 * 86400.0
-"""Longest absence that a node may announce: a week."""
+"""The longest downtime that a stopping node may announce, which is one week."""
 
 TIMEOUT_S_MAX = 60.0
-"""Longest time that a helper may be asked to wait."""
+"""The longest timeout that a request for an indirect probe may specify."""
 
 _HOSTS_CACHED_MAX = 16_384
 _UPDATES_CACHED_MAX = 2048
@@ -62,7 +64,7 @@ def _check_seconds(seconds: float, limit: float) -> None:
 
 
 class Alive(Message, frozen=True, array_like=True, tag=1):
-    """The node is alive, at this address. Only the node itself creates this."""
+    """A claim that the node `id` is running at this address. Only that node can make it."""
 
     state: ClassVar[int] = 1
     id: NodeId
@@ -76,7 +78,7 @@ class Alive(Message, frozen=True, array_like=True, tag=1):
 
 
 class Suspect(Message, frozen=True, array_like=True, tag=2):
-    """The node did not respond to the member `by`, directly or through helpers."""
+    """A claim that the node `id` may have failed, because it did not answer a probe from `by`."""
 
     state: ClassVar[int] = 2
     id: NodeId
@@ -86,10 +88,10 @@ class Suspect(Message, frozen=True, array_like=True, tag=2):
 
 
 class Dead(Message, frozen=True, array_like=True, tag=3):
-    """The node did not refute a suspicion in time, so `by` declares it dead.
+    """A claim by the node `by` that the node `id` is dead, because its suspicion timed out.
 
-    From the node itself (`by` is `id`) it means that it stops now, and expects to be back in
-    `back_in_s` seconds; 0 if unknown.
+    If `by` equals `id`, the node is announcing its own shutdown. It then expects to be back in
+    `back_in_s` seconds, where 0 means unknown.
     """
 
     state: ClassVar[int] = 3
@@ -104,7 +106,7 @@ class Dead(Message, frozen=True, array_like=True, tag=3):
 
 
 class Left(Message, frozen=True, array_like=True, tag=4):
-    """The node left the cluster permanently. Only the node itself creates this."""
+    """A claim that the node `id` has left the cluster for good. Only that node can make it."""
 
     state: ClassVar[int] = 4
     id: NodeId
@@ -113,7 +115,7 @@ class Left(Message, frozen=True, array_like=True, tag=4):
 
 
 class Metadata(Message, frozen=True, array_like=True, tag=5):
-    """One key of the node's own metadata; the higher version wins."""
+    """An update to one key of a node's metadata. Within a generation, the highest version wins."""
 
     id: NodeId
     generation: Count
@@ -126,18 +128,18 @@ Claim = Alive | Suspect | Dead | Left
 """An update about the state of a node; `state` is the value of a `MemberState`."""
 
 Update = Alive | Suspect | Dead | Left | Metadata
-"""A claim or a metadata change, which packets carry beside their body."""
+"""A claim or a metadata change. Updates are piggybacked on packets of every kind."""
 
 
 class Ping(Message, frozen=True, array_like=True, tag=1):
-    """A direct probe.
+    """A request that the target node prove it is alive by replying with an `Ack`.
 
     Attributes:
-        sequence: Repeated in the response.
-        target: The node that should respond; another one at the same address stays silent.
+        sequence: A number that the Ack repeats, to identify the probe.
+        target: The node that should respond. Any other node at the same address stays silent.
         generation: The target's generation, as the sender knows it.
-        digest: Sum of the versions of the target's metadata, as the sender knows them. Versions
-            only grow, so equal sums mean that nothing is missing.
+        digest: The sum of the target's metadata versions, as the sender knows them. If the target's
+            own sum differs, it attaches its metadata to the Ack.
     """
 
     sequence: Count
@@ -147,17 +149,20 @@ class Ping(Message, frozen=True, array_like=True, tag=1):
 
 
 class Ack(Message, frozen=True, array_like=True, tag=2):
-    """The subject is alive. Sent by the subject, or by a helper that got its response."""
+    """The reply to a ping, which confirms that the node `subject` is alive.
+
+    It comes from that node itself, or is forwarded by a member that pinged it on request.
+    """
 
     sequence: Count
     subject: NodeId
 
 
 class PingRequest(Message, frozen=True, array_like=True, tag=3):
-    """Ping the target for the sender.
+    """A request to ping `target` on the sender's behalf (SWIM's indirect probe).
 
-    `timeout_s` is what remains of the sender's probe. The helper responds within a share of it with
-    `Ack` or `Nack`, so that its silence means that the *sender* fails to receive.
+    `timeout_s` is the time left in the sender's probe. The receiver replies within that time with
+    an `Ack` or a `Nack`. If neither arrives, the sender has reason to doubt its own network.
     """
 
     sequence: Count
@@ -172,13 +177,13 @@ class PingRequest(Message, frozen=True, array_like=True, tag=3):
 
 
 class Nack(Message, frozen=True, array_like=True, tag=4):
-    """The helper has no response from the target so far."""
+    """The reply to a `PingRequest` whose target has not answered yet."""
 
     sequence: Count
 
 
 class Gossip(Message, frozen=True, array_like=True, tag=5):
-    """A packet that only carries updates."""
+    """The empty body of a packet that is sent only to spread updates."""
 
 
 Body = Ping | Ack | PingRequest | Nack | Gossip
@@ -186,14 +191,14 @@ Body = Ping | Ack | PingRequest | Nack | Gossip
 
 
 class Packet(Message, frozen=True, array_like=True):
-    """One datagram: a body, and encoded updates."""
+    """The payload of a gossip datagram: one protocol message and any piggybacked updates."""
 
     body: Body
     updates: tuple[bytes, ...] = ()
 
 
 class Entry(Message, frozen=True, array_like=True):
-    """One key of a member's metadata within a roster."""
+    """One metadata key of a member, with its version and value, as stored in a member list."""
 
     key: Key
     version: Count
@@ -201,9 +206,13 @@ class Entry(Message, frozen=True, array_like=True):
 
 
 class Row(Message, frozen=True, array_like=True):
-    """One member within a roster; `state` is the value of a `MemberState`.
+    """One member's address, state and metadata, as stored in a member list.
 
-    `absent_s` is the time since the member died or left, so that all nodes forget it in time.
+    Attributes:
+        state: The value of a `MemberState`.
+        back_in_s: The seconds until a stopped member expects to return, or 0 if unknown.
+        absent_s: The seconds since the member died or left. It lets all nodes forget the member at
+            about the same time.
     """
 
     id: NodeId
@@ -222,48 +231,51 @@ class Row(Message, frozen=True, array_like=True):
         _check_seconds(self.absent_s, math.inf)
 
 
-class Start(Message, frozen=True, array_like=True):
-    """A description of the sender's current run, for another node with the same id.
+class StartInfo(Message, frozen=True, array_like=True):
+    """Facts about the sender's process, which decide who stops if two nodes have the same ID.
 
     Attributes:
         claim: The sender's address, generation and incarnation.
-        born: When the sender started, by its own clock; shows a node that it contacted itself.
-        known_s: How long others have known the sender without interruption; 0 if it was just away.
+        started_at: When the sender started, by its own clock. A node that receives its own value
+            knows that it has merely contacted itself.
+        known_s: How long the cluster has known the sender without interruption. It is 0 if the
+            sender has just been away or is stopping.
     """
 
     claim: Alive
-    born: float
+    started_at: float
     known_s: float
 
     def __post_init__(self) -> None:
         _check_seconds(self.known_s, math.inf)
 
 
-class Roster(Message, frozen=True, array_like=True):
-    """The sender's view of the members, itself included, or a part of it.
+class MemberList(Message, frozen=True, array_like=True):
+    """All or part of a node's list of cluster members, as exchanged over TCP or saved to disk.
 
     Attributes:
-        sums: The sender's checksums, sent instead of rows to ask which buckets differ.
-        buckets: The buckets that the rows belong to, and that the response must cover; None means
-            all. In the response to checksums, which has no rows, the buckets that differ.
-        start: The sender's start, for a node with the same id.
+        checksums: The checksums of the sender's buckets. They are sent instead of rows, to ask
+            which buckets differ.
+        buckets: The buckets that the rows belong to and that the response must cover, or None for
+            all. In the response to checksums, it names the buckets that differ.
+        start: Facts about the sender's process, in case the receiver has the same node ID.
     """
 
     sender: NodeId
     rows: tuple[Row, ...]
-    sums: Sums = b""
+    checksums: Checksums = b""
     buckets: Buckets | None = None
-    start: Start | None = None
+    start: StartInfo | None = None
 
 
 @functools.lru_cache(_UPDATES_CACHED_MAX)  # every update arrives several times
 def decode_update(data: bytes) -> Update:
-    """Decode one update; raises BadMessage."""
+    """Decode one claim or metadata update. Raises BadMessage if the data is invalid."""
     return decode(data, Update)  # type: ignore[arg-type]  # mypy does not accept a union as type[T]
 
 
 def decode_packet(data: bytes) -> tuple[Body, tuple[Update, ...]]:
-    """Decode a datagram into body and updates; raises BadMessage even if one update is bad."""
+    """Decode a datagram into its body and its updates. Raises BadMessage if any part is invalid."""
     if len(data) > ACCEPTED_BYTES_MAX:
         raise BadMessage(f"packet too long: {len(data)} bytes")
     packet = decode(data, Packet)
@@ -272,8 +284,8 @@ def decode_packet(data: bytes) -> tuple[Body, tuple[Update, ...]]:
     return packet.body, tuple(decode_update(update) for update in packet.updates)
 
 
-def decode_roster(data: bytes) -> Roster:
-    """Decode a roster; raises BadMessage, without decoding if the data is too long."""
+def decode_member_list(data: bytes) -> MemberList:
+    """Decode a member list. Raises BadMessage if the data is invalid or too long."""
     if len(data) > EXCHANGE_BYTES_MAX:
         raise BadMessage(f"member list too long: {len(data)} bytes")
-    return decode(data, Roster)
+    return decode(data, MemberList)

@@ -1,7 +1,7 @@
-"""The effects that the core requests from its driver, and how packets are composed.
+"""`Outbox`: assembles packets, and collects the effects that the core asks its driver to perform.
 
-The driver performs them in this order after each input. Every packet carries as many rumours as
-fit.
+The driver performs the effects in order after each input. Every packet carries as many queued
+updates as fit, so that most news spreads without packets of its own (SWIM, section 4.1).
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from typing import NamedTuple
 from peerdisco_common.codec import encode
 from peerdisco_gossip.broadcast import BroadcastQueue
 from peerdisco_gossip.limits import BODY_BYTES_MAX, PAYLOAD_BYTES_MAX, UPDATE_OVERHEAD_BYTES
-from peerdisco_gossip.members import Address, MemberChanged, Members
+from peerdisco_gossip.members import Address, MemberChanged, MemberTable
 from peerdisco_gossip.messages import Body, Packet, Update
 
 
 class Send(NamedTuple):
-    """Send a packet once, without waiting for a response."""
+    """An instruction to send one UDP packet, without retrying or waiting for a response."""
 
     address: Address
     packet: Packet
@@ -26,7 +26,10 @@ class Send(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PushPull:
-    """Compare views with the node at this address, over TCP. A failure needs no report."""
+    """An instruction to compare member lists over TCP with the node at `address`.
+
+    The driver does not need to tell the core if the exchange fails.
+    """
 
     address: Address
 
@@ -35,9 +38,9 @@ Effect = Send | PushPull | MemberChanged
 
 
 class Outbox:
-    """Effects in the order in which they arose."""
+    """Collects the packets, push-pulls and member changes that result from one protocol input."""
 
-    def __init__(self, queue: BroadcastQueue, members: Members) -> None:
+    def __init__(self, queue: BroadcastQueue, members: MemberTable) -> None:
         self._queue = queue
         self._members = members
         self._effects: list[Effect] = []
@@ -45,9 +48,13 @@ class Outbox:
     def send(
         self, address: Address, body: Body, first: Sequence[Update] = (), *, to: str = ""
     ) -> None:
-        """Send a body, with updates for this receiver first and then as many rumours as fit.
+        """Queue a packet that carries `body` and as many piggybacked updates as fit.
 
-        `to` is the receiver's id, if the queue should record who got the rumours.
+        Args:
+            address: The address of the receiver.
+            body: The probe message, or `Gossip` for a packet that only carries updates.
+            first: Updates meant for this receiver, which take priority over queued rumours.
+            to: The receiver's node ID, if the broadcast queue should record the delivery.
         """
         free_bytes = PAYLOAD_BYTES_MAX - BODY_BYTES_MAX
         updates: list[bytes] = []
@@ -56,7 +63,7 @@ class Outbox:
             if len(encoded) + UPDATE_OVERHEAD_BYTES <= free_bytes:
                 updates.append(encoded)
                 free_bytes -= len(encoded) + UPDATE_OVERHEAD_BYTES
-        if self._queue.has_news:
+        if self._queue.has_rumours:
             rumours = self._queue.take(free_bytes, self._members.present_count, to)
             updates += [rumour for rumour in rumours if rumour not in updates]
         self._effects.append(Send(address, Packet(body, tuple(updates))))
@@ -64,10 +71,11 @@ class Outbox:
     def push_pull(self, address: Address) -> None:
         self._effects.append(PushPull(address))
 
-    def changed(self, change: MemberChanged) -> None:
+    def report_change(self, change: MemberChanged) -> None:
         self._effects.append(change)
 
     def drain(self) -> list[Effect]:
         """Remove and return the effects collected so far."""
-        effects, self._effects = self._effects, []
+        effects = self._effects
+        self._effects = []
         return effects

@@ -1,24 +1,25 @@
-"""One UDP socket, on aioudp (`open_aioudp_port`) or on asyncio alone (`open_asyncio_port`).
+"""`Port`: a plain UDP socket, built on aioudp (`open_aioudp_port`) or on asyncio alone.
 
-Both behave the same. Neither authenticates (see `seal.py`) or retries: if a buffer is full, packets
-are dropped and counted.
+Both implementations behave the same. Neither authenticates packets (see `cipher.py`) or retries. If
+a buffer is full, packets are dropped and counted.
 
-Most of this file works around limits of aioudp 2.0. The tests use these numbers:
+Most of this file works around limitations of aioudp 2.0. Comments and tests refer to them by
+number:
 
-1. `remote_address` is None on the server. The sender is in the keywords of `send_func`.
-2. Each source address gets a task and a queue forever. Here it keeps them only after an authentic
-   datagram, and sessions are capped and closed when idle.
-3. Datagrams that arrive while a handler returns are lost. A callback that runs just before aioudp
-   drops the queue takes them out.
-4. A bounded queue raises QueueFull into the loop and breaks closing. So aioudp's stays unbounded,
-   and is trimmed here; that is enough, because the handler never awaits anything else.
-5. Exceptions of handlers are lost. Here they are counted and go to the loop's exception handler.
-6. `error_received` raises, from `send` or into the loop. Sends are guarded, and a small protocol in
-   front of aioudp's catches the rest.
-7. It cannot send to a peer that has not sent anything. The transport's `sendto` can.
-8. It hides its socket and the port that it got for port 0. The port is chosen first, and the
-   transport found by sending a greeting to the port itself.
-9. Leaving `serve()` does not wait for handlers. `aclose` does.
+1. `remote_address` is None on the server. We read the sender from the keywords of `send_func`.
+2. aioudp keeps a task and a queue for each source address forever. We keep such a session only
+   after an authentic datagram, limit the number of sessions, and close idle ones.
+3. Datagrams that arrive while a handler is returning are lost. We deliver them from a callback that
+   runs just before aioudp drops the queue.
+4. A bounded queue raises QueueFull into the event loop and breaks closing. We leave the queue
+   unbounded and trim it ourselves, which suffices because the handler awaits nothing else.
+5. Exceptions in handlers are lost. We count them and pass them to the loop's exception handler.
+6. `error_received` raises, either from `send` or into the loop. We guard sends, and put a small
+   protocol in front of aioudp's to catch the rest.
+7. aioudp cannot send to a peer that has not sent anything. We use the transport's `sendto`.
+8. aioudp hides its socket, and the port number that it got for port 0. We choose the number first,
+   and find the transport by sending a greeting to our own port.
+9. Leaving `serve()` does not wait for the handlers. Our `aclose` does.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ _log = logging.getLogger(__name__)
 
 Address = tuple[str, int]
 OnDatagram = Callable[[Address, bytes], bool]
-"""Takes a datagram and returns whether it is authentic. It must not block."""
+"""A callback that handles a datagram and returns True if it is authentic. It must not block."""
 
 SESSIONS_MAX: Final = 4096
 SESSION_IDLE_S: Final = 60.0
@@ -65,24 +66,27 @@ class Port(Protocol):
 
     @property
     def local_address(self) -> Address:
-        """The address to which it is bound; the port is never 0."""
+        """The host and port to which the socket is bound. The port is the real one, never 0."""
 
     @property
     def stats(self) -> dict[str, int]:
-        """Counters, by name."""
+        """The numbers of sent, received and dropped datagrams and of socket errors, by name."""
 
     def send(self, address: Address, data: bytes) -> bool:
-        """Send one datagram; False if it was dropped. Network errors do not raise."""
+        """Send one datagram, and return False if it was dropped. Network errors do not raise."""
 
     async def aclose(self) -> None:
-        """Close the socket and end its tasks. Idempotent."""
+        """Close the socket and wait for its tasks to end. Calling this again has no effect."""
 
 
 class OpenPort(Protocol):
-    """Opens a port: `open_aioudp_port` or `open_asyncio_port`."""
+    """A function that opens a UDP socket, such as `open_aioudp_port` or `open_asyncio_port`."""
 
     async def __call__(self, host: str, port: int, on_datagram: OnDatagram) -> Port:
-        """Bind to the host and port (0: any); raises OSError."""
+        """Bind a UDP socket that passes incoming datagrams to `on_datagram`.
+
+        If `port` is 0, any free port is used. Raises OSError if the socket cannot be bound.
+        """
 
 
 async def open_asyncio_port(host: str, port: int, on_datagram: OnDatagram) -> Port:
@@ -91,7 +95,7 @@ async def open_asyncio_port(host: str, port: int, on_datagram: OnDatagram) -> Po
     transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
         lambda: opened, local_addr=(_ANY_HOSTS.get(host, host), port)
     )
-    opened.sender.attach(transport)
+    opened.socket.attach(transport)
     return opened
 
 
@@ -103,7 +107,7 @@ async def open_aioudp_port(host: str, port: int, on_datagram: OnDatagram) -> Por
         tries -= 1
         opened = _AioudpPort(on_datagram)
         try:
-            await opened.open(host, port or await _free_port(host))
+            await opened.open(host, port or await _find_free_port(host))
         except BaseException as error:
             await opened.aclose()
             # Another process may have taken the port that was free a moment ago.
@@ -114,14 +118,14 @@ async def open_aioudp_port(host: str, port: int, on_datagram: OnDatagram) -> Por
             return opened
 
 
-class _Sender:
-    """The socket's transport and counters, as both implementations of `Port` use them."""
+class _Socket:
+    """Sends, delivers and counts datagrams on an asyncio transport, for both `Port` classes."""
 
     def __init__(self) -> None:
         self.transport: asyncio.DatagramTransport | None = None
         self.stats = {"sent": 0, "received": 0, "refused": 0, "send_drops": 0, "socket_errors": 0}
         self._is_ipv6 = False
-        self._buffered: Callable[[], int] = int
+        self._get_buffered_bytes: Callable[[], int] = int
         self.local_address: Address = ("", 0)
 
     def attach(self, transport: asyncio.DatagramTransport) -> None:
@@ -130,28 +134,28 @@ class _Sender:
         self.local_address = (host, port)
         self._is_ipv6 = ":" in host
         # Not every loop's transport has `get_write_buffer_size`.
-        self._buffered = getattr(transport, "get_write_buffer_size", int)
+        self._get_buffered_bytes = getattr(transport, "get_write_buffer_size", int)
         bound = transport.get_extra_info("socket")
         try:
-            # A burst of a whole cluster must fit while the loop is busy elsewhere.
+            # The buffer must hold a burst from the whole cluster while the event loop is busy.
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
-            given = bound.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
+            granted_bytes = bound.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
         except (OSError, AttributeError):
             self.stats["socket_errors"] += 1  # the system's default has to suffice
         else:
-            if 0 < given < RECEIVE_BUFFER_BYTES:  # Linux caps the size at net.core.rmem_max
+            if 0 < granted_bytes < RECEIVE_BUFFER_BYTES:  # Linux caps the size at net.core.rmem_max
                 wanted = RECEIVE_BUFFER_BYTES
-                _log.info("receive_buffer_short bytes=%d wanted_bytes=%d", given, wanted)
+                _log.info("receive_buffer_short bytes=%d wanted_bytes=%d", granted_bytes, wanted)
 
     def send(self, address: Address, data: bytes) -> bool:
-        target = _literal(address, is_ipv6=self._is_ipv6)
+        target = _to_socket_address(address, is_ipv6=self._is_ipv6)
         transport = self.transport
         if (
             transport is None
             or transport.is_closing()
             or target is None
             or not 0 < len(data) <= PACKET_BYTES_MAX
-            or self._buffered() > SEND_BUFFER_BYTES_MAX
+            or self._get_buffered_bytes() > SEND_BUFFER_BYTES_MAX
         ):
             self.stats["send_drops"] += 1
             return False
@@ -164,47 +168,51 @@ class _Sender:
         return True
 
     def deliver(self, on_datagram: OnDatagram, address: Address, data: bytes) -> bool:
-        """Pass a datagram to the handler, and report its exceptions (aioudp limit 5)."""
+        """Pass a datagram to `on_datagram`, and return True if that found it authentic.
+
+        An exception is reported to the event loop's exception handler instead of being raised
+        (aioudp limit 5).
+        """
         self.stats["received"] += 1
         try:
-            genuine = on_datagram(address, data)
+            is_authentic = on_datagram(address, data)
         except Exception as error:  # the next datagram must be received in any case
             self.stats["handler_errors"] = self.stats.get("handler_errors", 0) + 1
             asyncio.get_running_loop().call_exception_handler(
                 {"message": "a datagram's handler failed", "exception": error}
             )
             return False
-        if not genuine:
+        if not is_authentic:
             self.stats["refused"] += 1
-        return genuine
+        return is_authentic
 
 
 class _AsyncioPort(asyncio.DatagramProtocol):
-    """A `Port` on asyncio alone."""
+    """A UDP socket that implements `Port` with asyncio's own datagram transport."""
 
     def __init__(self, on_datagram: OnDatagram) -> None:
-        self.sender = _Sender()
+        self.socket = _Socket()
         self._on_datagram = on_datagram
         self._lost = asyncio.get_running_loop().create_future()
 
     @property
     def local_address(self) -> Address:
-        return self.sender.local_address
+        return self.socket.local_address
 
     @property
     def stats(self) -> dict[str, int]:
-        return self.sender.stats
+        return self.socket.stats
 
     def send(self, address: Address, data: bytes) -> bool:
-        return self.sender.send(address, data)
+        return self.socket.send(address, data)
 
     async def aclose(self) -> None:
-        if self.sender.transport is not None:
-            self.sender.transport.close()
+        if self.socket.transport is not None:
+            self.socket.transport.close()
             await asyncio.shield(self._lost)
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        self.sender.deliver(self._on_datagram, _plain(addr), data)
+        self.socket.deliver(self._on_datagram, _normalize_address(addr), data)
 
     def error_received(self, _exc: Exception) -> None:
         self.stats["socket_errors"] += 1
@@ -215,18 +223,18 @@ class _AsyncioPort(asyncio.DatagramProtocol):
 
 
 class _AioudpPort:
-    """The port on aioudp, with one handler task per authenticated source."""
+    """A UDP socket that implements `Port` with aioudp, using one task per authenticated source."""
 
     def __init__(self, on_datagram: OnDatagram) -> None:
-        self._sender = _Sender()
+        self._socket = _Socket()
         self._on_datagram = on_datagram
-        self._served = AsyncExitStack()
+        self._exit_stack = AsyncExitStack()
         self._greeted = asyncio.Event()
-        self._guard: _Guard | None = None
+        self._error_catcher: _ErrorCatcher | None = None
         self._handlers = 0
-        self._quiet = asyncio.Event()
-        self._quiet.set()
-        # By source: its queue, and when it sent last. The least recently active is first.
+        self._no_handlers = asyncio.Event()
+        self._no_handlers.set()
+        # The queue and the time of the last datagram of each source, least recently active first.
         self._sessions: OrderedDict[Address, tuple[asyncio.Queue[bytes | None], float]] = (
             OrderedDict()
         )
@@ -234,20 +242,24 @@ class _AioudpPort:
 
     @property
     def local_address(self) -> Address:
-        return self._sender.local_address
+        return self._socket.local_address
 
     @property
     def stats(self) -> dict[str, int]:
-        return self._sender.stats
+        return self._socket.stats
 
     def send(self, address: Address, data: bytes) -> bool:
-        return self._sender.send(address, data)
+        return self._socket.send(address, data)
 
     async def open(self, host: str, port: int) -> None:
-        """Bind the socket, and find its transport by greeting it (aioudp limits 7 and 8)."""
+        """Bind the socket, and obtain its transport by sending a datagram to ourselves.
+
+        aioudp reveals the transport only to the handler of an incoming datagram (limits 7 and 8).
+        Raises OSError if the datagram never arrives.
+        """
         import aioudp  # imported late: a distribution may omit aioudp and use asyncio's port
 
-        await self._served.enter_async_context(aioudp.serve(host, port, self._handle))
+        await self._exit_stack.enter_async_context(aioudp.serve(host, port, self._handle))
         async with aioudp.connect(_LOOPBACK_OF.get(host, host), port) as greeter:
             for _ in range(GREETING_TRIES):
                 await greeter.send(_GREETING)
@@ -262,10 +274,10 @@ class _AioudpPort:
         )
 
     async def aclose(self) -> None:
-        await self._served.aclose()
-        if self._guard is not None:
-            await asyncio.shield(self._guard.lost)
-        await self._quiet.wait()
+        await self._exit_stack.aclose()
+        if self._error_catcher is not None:
+            await asyncio.shield(self._error_catcher.lost)
+        await self._no_handlers.wait()
         # aioudp removes a session in a callback after its handler: let those run (limit 9).
         await asyncio.sleep(0)
 
@@ -275,17 +287,17 @@ class _AioudpPort:
         send: Any = connection.send_func
         receive: Any = connection.recv_func
         queue: asyncio.Queue[bytes | None] = receive.__self__
-        address = _plain(send.keywords["addr"])
-        if self._sender.transport is None:
-            self._capture(send.func.__self__)
+        address = _normalize_address(send.keywords["addr"])
+        if self._socket.transport is None:
+            self._attach_transport(send.func.__self__)
         self._handlers += 1
-        self._quiet.clear()
+        self._no_handlers.clear()
         try:
             await self._serve(address, queue)
         finally:
             self._handlers -= 1
             if not self._handlers:
-                self._quiet.set()
+                self._no_handlers.set()
             if not connection.is_closing():
                 # Deliver late datagrams just before aioudp drops the queue (limit 3).
                 asyncio.get_running_loop().call_soon(self._deliver_all, address, queue)
@@ -298,14 +310,17 @@ class _AioudpPort:
             while (data := await queue.get()) is not None:
                 self._sessions[address] = (queue, asyncio.get_running_loop().time())
                 self._sessions.move_to_end(address)
-                self._sender.deliver(self._on_datagram, address, data)
+                self._socket.deliver(self._on_datagram, address, data)
                 self._trim(queue)
         finally:
             if self._sessions.get(address, session)[0] is queue:
                 self._sessions.pop(address, None)
 
     def _authenticate(self, address: Address, queue: asyncio.Queue[bytes | None]) -> bool:
-        """Deliver queued datagrams until one is authentic; returns whether one was (limit 2)."""
+        """Deliver a source's queued datagrams until one is authentic, and return True if one was.
+
+        Only then does the source get a session, so forged addresses use no memory (aioudp limit 2).
+        """
         self._trim(queue)
         while not queue.empty():
             data = queue.get_nowait()
@@ -313,25 +328,25 @@ class _AioudpPort:
                 return False
             if data == _GREETING:
                 self._greeted.set()
-            elif self._sender.deliver(self._on_datagram, address, data):
+            elif self._socket.deliver(self._on_datagram, address, data):
                 return True
         return False
 
     def _deliver_all(self, address: Address, queue: asyncio.Queue[bytes | None]) -> None:
-        """Handle what a queue still holds, without opening a session."""
+        """Deliver the datagrams that remain in a source's queue after its handler has ended."""
         while not queue.empty():
             self._authenticate(address, queue)
 
     def _open_session(
         self, address: Address, queue: asyncio.Queue[bytes | None]
     ) -> tuple[asyncio.Queue[bytes | None], float]:
-        """Add a session for a source, after closing idle ones and those beyond `SESSIONS_MAX`."""
+        """Register a source address as active, after closing idle and excess sessions."""
         now = asyncio.get_running_loop().time()
         while self._sessions:
-            oldest, (_, heard) = next(iter(self._sessions.items()))
+            oldest, (_, last_active_at) = next(iter(self._sessions.items()))
             if len(self._sessions) >= SESSIONS_MAX:
                 self.stats["sessions_evicted"] += 1
-            elif now - heard > SESSION_IDLE_S:
+            elif now - last_active_at > SESSION_IDLE_S:
                 self.stats["sessions_reaped"] += 1
             else:
                 break
@@ -340,25 +355,27 @@ class _AioudpPort:
         return session
 
     def _trim(self, queue: asyncio.Queue[bytes | None]) -> None:
-        """Drop the oldest datagrams of a source beyond `SESSION_QUEUE_MAX` (aioudp limit 4)."""
+        """Drop the oldest datagrams of a queue that is longer than `SESSION_QUEUE_MAX`."""
+        # aioudp's own queue limit cannot be used (limit 4).
         while queue.qsize() > SESSION_QUEUE_MAX:
             if queue.get_nowait() is None:
                 queue.put_nowait(None)  # the end marker stays last
                 return
             self.stats["queue_drops"] += 1
 
-    def _capture(self, transport: asyncio.DatagramTransport) -> None:
-        self._sender.attach(transport)
-        self._guard = _Guard(transport.get_protocol(), self.stats)
+    def _attach_transport(self, transport: asyncio.DatagramTransport) -> None:
+        self._socket.attach(transport)
+        # aioudp limit 6.
+        self._error_catcher = _ErrorCatcher(transport.get_protocol(), self.stats)
         try:
-            transport.set_protocol(self._guard)
+            transport.set_protocol(self._error_catcher)
         except NotImplementedError:
             # A transport without `set_protocol` has no socket, and so no socket errors.
-            self._guard = None
+            self._error_catcher = None
 
 
-class _Guard(asyncio.DatagramProtocol):
-    """Catches the errors that aioudp's protocol would raise (aioudp limit 6)."""
+class _ErrorCatcher(asyncio.DatagramProtocol):
+    """Wraps aioudp's protocol, and counts socket errors instead of letting it raise them."""
 
     def __init__(self, inner: asyncio.BaseProtocol, stats: dict[str, int]) -> None:
         assert isinstance(inner, asyncio.DatagramProtocol)
@@ -378,8 +395,8 @@ class _Guard(asyncio.DatagramProtocol):
             self.lost.set_result(None)
 
 
-async def _free_port(host: str) -> int:
-    """Find a port number that is free at this moment (aioudp limit 8)."""
+async def _find_free_port(host: str) -> int:
+    """Return a UDP port number that is free on `host` at this moment (aioudp limit 8)."""
     closed = asyncio.get_running_loop().create_future()
 
     class Closer(asyncio.DatagramProtocol):
@@ -395,15 +412,18 @@ async def _free_port(host: str) -> int:
     return port
 
 
-def _plain(address: tuple[str, int] | tuple[str, int, int, int]) -> Address:
-    """Host and port without IPv6's other fields."""
+def _normalize_address(address: tuple[str, int] | tuple[str, int, int, int]) -> Address:
+    """Reduce a socket address to (host, port), and turn an IPv4-mapped host into plain IPv4."""
     host = address[0]
     return (host.removeprefix(_MAPPED) if "." in host else host, address[1])
 
 
 @functools.lru_cache(_ADDRESSES_CACHED_MAX)  # called for every packet
-def _literal(address: Address, *, is_ipv6: bool) -> Address | None:
-    """Convert an address to the socket's family; None if impossible, as for a host name."""
+def _to_socket_address(address: Address, *, is_ipv6: bool) -> Address | None:
+    """Convert an address to the form that an IPv4 or IPv6 socket can send to.
+
+    Returns None for an invalid port, a host name, or an IPv6 address on an IPv4 socket.
+    """
     host, port = address
     if not 0 < port <= 65535:
         return None

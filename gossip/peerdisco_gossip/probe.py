@@ -1,7 +1,10 @@
-"""One probe as a value, and the order in which members are probed. Pure.
+"""The state of one probe, and the order in which members are probed.
 
-The order is SWIM's (section 4.3): every member once per cycle in random order, new members at a
-random place. So no member waits longer than two cycles.
+Each member is probed once per cycle, in random order, and new members join the cycle at a random
+position (SWIM, section 4.3). Unlike a random choice for each probe, this guarantees that a failed
+member is probed within two cycles.
+
+This module is pure.
 """
 
 from __future__ import annotations
@@ -9,32 +12,34 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, field
 
-from peerdisco_gossip.members import Members, Record
+from peerdisco_gossip.members import MemberTable, Record
 
 
 @dataclass(slots=True)
 class Probe:
-    """A ping that awaits its response.
+    """A liveness check of one member that is still waiting for an Ack.
 
     Attributes:
-        life: The target's generation and incarnation at the ping; a failure concerns only these.
-        indirect_at: When to ask helpers; None afterwards, or if none will be asked.
-        ends_at: When silence counts as failure.
-        is_hinted: Whether a failure hint started the probe: no helpers, and a short suspicion.
-        is_repeat: Whether the probe repeats a failing one whose target responded over TCP.
-        helpers: The members that were asked to help, and whether each reported failure.
-        is_stretched: Whether this node stalled meanwhile. Then a failure says nothing about this
-            node's health beyond what the stall said.
+        claim_version: The target's generation and incarnation when it was pinged. A failure is
+            ignored if the target has raised them since.
+        indirect_at: When to ask other members (helpers) to ping the target. It is None once they
+            have been asked, or if none will be.
+        ends_at: When the probe fails if no Ack has arrived.
+        is_hinted: True if a failure hint started the probe. Such a probe uses no helpers, and leads
+            to a short suspicion.
+        is_repeat: True if this is the second try for a target that responded only over TCP.
+        helpers: The IDs of the helpers, each with True once it has sent a Nack.
+        was_postponed: True if this node stalled during the probe.
     """
 
     target: str
-    life: tuple[int, int]
+    claim_version: tuple[int, int]
     indirect_at: float | None
     ends_at: float
     is_hinted: bool = False
     is_repeat: bool = False
     helpers: dict[str, bool] = field(default_factory=dict)
-    is_stretched: bool = False
+    was_postponed: bool = False
 
     @property
     def deadline(self) -> float:
@@ -42,42 +47,50 @@ class Probe:
 
     @property
     def may_repeat(self) -> bool:
-        """Whether the direct ping has timed out, and the probe is neither hinted nor a repeat."""
+        """True if the probe may start over, should its target respond over TCP.
+
+        That applies only to a regular first probe whose direct ping has timed out.
+        """
         return self.indirect_at is None and not (self.is_hinted or self.is_repeat)
 
     @property
     def missing_nacks(self) -> int:
-        """The number of helpers that did not respond at all."""
+        """The number of members that were asked to ping the target, but have not replied at all."""
         return sum(1 for reported in self.helpers.values() if not reported)
 
     def accepts(self, sender: str, subject: str) -> bool:
-        """Whether this sender may confirm that this subject is alive."""
+        """Return True if an Ack from `sender` about the node `subject` completes this probe.
+
+        The Ack must be about the probe's target, and must come from the target or from a member
+        that was asked to ping it.
+        """
         return subject == self.target and (sender == subject or sender in self.helpers)
 
     def postpone(self, seconds: float, earliest: float) -> None:
-        """Delay the probe's deadlines by `seconds`, to `earliest` at least, after a stall."""
-        self.is_stretched = True
+        """Delay the probe's deadlines by `seconds`, and at least until the time `earliest`."""
+        self.was_postponed = True
         if self.indirect_at is not None:
             self.indirect_at = max(self.indirect_at + seconds, earliest)
         self.ends_at = max(self.ends_at + seconds, earliest)
 
 
 class ProbeOrder:
-    """The members to probe next."""
+    """Chooses the next member to probe, visiting all live members in a shuffled round robin."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
         self._waiting: list[str] = []
         self._known: dict[str, None] = {}
 
-    def notice(self, node_id: str) -> None:
-        """Put a new member at a random place of the current cycle; others keep theirs."""
+    def add_member(self, node_id: str) -> None:
+        """Insert a member at a random position in the current probe cycle, unless it is known."""
         if node_id not in self._known:
             self._known[node_id] = None
             self._waiting.insert(self._rng.randint(0, len(self._waiting)), node_id)
 
-    def next(self, members: Members, me: str) -> Record | None:
-        """The next live member, or None if there is no other."""
+    def next(self, members: MemberTable, me: str) -> Record | None:
+        """Return the next live member to probe, or None if this node is the only live member."""
+        # Finish the current cycle. If it has no live member left, shuffle a new one and try that.
         for _ in range(2):
             while self._waiting:
                 record = members.get(self._waiting.pop())

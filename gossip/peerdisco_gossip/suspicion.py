@@ -1,7 +1,10 @@
-"""How long a suspect has to refute the suspicion (Lifeguard, section IV.B). Pure.
+"""`Suspicion`: how long a suspected member has to prove that it is alive (Lifeguard, section IV.B).
 
-The timeout starts long and shrinks with every independent accuser, because a single accuser may
-itself be faulty. `ledger.py` decides which members are suspected.
+A single accuser may itself be faulty, so the timeout starts long. It shrinks with each further node
+that suspects the member independently. With the default settings in a cluster of five to ten nodes,
+it is 24 seconds at first, and 14, 8.2 and 4 seconds after one, two and three confirmations.
+
+`merger.py` starts and ends suspicions. This module is pure.
 """
 
 from __future__ import annotations
@@ -14,29 +17,35 @@ from peerdisco_gossip.config import GossipConfig
 
 @dataclass(slots=True)
 class Suspicion:
-    """A running suspicion.
+    """The timer of a suspected member, which is declared dead when the timer expires.
 
     Attributes:
-        shortest_s: Timeout after `wanted` confirmations.
-        longest_s: Timeout without confirmations.
-        wanted: The number of confirmations that gives the shortest timeout; 0 if none can come.
-        accusers: The accusing nodes. The first one does not count as a confirmation.
-        due_by: An earlier end, because a failure hint supports the suspicion.
-        not_before: The earliest end, which gives the suspect time to refute the latest
-            confirmation.
+        shortest_s: The timeout once `confirmations_needed` other nodes have confirmed the
+            suspicion.
+        longest_s: The timeout while no other node has confirmed the suspicion.
+        confirmations_needed: The number of confirmations at which the timeout is shortest. It is 0
+            if the cluster has no node that could confirm.
+        accusers: The nodes that suspect the member. The first does not count as a confirmation.
+        due_by: An earlier deadline, set when a failure hint supports the suspicion.
+        not_before: The earliest time at which confirmations may end the suspicion. It leaves the
+            suspect time to refute the latest confirmation.
     """
 
     started: float
     shortest_s: float
     longest_s: float
-    wanted: int
+    confirmations_needed: int
     accusers: dict[str, None] = field(default_factory=dict)
     due_by: float = math.inf
     not_before: float = -math.inf
 
     def confirm(self, accuser: str, not_before: float) -> bool:
-        """Add an accuser; True if it is new and counts, and so is worth forwarding."""
-        if accuser in self.accusers or len(self.accusers) > self.wanted:
+        """Record that another node suspects the member too, which shortens the timeout.
+
+        Returns False if this accuser was already counted, or if no more confirmations are needed.
+        The shortened timeout does not expire before the time `not_before`.
+        """
+        if accuser in self.accusers or len(self.accusers) > self.confirmations_needed:
             return False
         self.accusers[accuser] = None
         self.not_before = not_before
@@ -44,29 +53,41 @@ class Suspicion:
 
     @property
     def deadline(self) -> float:
-        """When the suspect is declared dead."""
+        """The time at which the suspect is declared dead, unless it proves to be alive."""
         timeout = self.shortest_s
-        if self.wanted:
+        if self.confirmations_needed:
             confirmed = max(0, len(self.accusers) - 1)
-            share = math.log(confirmed + 1) / math.log(self.wanted + 1)
-            timeout = self.longest_s - share * (self.longest_s - self.shortest_s)
+            # The logarithm gives the first confirmation the most weight, since it is the best
+            # evidence that the accuser is not the faulty node.
+            progress = math.log(confirmed + 1) / math.log(self.confirmations_needed + 1)
+            timeout = self.longest_s - progress * (self.longest_s - self.shortest_s)
         timeout = max(timeout, self.shortest_s)
         return min(max(self.started + timeout, self.not_before), self.due_by)
 
-    def hasten(self, due_by: float) -> None:
+    def shorten_to(self, due_by: float) -> None:
         self.due_by = min(self.due_by, due_by)
 
     def postpone(self, seconds: float, earliest: float) -> None:
-        """Extend the suspicion by the time in which this node could hear no refutation."""
+        """Extend the suspicion's timeout by `seconds`, after this node has stalled.
+
+        The timeout then expires no sooner than the time `earliest`.
+        """
         self.started = max(self.started + seconds, earliest - self.shortest_s)
         if self.due_by < math.inf:
             self.due_by = max(self.due_by + seconds, earliest)
 
 
-def begin(accuser: str, present: int, config: GossipConfig, now: float) -> Suspicion:
-    """A new suspicion in a cluster with this many live members."""
-    scale = max(1.0, math.log10(max(1, present)))
+def start_suspicion(accuser: str, live_count: int, config: GossipConfig, now: float) -> Suspicion:
+    """Create the timer for a newly suspected member, scaled to the number of live members."""
+    # A refutation needs more rounds of gossip to cross a larger cluster.
+    scale = max(1.0, math.log10(max(1, live_count)))
     shortest_s = config.suspicion_mult * scale * config.probe_interval_s
-    wanted = max(0, min(config.confirmations, present - 2))
-    longest_s = shortest_s * config.suspicion_max_mult
-    return Suspicion(now, shortest_s, longest_s, wanted, {accuser: None})
+    # Neither the suspect nor the first accuser can confirm.
+    possible_confirmations = live_count - 2
+    return Suspicion(
+        started=now,
+        shortest_s=shortest_s,
+        longest_s=shortest_s * config.suspicion_max_mult,
+        confirmations_needed=max(0, min(config.confirmations, possible_confirmations)),
+        accusers={accuser: None},
+    )

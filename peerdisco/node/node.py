@@ -92,7 +92,7 @@ from peerdisco_gossip import (
     MemberChanged,
     Membership,
     MemberState,
-    Seal,
+    PacketCipher,
     open_aioudp_port,
     open_asyncio_port,
 )
@@ -130,7 +130,9 @@ async def run_node(
     identity = await load_identity(machine.disk, machine.entropy)
     log, index = machine.open_store("log"), machine.open_store("index")
     try:
-        seal = Seal(KeyRing([identity.secret.gossip_key]), identity.node_id, machine.entropy(8))
+        seal = PacketCipher(
+            KeyRing([identity.secret.gossip_key]), identity.node_id, machine.entropy(8)
+        )
         datagrams = await Datagrams.open(
             identity.node_id, seal, config.udp_host, config.peer_port, UDP_PORTS[config.udp]
         )

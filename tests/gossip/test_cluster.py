@@ -58,7 +58,7 @@ def test_with_a_failure_hint_a_killed_local_node_is_dead_within_a_second(make_wo
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_false_failure_hint_harms_nobody(make_world, seed):
+def test_false_failure_hint_does_not_kill_a_member(make_world, seed):
     world = make_world(LOCAL, seed)
     world.cluster(letters(5))
     world.run(3.0)
@@ -69,7 +69,7 @@ def test_a_false_failure_hint_harms_nobody(make_world, seed):
 
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize("count", [2, 3, 10])
-def test_a_local_node_that_stands_still_for_a_second_is_not_declared_dead(make_world, count, seed):
+def test_local_node_that_stalls_for_a_second_is_not_declared_dead(make_world, count, seed):
     world = make_world(LOCAL, seed)
     names = letters(count)
     world.cluster(names)
@@ -81,7 +81,7 @@ def test_a_local_node_that_stands_still_for_a_second_is_not_declared_dead(make_w
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_nobody_dies_on_a_busy_machine_where_nodes_keep_standing_still(make_world, seed):
+def test_no_false_deaths_when_nodes_stall_repeatedly(make_world, seed):
     """Up to a second each time, several at once, one packet in a hundred lost."""
     world = make_world(LOCAL, seed, loss=0.01)
     names = letters(5)
@@ -96,8 +96,8 @@ def test_nobody_dies_on_a_busy_machine_where_nodes_keep_standing_still(make_worl
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_node_that_stood_still_does_not_accuse_the_others(make_world, seed):
-    """Five seconds: the others give it up, but it gives up nobody."""
+def test_stalled_node_does_not_accuse_others(make_world, seed):
+    """Five seconds: the others declare it dead, but it declares nobody dead."""
     world = make_world(LOCAL, seed)
     world.cluster(letters(5))
     world.run(3.0)
@@ -130,7 +130,7 @@ def test_nobody_dies_when_one_packet_in_twenty_is_lost(make_world, count, config
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_partition_heals_after_both_sides_gave_each_other_up(make_world, seed):
+def test_partition_heals_after_both_sides_declared_each_other_dead(make_world, seed):
     world = make_world(LOCAL, seed)
     names = letters(6)
     world.cluster(names)
@@ -172,13 +172,13 @@ def test_a_restarted_node_is_alive_again_in_its_new_generation(make_world):
     world.add("ad", generation=2)
     world.join("ad", "aa")
     world.run_until(world.is_converged, limit=5.0)
-    record = world.nodes["ab"].core.members.get(world.nodes["ad"].core.ledger.me.id)
+    record = world.nodes["ab"].core.members.get(world.nodes["ad"].core.merger.me.id)
     assert record is not None
     assert record.generation == 2
 
 
-def test_a_node_restored_from_an_old_copy_is_believed_again(make_world):
-    """It has nothing to say about some facts of the life that it does not remember."""
+def test_node_restored_from_an_old_backup_is_accepted_again(make_world):
+    """The cluster holds metadata from a later start, which the restored node does not know."""
     world = make_world(LOCAL)
     world.add("aa", generation=9)
     world.set_metadata("aa", "layout", b"7")
@@ -191,32 +191,32 @@ def test_a_node_restored_from_an_old_copy_is_believed_again(make_world):
     world.set_metadata("aa", "slots", b"8")
     world.join("aa", "ab")
     world.run_until(world.is_converged, limit=10.0)
-    me = world.nodes["aa"].core.ledger.me
+    me = world.nodes["aa"].core.merger.me
     record = world.nodes["ab"].core.members.get(me.id)
     assert record is not None
     assert record.metadata == {"slots": (1, b"8")}
     assert record.generation == 10
 
 
-def test_a_restarted_node_finds_its_peers_in_the_roster_of_its_earlier_life(
+def test_restarted_node_finds_peers_from_its_saved_member_list(
     make_world,
 ):
     world = make_world(LOCAL)
     world.cluster(letters(4))
     world.run(3.0)
-    roster = world.nodes["ad"].core.roster(world.now)
+    roster = world.nodes["ad"].core.member_list(world.now)
     world.crash("ad")
     world.run(5.0)
     world.add("ad", generation=2).core.restore(roster, world.now)
     assert world.run_until(world.is_converged, limit=5.0) < 5.0
 
 
-def test_a_restarted_node_asks_at_once_whom_it_knew(make_world):
-    """It waited for half a minute when it had taken part before its memory was read."""
+def test_restarted_node_contacts_saved_peers_at_once(make_world):
+    """Regression: a node that started gossip before loading its saved peers waited 30 seconds."""
     world = make_world(LAN)
     world.cluster(letters(3))
     world.run(60.0)
-    memory = world.nodes["aa"].core.saved(world.now)
+    memory = world.nodes["aa"].core.list_to_save(world.now)
     world.crash("aa")
     node = world.add("aa", generation=2)
     world.run(0.05)
@@ -224,18 +224,18 @@ def test_a_restarted_node_asks_at_once_whom_it_knew(make_world):
     world.run_until(lambda: len(node.core.members.present()) == 3, limit=2.0)
 
 
-def test_who_restarts_twice_while_a_peer_is_away_still_finds_it(make_world):
-    """The life in between met one peer only, and the other knows nobody who is there."""
+def test_saved_peer_survives_two_restarts_while_it_is_down(make_world):
+    """Between the restarts the node meets only one peer, and the absent one knows no live node."""
     world = make_world(LOCAL)
     world.cluster(letters(3))
     world.run(3.0)
-    first = world.nodes["aa"].core.saved(world.now)
+    first = world.nodes["aa"].core.list_to_save(world.now)
     for name in letters(3):
         world.crash(name)
     world.add("ab", generation=2)
     world.add("aa", generation=2).core.restore(first, world.now)
     world.run_until(world.is_converged, limit=5.0)
-    second = world.nodes["aa"].core.saved(world.now)
+    second = world.nodes["aa"].core.list_to_save(world.now)
     world.crash("aa")
     world.crash("ab")
     world.add("ac", generation=2)
@@ -243,24 +243,24 @@ def test_who_restarts_twice_while_a_peer_is_away_still_finds_it(make_world):
     world.run_until(lambda: len(world.nodes["aa"].core.members.present()) == 2, limit=5.0)
 
 
-def test_a_peer_of_an_earlier_life_is_remembered_as_long_as_the_dead(
+def test_saved_peer_is_remembered_as_long_as_a_dead_member(
     make_world,
 ):
     world = make_world(replace(LOCAL, remember_s=100.0))
     world.cluster(letters(2))
     world.run(3.0)
-    memory = world.nodes["aa"].core.saved(world.now)
+    memory = world.nodes["aa"].core.list_to_save(world.now)
     world.crash("ab")
     for generation, known in ((2, 2), (3, 2), (4, 1)):
         world.crash("aa")
         world.add("aa", generation=generation).core.restore(memory, world.now)
         world.run(40.0)
-        memory = world.nodes["aa"].core.saved(world.now)
+        memory = world.nodes["aa"].core.list_to_save(world.now)
         assert len(memory.rows) == known
-    assert world.nodes["aa"].core.unmet(world.now) == []
+    assert world.nodes["aa"].core.uncontacted_peers(world.now) == []
 
 
-def test_who_leaves_is_gone_at_once_and_not_suspected(make_world):
+def test_leaving_node_is_marked_left_without_suspicion(make_world):
     world = make_world(LAN)
     world.cluster(letters(10))
     world.run(5.0)
@@ -273,7 +273,7 @@ def test_who_leaves_is_gone_at_once_and_not_suspected(make_world):
     assert world.is_converged()
 
 
-def test_who_stops_is_dead_at_once_and_known_to_come_back(make_world):
+def test_stopping_node_is_marked_dead_with_a_return_time(make_world):
     world = make_world(LAN)
     world.cluster(letters(5))
     world.run(5.0)
@@ -281,7 +281,7 @@ def test_who_stops_is_dead_at_once_and_known_to_come_back(make_world):
     world.depart("ac", back_in_s=60.0)
     world.run_until(lambda: world.all_believe("ac", MemberState.DEAD), limit=2.0)
     world.crash("ac")
-    record = world.nodes["aa"].core.members.get(world.nodes["ac"].core.ledger.me.id)
+    record = world.nodes["aa"].core.members.get(world.nodes["ac"].core.merger.me.id)
     assert record is not None
     assert record.back_by is not None
     assert record.back_by == pytest.approx(stopped_at + 60.0, abs=1.0)
@@ -294,7 +294,7 @@ def test_metadata_reaches_everybody_even_when_packets_are_lost(make_world):
     world.run(10.0)
     world.set_metadata("ac", "slots", b"4")
     world.set_metadata("ac", "slots", b"8")
-    me = world.nodes["ac"].core.ledger.me.id
+    me = world.nodes["ac"].core.merger.me.id
 
     def is_known():
         records = [node.core.members.get(me) for node in world.nodes.values()]

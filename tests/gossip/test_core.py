@@ -30,7 +30,7 @@ from tests.gossip.core_talk import (
 pytestmark = pytest.mark.quick
 
 
-def test_who_leaves_says_so_and_falls_silent():
+def test_leaving_node_announces_it_and_stops_responding():
     core = fresh(A)
     effects = core.depart(0.0, None)
     assert (HOSTS[A], m.Gossip(), [m.Left(ME, 1, 1)]) in sends(effects)
@@ -41,7 +41,7 @@ def test_who_leaves_says_so_and_falls_silent():
     assert core.depart(0.0, 5.0) == []
 
 
-def test_who_stops_says_when_it_will_be_back():
+def test_stopping_node_announces_its_return_time():
     core, other = fresh(A), fresh(A)
     ((_, _, (claim,)), *_) = sends(core.depart(0.0, 60.0))
     assert claim == m.Dead(ME, 1, 1, ME, 60.0)
@@ -51,16 +51,16 @@ def test_who_stops_says_when_it_will_be_back():
     assert (record.state, record.back_by) == (DEAD, 65.0)
 
 
-def test_news_is_told_to_those_who_have_not_told_it_themselves():
+def test_gossip_skips_members_that_sent_the_update():
     core = fresh(A, B)
     core.receive(gossip(alive(C), sender=A), 1.0)
     listeners = {host for host, body, _ in sends(core.tick(2.0)) if body == m.Gossip()}
     assert {HOSTS[B], HOSTS[C]} == listeners
     core.receive(gossip(alive(C), sender=B), 2.0)
     core.receive(gossip(alive(C), sender=C), 2.0)
-    assert core.has_news
+    assert core.has_rumours
     assert m.Gossip() not in [body for _, body, _ in sends(core.tick(3.0))]
-    assert not core.has_news
+    assert not core.has_rumours
 
 
 def returned(core, back, limit):
@@ -75,14 +75,14 @@ def returned(core, back, limit):
     return None
 
 
-def test_views_are_compared_with_a_member_that_returns_and_not_with_a_restarted_one():
+def test_push_pull_follows_a_refuted_death_but_not_a_restart():
     """A restarted node asks for the views of others; a thousand of them need not ask it."""
     assert returned(fresh(A, B), alive(A, 1, 1), 1.1) is not None
     assert returned(fresh(A, B), alive(A, 2, 0), 1.1) is None
 
 
-def test_many_members_compare_views_with_one_that_returns_at_different_times():
-    """All of them did so within the same second."""
+def test_push_pulls_with_a_returning_member_are_spread_over_time():
+    """Regression: all members started their push-pulls within the same second."""
     moments = []
     for seed in range(20):
         core = Core(ME, 1, (HOSTS[ME], 8990), GossipConfig(), random.Random(seed), 0.0)

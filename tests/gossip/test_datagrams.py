@@ -6,11 +6,11 @@ import asyncio
 
 import pytest
 
+from peerdisco_gossip.cipher import PacketCipher
 from peerdisco_gossip.datagrams import CHANNEL_DHT, CHANNEL_GOSSIP, Datagrams
 from peerdisco_gossip.keys import KeyRing, id_from_bytes
 from peerdisco_gossip.limits import PAYLOAD_BYTES_MAX
 from peerdisco_gossip.port import Address, OnDatagram
-from peerdisco_gossip.seal import Seal
 
 pytestmark = pytest.mark.quick
 
@@ -50,8 +50,8 @@ class WirePort:
 
 
 async def opened(wire, me, host, key=KEY):
-    seal = Seal(KeyRing([key]), me, b"12345678")
-    return await Datagrams.open(me, seal, host, 8990, wire.open_port)
+    cipher = PacketCipher(KeyRing([key]), me, b"12345678")
+    return await Datagrams.open(me, cipher, host, 8990, wire.open_port)
 
 
 async def test_a_payload_reaches_the_handler_of_its_channel_with_the_senders_name():
@@ -75,7 +75,7 @@ async def test_the_longest_payload_passes_and_a_longer_one_is_dropped():
     assert alice.stats["too_long"] == 1
 
 
-async def test_a_stranger_without_the_key_is_not_heard():
+async def test_packet_from_a_node_without_the_key_is_dropped():
     wire = Wire()
     stranger = await opened(wire, ALICE, "10.0.0.1", b"x" * 32)
     bob = await opened(wire, BOB, "10.0.0.2")
@@ -103,7 +103,7 @@ async def test_a_channel_without_a_handler_is_counted():
 
 async def test_two_nodes_talk_over_real_sockets():
     alice, bob = [
-        await Datagrams.open(me, Seal(KeyRing([KEY]), me, b"12345678"), "127.0.0.1", 0)
+        await Datagrams.open(me, PacketCipher(KeyRing([KEY]), me, b"12345678"), "127.0.0.1", 0)
         for me in (ALICE, BOB)
     ]
     heard: asyncio.Queue[tuple[str, bytes]] = asyncio.Queue()

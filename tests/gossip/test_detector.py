@@ -40,7 +40,7 @@ def test_a_ping_is_acked_and_one_for_somebody_else_is_not():
     assert core.receive(asked(m.Ping(6, B, 1, 0)), 0.0) == []
 
 
-def test_an_asker_that_knows_an_earlier_life_is_told_of_this_one():
+def test_ack_carries_current_claim_when_ping_has_old_generation():
     core = fresh(A)
     core.set_metadata("zone", b"x")
     core._queue.clear()
@@ -48,7 +48,7 @@ def test_an_asker_that_knows_an_earlier_life_is_told_of_this_one():
     assert answer == [(HOSTS[A], m.Ack(5, ME), [alive(ME), m.Metadata(ME, 1, 1, "zone", b"x")])]
 
 
-def test_an_asker_that_lacks_a_fact_gets_it():
+def test_ack_carries_metadata_that_the_sender_lacks():
     core = fresh(A)
     core.set_metadata("zone", b"x")
     core.set_metadata("slots", b"4")
@@ -59,7 +59,7 @@ def test_an_asker_that_lacks_a_fact_gets_it():
     assert updates == []
 
 
-def test_an_asker_believed_dead_is_told_so_first():
+def test_ack_tells_a_sender_that_it_was_declared_dead():
     core = fresh(A)
     claim = m.Dead(A, 1, 0, B)
     core.receive(gossip(claim, sender=B), 0.0)
@@ -67,8 +67,8 @@ def test_an_asker_believed_dead_is_told_so_first():
     assert updates == [claim]
 
 
-def test_who_asks_with_an_accusation_that_was_outdone_hears_our_objection_again():
-    """Two sides of a partition, each dead for the other, had both forgotten their objections."""
+def test_ack_repeats_refutation_for_stale_dead_claim():
+    """Regression: a partition did not heal once both sides had stopped gossiping refutations."""
     core = fresh(A)
     core.receive(gossip(m.Dead(ME, 1, 0, B), sender=A), 0.0)
     core._queue.clear()
@@ -77,7 +77,7 @@ def test_who_asks_with_an_accusation_that_was_outdone_hears_our_objection_again(
     assert updates == [alive(ME, 1, 1)]
 
 
-def test_silence_leads_to_helpers_then_to_suspicion_then_to_death():
+def test_unanswered_ping_leads_to_indirect_probe_then_suspicion_then_death():
     core = fresh(A, B)
     begun, ping = probed(core)
     target, helper = ping.target, ({A, B} - {ping.target}).pop()
@@ -107,7 +107,7 @@ def test_an_answer_in_time_prevents_suspicion(is_direct):
     assert changes(tick_until(core, begun + 1.0)) == []
 
 
-def test_silence_of_an_earlier_life_is_not_held_against_the_next():
+def test_failed_probe_is_ignored_after_the_target_raises_its_claim():
     core = fresh(A)
     begun, _ = probed(core)
     core.receive(gossip(alive(A, 2)), begun + 0.9)
@@ -115,7 +115,7 @@ def test_silence_of_an_earlier_life_is_not_held_against_the_next():
     assert state(core, A) == ALIVE
 
 
-def test_nobody_but_the_target_and_the_helpers_may_answer():
+def test_ack_is_accepted_only_from_the_target_or_a_helper():
     core = fresh(A, B, C)
     begun, ping = probed(core)
     others = sorted({A, B, C} - {ping.target})
@@ -126,25 +126,29 @@ def test_nobody_but_the_target_and_the_helpers_may_answer():
 
 
 def test_a_member_that_answers_over_tcp_is_probed_once_more_before_it_is_suspected():
-    """One packet in ten is lost: that made a false suspicion of one probe in a hundred."""
+    """Regression: with 10% packet loss, one probe in a hundred ended in a false suspicion."""
     core = fresh(A)
     begun, _ = probed(core)
     assert HOSTS[A] in compared(tick_until(core, begun + 0.5))
     for _ in range(2):  # its other comparisons do not delay the suspicion any further
-        core.conclude(core.ask(begun + 0.6), m.Roster(A, (), buckets=""), begun + 0.6)
+        core.continue_push_pull(
+            core.begin_push_pull(begun + 0.6), m.MemberList(A, (), buckets=""), begun + 0.6
+        )
     assert changes(tick_until(core, begun + 1.1)) == []
-    core.conclude(core.ask(begun + 1.2), m.Roster(A, (), buckets=""), begun + 1.2)
+    core.continue_push_pull(
+        core.begin_push_pull(begun + 1.2), m.MemberList(A, (), buckets=""), begun + 1.2
+    )
     assert (A, SUSPECT, ALIVE) in changes(tick_until(core, begun + 1.7))
 
 
-def test_silent_helpers_speak_against_this_nodes_own_hearing():
+def test_missing_nacks_worsen_local_health():
     core = fresh(A, B, C)
     begun, _ = probed(core)
     tick_until(core, begun + 1.0)
     assert core.awareness.score == 2
 
 
-def test_a_helper_reports_failure_while_the_asker_still_listens():
+def test_helper_sends_nack_before_the_probe_ends():
     core = fresh(A, B)
     request = m.PingRequest(9, B, HOSTS[B], 8990, 0.1)
     ((to, body, _),) = sends(core.receive(asked(request), 0.0))
@@ -156,7 +160,7 @@ def test_a_helper_reports_failure_while_the_asker_still_listens():
     assert late == [(HOSTS[A], m.Ack(9, B), [])]
 
 
-def test_a_helper_knows_the_target_by_its_own_roster_rather_than_by_the_asker():
+def test_helper_prefers_its_own_address_for_the_target():
     core = fresh(A, B)
     effects = core.receive(asked(m.PingRequest(9, B, "10.6.6.6", 666, 0.1)), 0.0)
     assert [to for to, _, _ in sends(effects)] == [HOSTS[B]]
@@ -175,7 +179,7 @@ def test_every_member_is_probed_once_per_cycle():
 # -- suspicion
 
 
-def test_independent_accusers_shorten_a_suspicion_and_are_told_on():
+def test_confirmations_shorten_a_suspicion_and_are_forwarded():
     core = fresh(A, B, C)
     core.receive(gossip(m.Suspect(A, 1, 0, B)), 0.0)
     record = core.members.get(A)
@@ -191,8 +195,8 @@ def test_independent_accusers_shorten_a_suspicion_and_are_told_on():
     assert told(core) == [m.Suspect(A, 1, 0, C)]
 
 
-def test_accusations_that_waited_while_this_node_was_cut_off_prove_nothing():
-    """Members that were cut off together confirmed each other's accusations of all others."""
+def test_confirmations_delayed_by_isolation_are_ignored():
+    """Regression: members that were cut off together confirmed each other's accusations."""
     core = fresh(A, B, C)
     core.receive(gossip(m.Suspect(A, 1, 0, B)), 1.0)
     record = core.members.get(A)
@@ -213,7 +217,7 @@ def test_a_suspect_can_refute_a_confirmation_that_comes_late():
     assert core.members.get(A).suspicion.deadline == 20.5
 
 
-def test_an_objection_ends_a_suspicion():
+def test_refutation_ends_a_suspicion():
     core = fresh(A, B)
     core.receive(gossip(m.Suspect(A, 1, 0, B)), 0.0)
     effects = core.receive(gossip(alive(A, 1, 1)), 1.0)
@@ -234,7 +238,7 @@ def test_a_failure_hint_probes_at_once_and_makes_the_suspicion_short():
     assert (A, DEAD, SUSPECT) in changes(effects)
 
 
-def test_a_failure_hint_about_the_unknown_the_dead_and_this_node_is_ignored():
+def test_failure_hint_about_unknown_dead_or_own_node_is_ignored():
     core = fresh(A)
     core.receive(gossip(m.Dead(A, 1, 0, B)), 0.0)
     assert core.suspect(A, 0.0) == core.suspect(B, 0.0) == core.suspect(ME, 0.0) == []
@@ -243,7 +247,7 @@ def test_a_failure_hint_about_the_unknown_the_dead_and_this_node_is_ignored():
 # -- stalls
 
 
-def test_what_this_node_slept_through_is_held_against_nobody():
+def test_stall_extends_probes_and_suspicions():
     core = fresh(A, B)
     core.receive(gossip(m.Suspect(B, 1, 0, A)), 0.0)
     probed(core)
@@ -254,7 +258,7 @@ def test_what_this_node_slept_through_is_held_against_nobody():
     assert state(core, B) == ALIVE
 
 
-def test_news_after_a_quiet_time_are_no_stall():
+def test_gossip_after_an_idle_period_is_not_a_stall():
     core = fresh(A)
     tick_until(core, 5.0)
     core.set_metadata("k", b"v")
@@ -263,13 +267,13 @@ def test_news_after_a_quiet_time_are_no_stall():
     assert core.stats["stalls"] == 0
 
 
-def test_a_comparison_after_a_silence_is_no_stall():
+def test_push_pull_after_isolation_is_not_a_stall():
     core = fresh(A)
     now = 0.0
     while now < 30.0 or core.deadline < now + 1.0:
         now = core.deadline
         core.tick(now)
-    core.respond(m.Roster(A, (), core.members.sums()), now)
+    core.answer_push_pull(m.MemberList(A, (), core.members.checksums()), now)
     tick_until(core, now + 0.9)
     core.receive(gossip(), now + 0.9)
     core.tick(now + 0.9)

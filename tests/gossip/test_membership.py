@@ -11,13 +11,13 @@ from contextlib import asynccontextmanager
 import pytest
 
 from peerdisco_common.codec import BadMessage, encode
+from peerdisco_gossip.cipher import PacketCipher
 from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.datagrams import Datagrams
 from peerdisco_gossip.keys import KeyRing, id_from_bytes
 from peerdisco_gossip.members import Address, MemberChanged, MemberState
 from peerdisco_gossip.membership import Membership
 from peerdisco_gossip.messages import Alive, Gossip, Packet, Ping
-from peerdisco_gossip.seal import Seal
 
 KEY = b"k" * 32
 IDS = [id_from_bytes(bytes([number]) * 20) for number in range(4)]
@@ -42,7 +42,7 @@ class Switchboard:
 async def started(switchboard, me, generation=1):
     """A running membership on a real socket; leaving the block is a crash."""
     datagrams = await Datagrams.open(
-        me, Seal(KeyRing([KEY]), me, b"boot%04d" % generation), "127.0.0.1", 0
+        me, PacketCipher(KeyRing([KEY]), me, b"boot%04d" % generation), "127.0.0.1", 0
     )
     membership = Membership(
         me,
@@ -86,7 +86,7 @@ def state_of(membership, node_id):
     return member.state if member is not None else None
 
 
-async def test_three_nodes_meet_share_facts_and_notice_a_crash_and_a_return():
+async def test_three_nodes_join_share_metadata_and_notice_a_crash_and_a_restart():
     board = Switchboard()
     one_id, two_id, three_id = IDS[:3]
     async with started(board, one_id) as one, started(board, two_id) as two:
@@ -124,7 +124,7 @@ async def test_three_nodes_meet_share_facts_and_notice_a_crash_and_a_return():
         assert one.stats["bad_messages"] == one.stats["subscriber_errors"] == 0
 
 
-async def test_joining_skips_the_silent_and_names_everybody_when_all_are():
+async def test_join_skips_unreachable_addresses_and_reports_all_errors():
     board = Switchboard()
     async with started(board, IDS[0]) as one, started(board, IDS[1]) as two:
         silent = ("127.0.0.1", 1)
@@ -179,7 +179,7 @@ async def test_garbage_from_a_genuine_peer_is_counted_and_changes_nothing():
     await asyncio.wait([runner])
 
 
-async def test_a_failing_subscriber_is_logged_and_keeps_nobody_from_being_told(
+async def test_failing_subscriber_is_logged_and_others_are_still_called(
     caplog,
 ):
     source = HandFed()
@@ -212,7 +212,7 @@ async def test_a_subscriber_may_cause_changes_and_everybody_hears_them_in_order(
     assert told == [["zone"], ["echo", "zone"]]
 
 
-async def test_who_has_stopped_hears_nothing_any_more():
+async def test_stopped_node_ignores_datagrams():
     source = HandFed()
     membership = hand_fed(source)
     runner = asyncio.ensure_future(membership.run())
@@ -225,7 +225,7 @@ async def test_who_has_stopped_hears_nothing_any_more():
 
 
 @pytest.mark.quick
-async def test_a_bug_that_a_datagram_brings_to_light_ends_the_service(
+async def test_exception_while_handling_a_datagram_ends_run(
     monkeypatch,
 ):
     source = HandFed()
@@ -266,7 +266,7 @@ async def test_a_flood_does_not_keep_timers_from_firing():
     await asyncio.wait([runner])
 
 
-async def test_a_roster_in_anothers_name_is_refused():
+async def test_member_list_from_a_different_sender_is_refused():
     membership = hand_fed(HandFed())
     with pytest.raises(BadMessage, match="member list of"):
         await membership.serve_exchange(IDS[1], membership.roster())

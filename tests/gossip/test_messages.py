@@ -35,12 +35,12 @@ GOLDEN: list[tuple[object, str]] = [
     (m.Packet(m.Nack(7)), "8282040780"),
     (m.Packet(m.Gossip()), "82810580"),
     (
-        m.Roster(A, (m.Row(B, 1, 2, 1, "10.0.0.1", 80, 0.0, (m.Entry("k", 3, b"v"),)),)),
+        m.MemberList(A, (m.Row(B, 1, 2, 1, "10.0.0.1", 80, 0.0, (m.Entry("k", 3, b"v"),)),)),
         f"85{ID_A}8189{ID_B}010201{HOST}1850{ZERO}8183616b034176{ZERO}40f6f6",
     ),
-    (m.Roster(A, (), b"s" * 8, "ab"), f"85{ID_A}80487373737373737373626162f6"),
+    (m.MemberList(A, (), b"s" * 8, "ab"), f"85{ID_A}80487373737373737373626162f6"),
     (
-        m.Roster(A, (), start=m.Start(m.Alive(A, 1, 2, "10.0.0.1", 80), 1.5, 0.5)),
+        m.MemberList(A, (), start=m.StartInfo(m.Alive(A, 1, 2, "10.0.0.1", 80), 1.5, 0.5)),
         f"85{ID_A}8040f6838601{ID_A}0102{HOST}1850fb3ff8000000000000fb3fe0000000000000",
     ),
 ]
@@ -52,48 +52,48 @@ ROSTER_1 = f"82{ID_A}8188{ID_B}010201{HOST}1850fb00000000000000008183616b034176"
 
 
 @pytest.mark.parametrize(("message", "golden"), GOLDEN, ids=lambda value: type(value).__name__)
-def test_the_bytes_of_every_message_stay_what_they_are(message, golden):
+def test_wire_encoding_of_every_message_is_unchanged(message, golden):
     assert codec.encode(message).hex() == golden
 
 
 @pytest.mark.parametrize(
     "message", [message for message, _ in GOLDEN], ids=lambda v: type(v).__name__
 )
-def test_every_message_survives_the_way_through_bytes(message):
+def test_every_message_round_trips(message):
     data = codec.encode(message)
     match message:
         case m.Packet():
             assert codec.decode(data, m.Packet) == message
-        case m.Roster():
-            assert m.decode_roster(data) == message
+        case m.MemberList():
+            assert m.decode_member_list(data) == message
         case _:
             assert m.decode_update(data) == message
 
 
-def test_a_roster_of_wire_version_1_is_one_of_all_members():
-    roster = m.decode_roster(bytes.fromhex(ROSTER_1))
+def test_member_list_of_wire_version_1_covers_all_buckets():
+    roster = m.decode_member_list(bytes.fromhex(ROSTER_1))
     assert [row.absent_s for row in roster.rows] == [0.0]
-    assert roster.sums == b""
+    assert roster.checksums == b""
     assert roster.buckets is None
 
 
-def test_a_roster_of_the_first_release_says_nothing_of_its_sender():
-    roster = m.decode_roster(bytes.fromhex(ROSTER_OF_0_1))
+def test_member_list_of_the_first_release_has_no_start_info():
+    roster = m.decode_member_list(bytes.fromhex(ROSTER_OF_0_1))
     assert ("ab", None) == (roster.buckets, roster.start)
 
 
 @pytest.mark.parametrize("absent_s", [-1.0, float("nan"), "long"])
-def test_an_absence_of_no_length_is_a_bad_message(absent_s):
+def test_invalid_absence_duration_is_a_bad_message(absent_s):
     with pytest.raises(codec.BadMessage):
-        m.decode_roster(cbor2.dumps([A, [[B, 1, 2, 3, "10.0.0.1", 80, 0.0, [], absent_s]]]))
+        m.decode_member_list(cbor2.dumps([A, [[B, 1, 2, 3, "10.0.0.1", 80, 0.0, [], absent_s]]]))
 
 
 @pytest.mark.parametrize(
     "parts", [(b"s" * 257, None), (b"", "a" * 33), (b"", "A"), (b"", "a\n"), ("", None)], ids=repr
 )
-def test_a_question_out_of_bounds_is_a_bad_message(parts):
+def test_checksum_request_out_of_bounds_is_a_bad_message(parts):
     with pytest.raises(codec.BadMessage):
-        m.decode_roster(cbor2.dumps([A, [], *parts]))
+        m.decode_member_list(cbor2.dumps([A, [], *parts]))
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_a_question_out_of_bounds_is_a_bad_message(parts):
     ],
     ids=lambda body: type(body).__name__,
 )
-def test_no_body_exceeds_the_room_that_updates_leave_it(body):
+def test_every_body_fits_its_reserved_space(body):
     # The array of the packet, and the header of up to a few hundred updates.
     assert len(codec.encode(m.Packet(body))) + 4 <= BODY_BYTES_MAX
 
@@ -142,7 +142,7 @@ def test_an_update_out_of_bounds_is_a_bad_message(update):
         m.decode_update(cbor2.dumps(update))
 
 
-def test_one_bad_update_condemns_its_packet():
+def test_one_bad_update_invalidates_its_packet():
     good = codec.encode(m.Left(A, 1, 2))
     assert m.decode_packet(codec.encode(m.Packet(m.Gossip(), (good,))))[1] == (m.Left(A, 1, 2),)
     with pytest.raises(codec.BadMessage):
@@ -156,7 +156,7 @@ def test_what_is_too_long_is_not_decoded_at_all():
 
 @given(st.binary(max_size=300))
 def test_random_bytes_are_bad_messages_and_nothing_else(data):
-    for decode in (m.decode_packet, m.decode_update, m.decode_roster):
+    for decode in (m.decode_packet, m.decode_update, m.decode_member_list):
         try:
             decode(data)
         except codec.BadMessage:
@@ -173,7 +173,7 @@ def test_well_formed_cbor_of_any_other_shape_is_a_bad_message_and_nothing_else(
 ):
     for prefix in ([], [1], [2, 7], [5]):
         data = cbor2.dumps([*prefix, value])
-        for decode in (m.decode_packet, m.decode_update, m.decode_roster):
+        for decode in (m.decode_packet, m.decode_update, m.decode_member_list):
             try:
                 decode(data)
             except codec.BadMessage:
@@ -200,6 +200,6 @@ def test_well_formed_cbor_of_any_other_shape_is_a_bad_message_and_nothing_else(
     ids=lambda data: data[:8].hex(),
 )
 def test_hostile_cbor_is_a_bad_message_and_nothing_else(data):
-    for decode in (m.decode_packet, m.decode_update, m.decode_roster):
+    for decode in (m.decode_packet, m.decode_update, m.decode_member_list):
         with pytest.raises(codec.BadMessage):
             decode(data)

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from peerdisco_gossip import messages as m
 from peerdisco_gossip.awareness import Awareness
-from peerdisco_gossip.broadcast import BroadcastQueue, Rumour, Rumours
+from peerdisco_gossip.broadcast import BroadcastQueue, Rumour, RumourQueue
 from peerdisco_gossip.config import GossipConfig
-from peerdisco_gossip.members import Members, MemberState, Record
+from peerdisco_gossip.members import MemberState, MemberTable, Record
 from peerdisco_gossip.probe import ProbeOrder
-from peerdisco_gossip.suspicion import Suspicion, begin
+from peerdisco_gossip.suspicion import Suspicion, start_suspicion
 
 pytestmark = pytest.mark.quick
 
@@ -27,8 +27,8 @@ def keys(taken):
     return [encoded.decode().rstrip(".") for encoded in taken]
 
 
-def test_the_freshest_rumours_go_first_and_each_is_told_so_often():
-    rumours = Rumours(10_000)
+def test_least_sent_rumours_go_first_until_their_transmission_limit():
+    rumours = RumourQueue(10_000)
     rumours.put(rumour("a"))
     assert keys(rumours.take(100, 3)[0]) == ["a"]
     rumours.put(rumour("b"))
@@ -40,15 +40,15 @@ def test_the_freshest_rumours_go_first_and_each_is_told_so_often():
 
 
 def test_a_newer_rumour_about_the_same_subject_replaces_the_older():
-    rumours = Rumours(10_000)
+    rumours = RumourQueue(10_000)
     rumours.put(rumour("a"))
     rumours.put(Rumour("a", b"new"))
     assert rumours.take(100, 3)[0] == [b"new"]
     assert len(rumours) == 1
 
 
-def test_a_full_queue_drops_what_was_told_most():
-    rumours = Rumours(40)
+def test_full_queue_drops_the_most_sent_rumour():
+    rumours = RumourQueue(40)
     rumours.put(rumour("a"))
     rumours.put(rumour("b"))
     rumours.take(13, 5)  # b, the newest
@@ -62,8 +62,8 @@ def test_a_full_queue_drops_what_was_told_most():
     st.lists(st.tuples(st.sampled_from("abcdefgh"), st.integers(1, 60)), max_size=30),
     st.lists(st.integers(0, 120), max_size=30),
 )
-def test_no_packet_overflows_and_no_rumour_is_told_too_often_or_twice_in_one(puts, rooms):
-    rumours = Rumours(200)
+def test_packets_respect_size_and_transmission_limits(puts, rooms):
+    rumours = RumourQueue(200)
     for key, size in puts:
         rumours.put(rumour(key, size))
         assert rumours.size_bytes <= 200
@@ -100,7 +100,9 @@ def test_a_storm_of_membership_changes_leaves_metadata_its_share():
 
 
 def test_a_lone_accuser_waits_longest_and_enough_accusers_shortest():
-    suspicion = Suspicion(10.0, shortest_s=4.0, longest_s=24.0, wanted=3, accusers={"x": None})
+    suspicion = Suspicion(
+        10.0, shortest_s=4.0, longest_s=24.0, confirmations_needed=3, accusers={"x": None}
+    )
     deadlines = [suspicion.deadline]
     for accuser in ("a", "b", "c"):
         assert suspicion.confirm(accuser, 0.0)
@@ -112,18 +114,18 @@ def test_a_lone_accuser_waits_longest_and_enough_accusers_shortest():
 
 
 @pytest.mark.parametrize(("present", "wanted"), [(2, 0), (3, 1), (4, 2), (5, 3), (100, 3)])
-def test_no_more_confirmations_are_wanted_than_there_can_be(present, wanted):
-    assert begin("x", present, GossipConfig(), 0.0).wanted == wanted
+def test_needed_confirmations_are_limited_by_cluster_size(present, wanted):
+    assert start_suspicion("x", present, GossipConfig(), 0.0).confirmations_needed == wanted
 
 
 def test_bigger_clusters_grant_more_time():
-    shortest = [begin("x", n, GossipConfig(), 0.0).shortest_s for n in (2, 10, 100, 1000)]
+    shortest = [start_suspicion("x", n, GossipConfig(), 0.0).shortest_s for n in (2, 10, 100, 1000)]
     assert shortest == pytest.approx([4.0, 4.0, 8.0, 12.0])
 
 
 def test_a_failure_hint_hastens_and_a_stall_postpones():
-    suspicion = Suspicion(0.0, 4.0, 24.0, wanted=3, accusers={"x": None})
-    suspicion.hasten(1.0)
+    suspicion = Suspicion(0.0, 4.0, 24.0, confirmations_needed=3, accusers={"x": None})
+    suspicion.shorten_to(1.0)
     assert suspicion.deadline == 1.0
     suspicion.postpone(5.0, earliest=7.0)
     assert suspicion.deadline == 7.0
@@ -140,22 +142,22 @@ def test_awareness_stays_within_its_bounds():
 
 
 @given(st.integers(1, 30), st.integers(0, 2**32))
-def test_every_member_has_its_turn_in_every_cycle_and_newcomers_soon(count, seed):
-    members, order = Members(), ProbeOrder(random.Random(seed))
+def test_probe_order_covers_every_member_and_includes_new_ones_soon(count, seed):
+    members, order = MemberTable(), ProbeOrder(random.Random(seed))
     for number in range(count):
         members.add(Record(f"a{number}", ("10.0.0.1", 1), 1, 0, MemberState.ALIVE, 0.0))
-        order.notice(f"a{number}")
+        order.add_member(f"a{number}")
     members.add(Record("me", ("10.0.0.1", 1), 1, 0, MemberState.ALIVE, 0.0))
     for _ in range(2):
         cycle = [record.id for _ in range(count) if (record := order.next(members, "me"))]
         assert sorted(cycle) == sorted(f"a{number}" for number in range(count))
     members.add(Record("new", ("10.0.0.1", 1), 1, 0, MemberState.ALIVE, 0.0))
-    order.notice("new")
+    order.add_member("new")
     cycle = [record.id for _ in range(count + 1) if (record := order.next(members, "me"))]
     assert "new" in cycle
 
 
 def test_nobody_is_probed_when_nobody_is_there():
-    members, order = Members(), ProbeOrder(random.Random(1))
+    members, order = MemberTable(), ProbeOrder(random.Random(1))
     members.add(Record("me", ("10.0.0.1", 1), 1, 0, MemberState.ALIVE, 0.0))
     assert order.next(members, "me") is None

@@ -21,7 +21,7 @@ HOST = "127.0.0.1"
 
 @pytest.mark.parametrize("open_port", [open_aioudp_port, open_asyncio_port])
 @pytest.mark.parametrize("case", SUITE, ids=lambda case: case.__name__)
-async def test_every_port_keeps_the_promises(case, open_port):
+async def test_every_port_implementation_passes_the_port_suite(case, open_port):
     before = len(asyncio.all_tasks())
     await case(open_port, HOST)
     assert len(asyncio.all_tasks()) == before
@@ -57,7 +57,7 @@ async def test_a_port_on_all_ipv6_interfaces_speaks_both_families(open_port):
 
 
 @pytest.mark.parametrize("open_port", [open_aioudp_port, open_asyncio_port])
-async def test_a_buffer_that_the_system_cuts_is_told(open_port, monkeypatch, caplog):
+async def test_receive_buffer_capped_by_the_system_is_logged(open_port, monkeypatch, caplog):
     """Bursts are lost then, which no counter shows."""
     caplog.set_level("INFO")
     monkeypatch.setattr(port_module, "RECEIVE_BUFFER_BYTES", 1 << 30)
@@ -88,7 +88,7 @@ def plain_socket():
 
 def inner(port):
     """What asyncio hands datagrams to, below an aioudp port."""
-    protocol = port._sender.transport.get_protocol()
+    protocol = port._socket.transport.get_protocol()
     assert isinstance(protocol, asyncio.DatagramProtocol)
     return protocol
 
@@ -243,7 +243,7 @@ async def test_trap_8_the_socket_is_found_and_its_buffer_enlarged():
     port: Any = await open_aioudp_port(HOST, 0, Ear())
     with plain_socket() as ordinary:
         usual = ordinary.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
-    bound = port._sender.transport.get_extra_info("socket")
+    bound = port._socket.transport.get_extra_info("socket")
     assert bound.getsockname() == port.local_address
     assert bound.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) >= usual
     await port.aclose()

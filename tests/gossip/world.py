@@ -17,7 +17,7 @@ from peerdisco_gossip.core import Core, Received
 from peerdisco_gossip.keys import id_from_bytes
 from peerdisco_gossip.limits import PAYLOAD_BYTES_MAX
 from peerdisco_gossip.members import Address, MemberChanged, MemberState
-from peerdisco_gossip.messages import decode_packet, decode_roster
+from peerdisco_gossip.messages import decode_member_list, decode_packet
 from peerdisco_gossip.outbox import PushPull, Send
 
 
@@ -103,14 +103,14 @@ class World:
         """Start nodes that know each other already."""
         cores = [self.add(name).core for name in names]
         for core in cores[1:]:
-            cores[0].merge(core.roster(self.now), self.now)
+            cores[0].merge(core.member_list(self.now), self.now)
         for core in cores:
             core.merge(cores[0].roster(self.now), self.now)
             core._queue.clear()
 
     def join(self, name, seed):
         node = self.nodes[name]
-        request = node.core.roster(self.now)
+        request = node.core.member_list(self.now)
         self._push_pull(node, self.nodes[seed].address, request)
 
     def crash(self, name):
@@ -241,7 +241,7 @@ class World:
                 case Send():
                     self._send(node, effect)
                 case PushPull():
-                    self._push_pull(node, effect.address, node.core.ask(self.now))
+                    self._push_pull(node, effect.address, node.core.begin_push_pull(self.now))
                 case MemberChanged():
                     about = self.names[effect.member.id]
                     self.events.append(
@@ -291,7 +291,7 @@ class World:
         self.exchanged_bytes += len(data)
         self.at(
             max(0.0, source.held_until - self.now) + 0.003,
-            lambda: self._answer(source, target, decode_roster(data), until),
+            lambda: self._answer(source, target, decode_member_list(data), until),
         )
 
     def _answer(self, source, target, request, until):
@@ -303,11 +303,13 @@ class World:
         if self._waits(target, lambda: self._answer(source, target, request, until)):
             return
         self._tick_if_due(target)
-        answer, effects = target.core.respond(request, self.now)
+        answer, effects = target.core.answer_push_pull(request, self.now)
         data = encode(answer)
         self.exchanged_bytes += len(data)
         self._perform(target, effects)
-        self.at(0.003, lambda: self._conclude(source, target, request, decode_roster(data), until))
+        self.at(
+            0.003, lambda: self._conclude(source, target, request, decode_member_list(data), until)
+        )
 
     def _conclude(self, source, target, request, answer, until):
         if self._is_down(source) or self.now > until:
@@ -315,7 +317,7 @@ class World:
         if self._waits(source, lambda: self._conclude(source, target, request, answer, until)):
             return
         self._tick_if_due(source)
-        follow_up, effects = source.core.conclude(request, answer, self.now)
+        follow_up, effects = source.core.continue_push_pull(request, answer, self.now)
         self._perform(source, effects)
         if follow_up is not None:
             self._push_pull(source, target.address, follow_up, until)

@@ -41,7 +41,7 @@ from peerdisco_dht.capacity.space import SpaceState
 from peerdisco_dht.kademlia.service import Kademlia
 from peerdisco_dht.repair.missing import MissingCopies
 from peerdisco_election.core import Core
-from peerdisco_gossip.ledger import Ledger
+from peerdisco_gossip.merger import ClaimMerger
 from peerdisco_gossip.messages import Alive
 from peerdisco_sim.campaign import execute as executing
 from peerdisco_sim.campaign.campaign import corpus_runs
@@ -261,7 +261,7 @@ def test_a_false_death_without_faults_is_a_violation(monkeypatch):
             self.suspect(others[0], now, due_by=now)
             original(self, now + 1)
 
-    damage(monkeypatch, Ledger, "declare_overdue_dead", wrong)
+    damage(monkeypatch, ClaimMerger, "declare_overdue_dead", wrong)
     assert "M3 false death" in violations("tags", duration_s=6.0)
 
 
@@ -296,7 +296,7 @@ def test_a_false_death_is_a_violation_unless_something_has_just_happened(
             now += 1
         original(self, now)
 
-    damage(monkeypatch, Ledger, "declare_overdue_dead", wrong)
+    damage(monkeypatch, ClaimMerger, "declare_overdue_dead", wrong)
     schedule = Schedule(seed=7, nodes=3, duration_s=at + 1.5, faults=(fault,), heal=False)
     failures = execute(schedule, watchers=[Accuser()]).failures
     assert [failure.name for failure in failures] == rules
@@ -306,7 +306,7 @@ def test_a_false_death_is_a_violation_unless_something_has_just_happened(
 def test_views_that_differ_from_the_truth_for_good_are_a_violation(
     monkeypatch,
 ):
-    damage(monkeypatch, Ledger, "suspect", lambda *_, **__: None)
+    damage(monkeypatch, ClaimMerger, "suspect", lambda *_, **__: None)
     monkeypatch.setattr(membership, "detection_bound_s", lambda *_: 1000.0)
     lost = Fault(1.0, "power_cut", "n3", {"back_s": -1.0})
     assert "M1: on n1 n3 is down, but ALIVE here" in unrest(lost, monkeypatch)
@@ -315,7 +315,7 @@ def test_views_that_differ_from_the_truth_for_good_are_a_violation(
 def test_a_crash_that_is_not_noticed_in_time_is_a_violation(
     monkeypatch,
 ):
-    damage(monkeypatch, Ledger, "suspect", lambda *_, **__: None)
+    damage(monkeypatch, ClaimMerger, "suspect", lambda *_, **__: None)
     lost = Fault(1.0, "power_cut", "n3", {"back_s": -1.0})
     assert violations(faults=[lost], duration_s=30.0) == ["M2 crash unnoticed"]
 
@@ -323,7 +323,7 @@ def test_a_crash_that_is_not_noticed_in_time_is_a_violation(
 def test_a_machine_that_stays_down_and_seems_alive_in_the_calm_is_a_violation(
     monkeypatch,
 ):
-    damage(monkeypatch, Ledger, "suspect", lambda *_, **__: None)
+    damage(monkeypatch, ClaimMerger, "suspect", lambda *_, **__: None)
     lost = Fault(1.0, "power_cut", "n3", {"back_s": 15.0})
     outcome = execute(Schedule(seed=7, nodes=3, duration_s=2.0, faults=(lost,)))
     assert {failure.name for failure in outcome.failures} == {"M2 crash unnoticed"}
@@ -381,7 +381,7 @@ def test_an_unknown_node_in_a_view_is_a_violation(monkeypatch):
         original(self, now)
         self.apply(Alive("z" * 32, 1, 0, "10.9.9.9", 1), now)
 
-    damage(monkeypatch, Ledger, "declare_overdue_dead", wrong)
+    damage(monkeypatch, ClaimMerger, "declare_overdue_dead", wrong)
     assert "M7 unknown node" in violations("tags")
 
 

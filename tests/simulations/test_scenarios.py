@@ -86,7 +86,7 @@ def test_all_members_notice_a_crash_and_suspect_no_other():
 
 @pytest.mark.quick
 def test_a_wrong_view_of_the_members_is_noticed(monkeypatch):
-    monkeypatch.setattr(Detector, "_fail", lambda *_: None)
+    monkeypatch.setattr(Detector, "_on_probe_failed", lambda *_: None)
     outcome = execute(schedule("swim", 1, 10))
     assert ["wrong view"] == [failure.name for failure in outcome.failures]
 

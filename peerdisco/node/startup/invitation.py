@@ -30,7 +30,7 @@ from peerdisco.security.tokens import (
 )
 from peerdisco.slow_seeds import while_slow
 from peerdisco_common.addresses import Address
-from peerdisco_gossip import Datagrams, KeyRing, Seal
+from peerdisco_gossip import Datagrams, KeyRing, PacketCipher
 
 logger = logging.getLogger(__name__)
 
@@ -105,7 +105,7 @@ async def _check_udp(
     machine: Machine, config: NodeConfig, secret: ClusterSecret, addresses: tuple[Address, ...]
 ) -> None:
     sender = node_id_of_private(machine.entropy(KEY_BYTES))  # a temporary identity for this check
-    seal = Seal(KeyRing([secret.gossip_key]), sender, machine.entropy(8))
+    seal = PacketCipher(KeyRing([secret.gossip_key]), sender, machine.entropy(8))
     open_port = UDP_PORTS[config.udp]
     datagrams = await Datagrams.open(sender, seal, config.udp_host, config.peer_port, open_port)
     try:

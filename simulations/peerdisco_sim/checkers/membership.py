@@ -13,10 +13,10 @@ from collections.abc import Sequence
 
 from peerdisco.node.node import Node
 from peerdisco_gossip import MemberState
-from peerdisco_gossip.broadcast import Rumour, Rumours
+from peerdisco_gossip.broadcast import Rumour, RumourQueue
 from peerdisco_gossip.config import GossipConfig
-from peerdisco_gossip.ledger import Ledger
 from peerdisco_gossip.members import Record
+from peerdisco_gossip.merger import ClaimMerger
 from peerdisco_gossip.messages import Claim, Dead
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.network.network import Conditions
@@ -86,18 +86,18 @@ class MembershipChecker:
 
     def _observe(self, name: str, node: Node) -> None:
         core = node.membership._core
-        ledger, queue = core.ledger, core._queue
+        merger, queue = core.merger, core._queue
         self._configs[name] = core._config
-        self.rules.born(ledger.me.id, ledger.me.generation)
-        taps.after(ledger, "_raise_incarnation", lambda *_: self._raised(ledger))
-        taps.after(ledger, "_add", lambda added, record: self._added(ledger, record, added))
+        self.rules.born(merger.me.id, merger.me.generation)
+        taps.after(merger, "_raise_incarnation", lambda *_: self._raised(merger))
+        taps.after(merger, "_add", lambda added, record: self._added(merger, record, added))
         taps.around(
-            ledger, "_believe", lambda claim, record, _: self._believes(ledger, claim, record)
+            merger, "_accept_claim", lambda claim, record, _: self._believes(merger, claim, record)
         )
         for rumours in (queue._membership, queue._metadata):
             self._tap_rumours(rumours, name)
 
-    def _tap_rumours(self, rumours: Rumours, name: str) -> None:
+    def _tap_rumours(self, rumours: RumourQueue, name: str) -> None:
         retransmits = RetransmitRules(self._arena.fail, name)
 
         def put(rumour: Rumour) -> None:
@@ -110,48 +110,48 @@ class MembershipChecker:
         taps.before(rumours, "put", put)
         taps.after(rumours, "take", took)
 
-    def _raised(self, ledger: Ledger) -> None:
-        self.rules.raised(ledger.me.id, ledger.me.life)
+    def _raised(self, merger: ClaimMerger) -> None:
+        self.rules.raised(merger.me.id, merger.me.claim_version)
 
-    def _added(self, ledger: Ledger, record: Record, added: bool) -> None:
+    def _added(self, merger: ClaimMerger, record: Record, added: bool) -> None:
         if added:
-            self.rules.met(ledger.me.id, record.id, record.life)
+            self.rules.met(merger.me.id, record.id, record.claim_version)
 
-    def _believes(self, ledger: Ledger, claim: Claim, record: Record) -> taps.Observer:
-        before = (Belief(record.state), record.life)
+    def _believes(self, merger: ClaimMerger, claim: Claim, record: Record) -> taps.Observer:
+        before = (Belief(record.state), record.claim_version)
 
         def finish(_: None) -> None:
-            after = (Belief(record.state), record.life)
-            if record.id == ledger.me.id:
-                self.rules.raised(record.id, record.life)
+            after = (Belief(record.state), record.claim_version)
+            if record.id == merger.me.id:
+                self.rules.raised(record.id, record.claim_version)
                 return
-            self.rules.believed(ledger.me.id, record.id, before, after)
+            self.rules.believed(merger.me.id, record.id, before, after)
             if after[0] is not before[0]:
                 self.marks["member.returned"] += before[0] >= Belief.DEAD > after[0]
                 refuted = before[0] is Belief.SUSPECT and after[0] is Belief.ALIVE
                 self.marks["member.refuted"] += refuted
-                self._note(ledger, record, after[0])
-            if isinstance(claim, Dead) and claim.by == ledger.me.id:
-                self._declared_dead(ledger, record)
+                self._note(merger, record, after[0])
+            if isinstance(claim, Dead) and claim.by == merger.me.id:
+                self._declared_dead(merger, record)
 
         return finish
 
-    def _note(self, ledger: Ledger, record: Record, belief: Belief) -> None:
-        subject, observer = self._arena.name_of(record.id), self._arena.name_of(ledger.me.id)
+    def _note(self, merger: ClaimMerger, record: Record, belief: Belief) -> None:
+        subject, observer = self._arena.name_of(record.id), self._arena.name_of(merger.me.id)
         self._arena.recorder.note(
             "member", f"{subject} is {belief.name}", observer, subject=subject, state=belief.name
         )
 
     # -- M3, M2 ------------------------------------------------------------------------------
 
-    def _declared_dead(self, ledger: Ledger, record: Record) -> None:
+    def _declared_dead(self, merger: ClaimMerger, record: Record) -> None:
         """M3: without faults no living node is declared dead."""
         self.marks["member.dead"] += 1
         subject = self._arena.name_of(record.id)
         machine = self._arena.world.nodes.get(subject)
         if machine is not None and machine.is_running and self._disturbances.is_quiet:
             detail = f"{subject} was declared dead without any fault"
-            self._arena.fail("M3 false death", detail, self._arena.name_of(ledger.me.id))
+            self._arena.fail("M3 false death", detail, self._arena.name_of(merger.me.id))
 
     def _happened(self, event: TimedEvent) -> None:
         if self._arena.phase is Phase.FAULTS and event.kind == "fault":

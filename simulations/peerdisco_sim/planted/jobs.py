@@ -27,8 +27,8 @@ from peerdisco_dht.blobs import blob_store
 from peerdisco_dht.blobs.blobs import Blobs
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.calls import NOTHING, Nothing
-from peerdisco_gossip.ledger import Ledger
 from peerdisco_gossip.members import MemberState
+from peerdisco_gossip.merger import ClaimMerger
 from peerdisco_gossip.messages import Alive, Claim
 from peerdisco_sim.campaign.swarm import with_hit_decisions, with_lost_sources
 from peerdisco_sim.planted.bug import DURATION_S, NO_FAULTS, bug, focused, put, with_work
@@ -287,9 +287,9 @@ def retry_storm() -> None:
 @bug("M5", schedule=with_work("tags"))
 def resurrection() -> None:
     """An old update revives a dead member, since alive wins over dead at equal incarnations."""
-    original = Ledger._apply_claim
+    original = ClaimMerger._apply_claim
 
-    def apply_claim(self: Ledger, claim: Claim, now: float) -> None:
+    def apply_claim(self: ClaimMerger, claim: Claim, now: float) -> None:
         record = self.members.get(claim.id)
         if (
             isinstance(claim, Alive)
@@ -297,9 +297,9 @@ def resurrection() -> None:
             and record.state is MemberState.DEAD
             and (claim.generation, claim.incarnation) == (record.generation, record.incarnation)
         ):
-            self._believe(claim, record, now)
+            self._accept_claim(claim, record, now)
             self._queue.put(claim)
             return
         original(self, claim, now)
 
-    put(Ledger, "_apply_claim", apply_claim)
+    put(ClaimMerger, "_apply_claim", apply_claim)

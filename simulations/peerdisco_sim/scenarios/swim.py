@@ -18,11 +18,11 @@ from peerdisco_gossip import (
     KeyRing,
     Membership,
     MemberState,
-    Seal,
+    PacketCipher,
     open_asyncio_port,
 )
 from peerdisco_gossip.keys import ID_BYTES, KEY_BYTES, SALT_BYTES, id_from_bytes
-from peerdisco_gossip.messages import Roster, Row, decode_roster
+from peerdisco_gossip.messages import MemberList, Row, decode_member_list
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.world.cluster import Cluster
@@ -45,16 +45,16 @@ def node_id(name: str) -> str:
     return b32encode(hashlib.sha256(name.encode()).digest()[:20]).decode().lower()
 
 
-class PlainSeal(Seal):
+class PlainCipher(PacketCipher):
     """Packets with their sender's id in plaintext."""
 
     def __init__(self, me: str) -> None:
         super().__init__(KeyRing([bytes(KEY_BYTES)]), me, bytes(SALT_BYTES))
 
-    def seal(self, payload: bytes) -> bytes:
+    def encrypt(self, payload: bytes) -> bytes:
         return self._me + payload
 
-    def open(self, packet: bytes) -> tuple[str, bytes] | None:
+    def decrypt(self, packet: bytes) -> tuple[str, bytes] | None:
         return id_from_bytes(packet[:ID_BYTES]), packet[ID_BYTES:]
 
 
@@ -72,15 +72,15 @@ async def exchange(address: tuple[str, int], request: bytes, *, timeout: float) 
 async def member(sim: SimNode, rows: list[Row], views: Views) -> None:
     """Run a member that knows all others already."""
     me = node_id(sim.name)
-    seal = PlainSeal(me)
-    datagrams = await Datagrams.open(me, seal, "0.0.0.0", PORT, open_asyncio_port)  # noqa: S104 - simulated
+    cipher = PlainCipher(me)
+    datagrams = await Datagrams.open(me, cipher, "0.0.0.0", PORT, open_asyncio_port)  # noqa: S104 - simulated
     rng = sim.stream("gossip")
     membership = Membership(me, 1, (sim.ip, PORT), datagrams, exchange, GossipConfig(), rng)
     # Wait until all have started: their member tables are then allocated close together, which is
     # faster.
     await asyncio.sleep(BOOT_S)
     now = asyncio.get_running_loop().time()
-    membership._core.ledger.merge(Roster(me, tuple(rows)), now)
+    membership._core.merger.merge(MemberList(me, tuple(rows)), now)
     membership._core._queue.clear()  # all know it already
     views[sim.name] = membership
 
@@ -88,7 +88,7 @@ async def member(sim: SimNode, rows: list[Row], views: Views) -> None:
         try:
             request = await _read(reader)
             # The caller is authenticated by TLS; here its id is in the roster.
-            sender = decode_roster(request).sender
+            sender = decode_member_list(request).sender
             _write(writer, await membership.serve_exchange(sender, request))
             await writer.drain()
         except (OSError, asyncio.IncompleteReadError):

@@ -18,7 +18,7 @@ from peerdisco.node.startup.daemon import Options, _network
 from peerdisco.node.startup.invitation import Invitation
 from peerdisco_common.codec import encode
 from peerdisco_common.codec import encode as encode_gossip
-from peerdisco_gossip.messages import Roster, Row
+from peerdisco_gossip.messages import MemberList, Row
 
 ELSEWHERE, HERE = ("10.0.0.1", 8990), ("127.0.0.1", 8990)
 
@@ -30,7 +30,7 @@ def machine(tmp_path):
 
 
 def roster(host):
-    return encode_gossip(Roster("a" * 32, (Row("b" * 32, 1, 0, 1, host, 8990),)))
+    return encode_gossip(MemberList("a" * 32, (Row("b" * 32, 1, 0, 1, host, 8990),)))
 
 
 @pytest.mark.quick

@@ -20,7 +20,7 @@ from peerdisco_common.codec import encode
 from peerdisco_common.codec import encode as encode_own
 from peerdisco_dht import Layout, NodeState, StorageNode
 from peerdisco_gossip import GossipConfig, Membership, MemberState
-from peerdisco_gossip.messages import Entry, Roster, Row
+from peerdisco_gossip.messages import Entry, MemberList, Row
 
 pytestmark = pytest.mark.quick
 
@@ -52,7 +52,7 @@ async def test_storage_nodes_are_known_before_contact_and_until_they_leave() -> 
     assert members.alive() == [ME]
     assert members.known() == [A, B, ME]
     row = Row(B, 1, 0, MemberState.LEFT, "10.0.0.2", 8990)
-    await membership.serve_exchange(A, encode(Roster(A, (row,))))
+    await membership.serve_exchange(A, encode(MemberList(A, (row,))))
     assert members.known() == [A, ME]
 
 
@@ -75,7 +75,7 @@ async def test_the_size_of_a_cluster_excludes_removed_nodes() -> None:
     async def hear(node: str, state: MemberState, absent_s: float) -> list[str]:
         incarnation = int(state is MemberState.ALIVE)
         row = Row(node, 1, incarnation, state, "10.0.0.2", 8990, absent_s=absent_s)
-        await membership.serve_exchange(B, encode(Roster(B, (row,))))
+        await membership.serve_exchange(B, encode(MemberList(B, (row,))))
         return members.known()
 
     assert await hear(A, MemberState.DEAD, 1.0) == [ME]
@@ -95,7 +95,7 @@ async def test_a_job_runs_on_nodes_with_its_python_version() -> None:
         Row(node, 1, 0, MemberState.ALIVE, "10.0.0.2", 8990, metadata=(Entry(FACTS_KEY, 1, value),))
         for node, value in facts.items()
     ]
-    await membership.serve_exchange(A, encode(Roster(A, tuple(rows))))
+    await membership.serve_exchange(A, encode(MemberList(A, tuple(rows))))
     members = ClusterMembers(membership, Layout)
     assert members.unfit("3.11") == [B], "who has not told its own may be fit"
     membership.set_metadata(FACTS_KEY, facts[B])
@@ -111,7 +111,7 @@ async def test_coordinators_are_notified_of_membership_and_not_of_load() -> None
     ClusterMembers(membership, Layout).subscribe(heard.append)
 
     async def tell(row: Row) -> int:
-        await membership.serve_exchange(A, encode(Roster(A, (row,))))
+        await membership.serve_exchange(A, encode(MemberList(A, (row,))))
         return len(heard)
 
     row = Row(B, 1, 0, MemberState.ALIVE, "10.0.0.2", 8990)
@@ -131,7 +131,7 @@ async def test_a_member_counts_as_stable_after_a_call_timeout() -> None:
     )
     for incarnation, state in enumerate((MemberState.ALIVE, MemberState.LEFT, MemberState.ALIVE)):
         row = Row(B, 1, incarnation, state, *there)
-        await membership.serve_exchange(A, encode(Roster(A, (row,))))
+        await membership.serve_exchange(A, encode(MemberList(A, (row,))))
         assert membership.resident(there) is None
         await asyncio.sleep(0.06)
         assert (B if state is MemberState.ALIVE else None) == membership.resident(there)
@@ -227,7 +227,7 @@ async def test_peers_that_never_return_are_forgotten(monkeypatch: pytest.MonkeyP
     membership = Membership(
         ME, 2, ("10.0.0.1", 8990), Silence(), unreachable, GossipConfig(), random.Random(1)
     )
-    membership.restore(encode(Roster(ME, (Row(A, 1, 0, MemberState.ALIVE, "10.0.0.2", 8990),))))
+    membership.restore(encode(MemberList(ME, (Row(A, 1, 0, MemberState.ALIVE, "10.0.0.2", 8990),))))
     disk = FullDisk()
     keeping = asyncio.ensure_future(subject.keep_roster(cast("Any", disk), membership))
     async with asyncio.timeout(5):

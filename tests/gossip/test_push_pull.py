@@ -15,7 +15,7 @@ from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.core import Core
 from peerdisco_gossip.keys import id_from_bytes
 from peerdisco_gossip.limits import BUCKETS, INCARNATION_JUMP_MAX
-from peerdisco_gossip.members import Members, MemberState, Record
+from peerdisco_gossip.members import MemberState, MemberTable, Record
 from tests.gossip.core_talk import ALIVE, DEAD, LEFT, ME, SUSPECT, A, B, C, fresh, row
 
 pytestmark = pytest.mark.quick
@@ -30,27 +30,27 @@ def core_of(number, rows):
     me = ("10.1.0.1", 8990)
     core = Core(node(number), 1, me, GossipConfig(), random.Random(number), 0.0)
     core.start(0.0)
-    core.merge(m.Roster(A, tuple(rows)), 0.0)
+    core.merge(m.MemberList(A, tuple(rows)), 0.0)
     return core
 
 
 def compare(one, two):
     """A whole push-pull: how many requests, and how many rows travelled."""
     requests = rows = 0
-    request: m.Roster | None = one.ask(0.0)
+    request: m.MemberList | None = one.begin_push_pull(0.0)
     while request is not None:
-        answer, _ = two.respond(m.decode_roster(codec.encode(request)), 0.0)
-        answer = m.decode_roster(codec.encode(answer))
+        answer, _ = two.answer_push_pull(m.decode_member_list(codec.encode(request)), 0.0)
+        answer = m.decode_member_list(codec.encode(answer))
         requests, rows = requests + 1, rows + len(request.rows) + len(answer.rows)
-        request, _ = one.conclude(request, answer, 0.0)
+        request, _ = one.continue_push_pull(request, answer, 0.0)
     return requests, rows
 
 
 def known(core):
-    return sorted(core.roster(0.0).rows, key=lambda row: row.id)
+    return sorted(core.member_list(0.0).rows, key=lambda row: row.id)
 
 
-def test_equal_views_cost_one_question():
+def test_equal_member_lists_need_one_request():
     one, two = fresh(A, B), core_of(1, [])
     compare(two, one)
     assert compare(two, one) == (1, 0)
@@ -61,7 +61,7 @@ def test_of_many_members_only_the_part_that_differs_is_sent():
     rows = [m.Row(node(number), 1, 0, ALIVE, "10.0.0.1", 80) for number in range(1000)]
     one, two = core_of(1, rows), core_of(2, rows)
     compare(one, two)
-    one.merge(m.Roster(A, (m.Row(node(7), 1, 1, SUSPECT, "10.0.0.1", 80),)), 0.0)
+    one.merge(m.MemberList(A, (m.Row(node(7), 1, 1, SUSPECT, "10.0.0.1", 80),)), 0.0)
     requests, sent = compare(one, two)
     assert requests == 2
     assert sent < 2 * 1000 / 16
@@ -89,58 +89,58 @@ _rows = st.lists(
 
 
 @given(_rows, _rows)
-def test_a_comparison_leaves_both_as_swapping_everything_would(ones, twos):
+def test_push_pull_has_the_same_result_as_swapping_whole_lists(ones, twos):
     one, two = core_of(1, ones), core_of(2, twos)
     whole_one, whole_two = core_of(1, ones), core_of(2, twos)
     compare(one, two)
-    request = whole_one.roster(0.0)
-    answer, _ = whole_two.respond(request, 0.0)
-    whole_one.conclude(request, answer, 0.0)
+    request = whole_one.member_list(0.0)
+    answer, _ = whole_two.answer_push_pull(request, 0.0)
+    whole_one.continue_push_pull(request, answer, 0.0)
     assert known(one) == known(whole_one)
     assert known(two) == known(whole_two)
 
 
-def test_every_kind_of_change_changes_the_sums():
+def test_every_kind_of_change_changes_the_checksums():
     core = fresh(A, B)
-    seen = [core.members.sums()]
+    seen = [core.members.checksums()]
     changes: tuple[Callable[[], object], ...] = (
-        lambda: core.merge(m.Roster(B, (row(A, SUSPECT),)), 0.0),
-        lambda: core.merge(m.Roster(B, (row(A, ALIVE, 1),)), 0.0),
-        lambda: core.merge(m.Roster(B, (row(A, ALIVE, 1, (m.Entry("k", 1, b"v"),)),)), 0.0),
-        lambda: core.merge(m.Roster(B, (row(A, ALIVE, 1, (m.Entry("k", 2, b"v"),)),)), 0.0),
-        lambda: core.merge(m.Roster(B, (row(C, ALIVE),)), 0.0),
-        lambda: core.merge(m.Roster(B, (row(C, LEFT),)), 0.0),
-        lambda: core.merge(m.Roster(B, (row(ME, SUSPECT),)), 0.0),
+        lambda: core.merge(m.MemberList(B, (row(A, SUSPECT),)), 0.0),
+        lambda: core.merge(m.MemberList(B, (row(A, ALIVE, 1),)), 0.0),
+        lambda: core.merge(m.MemberList(B, (row(A, ALIVE, 1, (m.Entry("k", 1, b"v"),)),)), 0.0),
+        lambda: core.merge(m.MemberList(B, (row(A, ALIVE, 1, (m.Entry("k", 2, b"v"),)),)), 0.0),
+        lambda: core.merge(m.MemberList(B, (row(C, ALIVE),)), 0.0),
+        lambda: core.merge(m.MemberList(B, (row(C, LEFT),)), 0.0),
+        lambda: core.merge(m.MemberList(B, (row(ME, SUSPECT),)), 0.0),
         lambda: core.set_metadata("k", b"v"),
         lambda: core.depart(0.0, None),
     )
     for change in changes:
         change()
-        assert core.members.sums() not in seen
-        seen.append(core.members.sums())
+        assert core.members.checksums() not in seen
+        seen.append(core.members.checksums())
 
 
-def test_what_is_refused_changes_no_sums():
+def test_refused_claim_leaves_checksums_unchanged():
     core = fresh(A)
-    before = core.members.sums()
-    core.merge(m.Roster(B, (row(A, SUSPECT, INCARNATION_JUMP_MAX + 1),)), 0.0)
-    assert core.members.sums() == before
+    before = core.members.checksums()
+    core.merge(m.MemberList(B, (row(A, SUSPECT, INCARNATION_JUMP_MAX + 1),)), 0.0)
+    assert core.members.checksums() == before
 
 
-def test_who_knows_no_questions_swaps_everything():
+def test_peer_without_checksum_support_swaps_whole_lists():
     """A node of wire version 1 sees a roster without rows, and answers with all it knows."""
     new, old = fresh(A, B), core_of(1, [row(C, ALIVE)])
-    question = new.ask(0.0)
-    answer, _ = old.respond(m.Roster(question.sender, question.rows), 0.0)
-    follow_up, _ = new.conclude(question, m.Roster(answer.sender, answer.rows), 0.0)
+    question = new.begin_push_pull(0.0)
+    answer, _ = old.answer_push_pull(m.MemberList(question.sender, question.rows), 0.0)
+    follow_up, _ = new.continue_push_pull(question, m.MemberList(answer.sender, answer.rows), 0.0)
     assert follow_up is not None
     assert follow_up.buckets is None
-    old.respond(m.Roster(follow_up.sender, follow_up.rows), 0.0)
+    old.answer_push_pull(m.MemberList(follow_up.sender, follow_up.rows), 0.0)
     assert known(new) == known(old)
 
 
-def test_sums_of_a_strange_size_mean_that_everything_differs():
-    answer, _ = fresh(A).respond(m.Roster(A, (), b"short"), 0.0)
+def test_checksums_of_the_wrong_length_make_all_buckets_differ():
+    answer, _ = fresh(A).answer_push_pull(m.MemberList(A, (), b"short"), 0.0)
     assert answer.buckets == BUCKETS
     assert answer.rows == ()
 
@@ -156,9 +156,9 @@ def test_agreeing_clusters_exchange_little(make_world):
     assert 0 < world.exchanged_bytes - before < push_pulls * 1.1 * 400
 
 
-def test_a_sample_fits_has_no_doubles_and_reaches_everybody():
+def test_sample_is_filtered_distinct_and_covers_all_members():
     for count in (5, 200):
-        members, rng = Members(), random.Random(count)
+        members, rng = MemberTable(), random.Random(count)
         for number in range(count):
             state = MemberState.ALIVE if number % 2 else MemberState.LEFT
             members.add(Record(node(number), ("10.0.0.1", 1), 1, 0, state, 0.0))

@@ -46,7 +46,7 @@ pytestmark = pytest.mark.quick
     ],
     ids=lambda claim: type(claim).__name__,
 )
-def test_the_later_claim_wins_whichever_comes_first(earlier, later):
+def test_greater_claim_wins_in_any_arrival_order(earlier, later):
     one, other = fresh(A), fresh(A)
     for claim in (earlier, later):
         one.receive(gossip(claim), 0.0)
@@ -58,7 +58,7 @@ def test_the_later_claim_wins_whichever_comes_first(earlier, later):
     assert first.precedence == second.precedence
 
 
-def test_news_is_told_on_and_old_news_is_not():
+def test_new_claims_are_forwarded_and_old_ones_are_not():
     core = fresh(A, B)
     claim = m.Dead(B, 1, 0, A)
     core.receive(gossip(claim), 0.0)
@@ -69,14 +69,14 @@ def test_news_is_told_on_and_old_news_is_not():
     assert told(core) == []
 
 
-def test_accusations_of_the_unknown_are_ignored():
+def test_accusations_of_unknown_members_are_ignored():
     core = fresh(A)
     for claim in (m.Suspect(B, 1, 0, A), m.Dead(B, 1, 0, A), m.Left(B, 1, 0)):
         assert core.receive(gossip(claim), 0.0) == []
     assert state(core, B) is None
 
 
-def test_a_suspicion_of_an_unknown_later_life_is_left_to_others():
+def test_suspicion_of_an_unknown_generation_is_ignored():
     core = fresh(A, B)
     core.receive(gossip(m.Suspect(B, 2, 0, A)), 0.0)
     assert state(core, B) == ALIVE
@@ -86,33 +86,33 @@ def test_an_implausible_leap_of_the_incarnation_is_refused_and_counted():
     core = fresh(A, B)
     core.receive(gossip(m.Dead(B, 1, INCARNATION_JUMP_MAX + 1, A)), 0.0)
     assert state(core, B) == ALIVE
-    assert core.ledger.stats["implausible"] == 1
+    assert core.merger.stats["implausible"] == 1
 
 
 def test_no_more_members_are_admitted_than_the_limit():
     core = fresh(A, config=GossipConfig(members_max=2))
     core.receive(gossip(alive(B)), 0.0)
     assert state(core, B) is None
-    assert core.ledger.stats["members_refused"] == 1
+    assert core.merger.stats["members_refused"] == 1
 
 
-def test_who_has_been_absent_for_the_longest_makes_room_for_others():
+def test_full_table_evicts_the_longest_absent_member():
     """Machines that came and went, however many, close the cluster for nobody."""
     core = fresh(A, B, config=GossipConfig(members_max=3))
     core.receive(gossip(m.Dead(B, 1, 0, A)), 1.0)
     core.receive(gossip(m.Left(A, 1, 0)), 2.0)
     core.receive(gossip(alive(C)), 3.0)
     assert [state(core, node) for node in (A, B, C)] == [LEFT, None, ALIVE]
-    core.merge(m.Roster(C, (row(B, DEAD),)), 4.0)
+    core.merge(m.MemberList(C, (row(B, DEAD),)), 4.0)
     assert [state(core, node) for node in (A, B, C)] == [None, DEAD, ALIVE]
-    core.merge(m.Roster(C, (replace(row(A, DEAD), absent_s=5.0),)), 5.0)
+    core.merge(m.MemberList(C, (replace(row(A, DEAD), absent_s=5.0),)), 5.0)
     assert [state(core, node) for node in (A, B, C)] == [None, DEAD, ALIVE]
 
 
 # -- about this node
 
 
-def test_a_node_that_moves_outdoes_whoever_misses_it_at_its_old_address():
+def test_moved_node_outranks_claims_about_its_old_address():
     core = fresh(A)
     core._queue.clear()
     core.move(("10.9.9.9", 1))
@@ -127,7 +127,7 @@ def test_a_node_that_moves_outdoes_whoever_misses_it_at_its_old_address():
     [m.Suspect(ME, 1, 0, A), m.Dead(ME, 1, 0, A), m.Left(ME, 1, 0)],
     ids=lambda claim: type(claim).__name__,
 )
-def test_whatever_is_claimed_against_this_node_it_outdoes(claim):
+def test_node_refutes_every_kind_of_claim_against_it(claim):
     core = fresh(A)
     core.receive(gossip(claim), 0.0)
     assert told(core) == [alive(ME, 1, 1)]
@@ -135,7 +135,7 @@ def test_whatever_is_claimed_against_this_node_it_outdoes(claim):
     assert state(core, ME) == ALIVE
 
 
-def test_an_outdone_claim_needs_no_second_answer():
+def test_refuted_claim_is_not_refuted_again():
     core = fresh(A)
     core.receive(gossip(m.Suspect(ME, 1, 0, A)), 0.0)
     core._queue.clear()
@@ -143,19 +143,19 @@ def test_an_outdone_claim_needs_no_second_answer():
     assert told(core) == []
 
 
-def test_the_answer_jumps_past_the_accused_incarnation():
+def test_refutation_exceeds_the_accused_incarnation():
     core = fresh(A)
     core.receive(gossip(m.Suspect(ME, 1, 41, A)), 0.0)
-    assert core.ledger.me.incarnation == 42
+    assert core.merger.me.incarnation == 42
 
 
-def test_another_address_under_this_nodes_numbers_is_outdone():
+def test_node_refutes_a_wrong_address_for_itself():
     core = fresh(A)
     core.receive(gossip(m.Alive(ME, 1, 0, "10.6.6.6", 666)), 0.0)
     assert told(core) == [alive(ME, 1, 1)]
 
 
-def test_after_a_later_generation_of_this_node_comes_the_next():
+def test_claim_from_a_later_generation_starts_a_new_generation():
     core = fresh(A)
     core.set_metadata("zone", b"x")
     core._queue.clear()
@@ -163,7 +163,7 @@ def test_after_a_later_generation_of_this_node_comes_the_next():
     assert told(core) == [alive(ME, 8, 0), m.Metadata(ME, 8, 1, "zone", b"x")]
 
 
-def test_whoever_speaks_as_this_node_elsewhere_is_asked_who_he_is():
+def test_own_id_at_another_address_triggers_a_push_pull():
     core = fresh(A)
     effects = core.receive(gossip(m.Alive(ME, 1, 1, "10.6.6.6", 666)), 0.0)
     assert compared(effects) == ["10.6.6.6"]
@@ -171,23 +171,23 @@ def test_whoever_speaks_as_this_node_elsewhere_is_asked_who_he_is():
     assert compared(effects) == [], "it was refuted"
 
 
-def test_past_the_last_incarnation_comes_the_next_generation():
+def test_incarnation_overflow_starts_a_new_generation():
     core = fresh(A)
-    core.ledger.me.incarnation = COUNT_MAX - 1
+    core.merger.me.incarnation = COUNT_MAX - 1
     core.receive(gossip(m.Suspect(ME, 1, COUNT_MAX, A)), 0.0)
-    assert (core.ledger.me.generation, core.ledger.me.incarnation) == (2, 0)
+    assert (core.merger.me.generation, core.merger.me.incarnation) == (2, 0)
 
 
-def test_own_words_that_come_back_are_not_answered():
+def test_echo_of_own_claim_is_not_refuted():
     core = fresh(A)
     core.receive(gossip(alive(ME)), 0.0)
-    assert core.ledger.me.incarnation == 0
+    assert core.merger.me.incarnation == 0
 
 
 # -- metadata
 
 
-def test_the_higher_version_of_a_fact_wins_whichever_comes_first():
+def test_higher_metadata_version_wins_in_any_arrival_order():
     old, new = m.Metadata(A, 1, 1, "k", b"old"), m.Metadata(A, 1, 2, "k", b"new")
     for order in ([old, new], [new, old]):
         core = fresh(A)
@@ -198,7 +198,7 @@ def test_the_higher_version_of_a_fact_wins_whichever_comes_first():
         assert record.metadata == {"k": (2, b"new")}
 
 
-def test_facts_of_an_earlier_life_are_dropped_and_not_taken_again():
+def test_metadata_of_an_earlier_generation_is_dropped():
     core = fresh(A)
     core.receive(gossip(m.Metadata(A, 1, 5, "k", b"v")), 0.0)
     core.receive(gossip(alive(A, 2), m.Metadata(A, 1, 6, "k", b"v")), 0.0)
@@ -207,7 +207,7 @@ def test_facts_of_an_earlier_life_are_dropped_and_not_taken_again():
     assert record.metadata == {}
 
 
-def test_setting_the_same_value_again_tells_nobody():
+def test_setting_unchanged_metadata_sends_nothing():
     core = fresh(A)
     assert len(core.set_metadata("k", b"v")) == 1
     assert core.set_metadata("k", b"v") == []
@@ -224,10 +224,10 @@ def test_metadata_is_bounded_in_key_value_and_number():
     with pytest.raises(ValueError, match="at most"):
         core.set_metadata("one more", b"")
     core.receive(gossip(m.Metadata(A, 1, 99, "one more", b"")), 0.0)
-    assert core.ledger.stats["metadata_refused"] == 1
+    assert core.merger.stats["metadata_refused"] == 1
 
 
-def test_a_fact_put_into_this_nodes_mouth_is_overruled():
+def test_node_overrules_metadata_that_it_did_not_set():
     core = fresh(A)
     core.set_metadata("slots", b"4")
     core._queue.clear()
@@ -238,69 +238,69 @@ def test_a_fact_put_into_this_nodes_mouth_is_overruled():
 # -- rosters
 
 
-def test_a_roster_brings_members_with_their_facts():
+def test_merge_adds_members_with_their_metadata():
     core = fresh()
-    core.merge(m.Roster(A, (row(A, ALIVE, 0, (m.Entry("k", 3, b"v"),)),)), 0.0)
+    core.merge(m.MemberList(A, (row(A, ALIVE, 0, (m.Entry("k", 3, b"v"),)),)), 0.0)
     record = core.members.get(A)
     assert record is not None
     assert record.metadata == {"k": (3, b"v")}
 
 
-def test_a_death_known_only_from_a_roster_is_at_first_a_suspicion():
+def test_death_in_a_member_list_starts_as_a_suspicion():
     core = fresh(A, B)
-    core.merge(m.Roster(A, (row(B, DEAD),)), 0.0)
+    core.merge(m.MemberList(A, (row(B, DEAD),)), 0.0)
     assert state(core, B) == SUSPECT
 
 
-def test_the_dead_and_the_departed_of_a_roster_are_remembered_as_such():
+def test_merge_remembers_unknown_dead_and_left_members():
     core = fresh(A)
-    core.merge(m.Roster(A, (row(B, DEAD), row(C, LEFT))), 0.0)
+    core.merge(m.MemberList(A, (row(B, DEAD), row(C, LEFT))), 0.0)
     assert (state(core, B), state(core, C)) == (DEAD, LEFT)
 
 
-def test_a_suspect_of_a_roster_is_a_member_under_suspicion():
+def test_merge_adds_a_suspect_as_a_suspected_member():
     core = fresh(A)
-    core.merge(m.Roster(A, (row(B, SUSPECT),)), 0.0)
+    core.merge(m.MemberList(A, (row(B, SUSPECT),)), 0.0)
     assert state(core, B) == SUSPECT
 
 
-def test_a_roster_that_calls_this_node_dead_is_answered():
+def test_member_list_that_calls_this_node_dead_is_refuted():
     core = fresh(A)
-    core.merge(m.Roster(A, (row(ME, DEAD),)), 0.0)
+    core.merge(m.MemberList(A, (row(ME, DEAD),)), 0.0)
     assert told(core) == [alive(ME, 1, 1)]
 
 
-def test_a_roster_survives_the_way_to_another_core():
+def test_member_list_round_trips_to_another_core():
     core, other = fresh(A, B), fresh()
     core.receive(gossip(m.Dead(B, 1, 0, A)), 0.0)
     core.set_metadata("k", b"v")
-    other.merge(core.roster(0.0), 0.0)
-    assert core.roster(0.0).rows[1:] == other.roster(0.0).rows[1:]
+    other.merge(core.member_list(0.0), 0.0)
+    assert core.member_list(0.0).rows[1:] == other.member_list(0.0).rows[1:]
 
 
-def test_the_peers_of_an_earlier_life_are_contacted_but_not_yet_members():
+def test_saved_peers_are_contacted_but_are_not_yet_members():
     core = fresh()
-    core.restore(m.Roster(ME, (row(ME, ALIVE), row(A, ALIVE), row(B, DEAD), row(C, LEFT))), 0.0)
+    core.restore(m.MemberList(ME, (row(ME, ALIVE), row(A, ALIVE), row(B, DEAD), row(C, LEFT))), 0.0)
     assert [record.id for record in core.members.all()] == [ME]
     assert sorted(compared(tick_until(core, 0.0))) == [HOSTS[A], HOSTS[B]]
 
 
-def test_who_is_forgotten_is_not_brought_back_by_those_who_learned_of_it_later():
+def test_forgotten_member_is_not_restored_by_a_peers_list():
     one, other = (fresh(A, config=GossipConfig(remember_s=100.0)) for _ in range(2))
     one.receive(gossip(m.Dead(A, 1, 0, B)), 0.0)
     other.receive(gossip(m.Dead(A, 1, 0, B)), 50.0)
     for now in range(90, 300, 30):
         tick_until(one, now)
         tick_until(other, now)
-        one.merge(other.roster(now), now)
-        other.merge(one.roster(now), now)
+        one.merge(other.member_list(now), now)
+        other.merge(one.member_list(now), now)
     assert (state(one, A), state(other, A)) == (None, None)
 
 
-def test_who_was_never_met_is_remembered_from_when_it_died():
+def test_unknown_dead_member_keeps_its_time_of_death():
     one, other = fresh(A), fresh()
     one.receive(gossip(m.Dead(A, 1, 0, B)), 0.0)
-    other.merge(one.roster(70.0), 75.0)
+    other.merge(one.member_list(70.0), 75.0)
     record = other.members.get(A)
     assert record is not None
     assert record.since == 5.0
