@@ -57,7 +57,7 @@ class NodeConfig:
         zone: Failure domain; empty when none is configured.
         capacity: Share of the data relative to other nodes.
         seeds: Addresses of nodes to find the cluster through.
-        may_found: Whether the cluster of the seeds may not exist yet; see `joining/founding.py`.
+        may_found: Whether the cluster of the seeds may not exist yet; see `joining/bootstrap.py`.
         local: Timings for a cluster on one machine instead of a network.
         task_memory_bytes: Memory that one task may use for records before it spills to disk.
         record_memory_bytes: Limit on the sum of `task_memory_bytes` if slots are added at run time.

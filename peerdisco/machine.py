@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 from peerdisco.messages import Environment, Library
 from peerdisco.spec.bundle_messages import Member
 from peerdisco.spec.moves import FileRange, MoversConfig, WebRange, Written
-from peerdisco.spec.remembered import Shelf
+from peerdisco.spec.remembered import MemoStore
 from peerdisco.spec.resources import Variables
 from peerdisco_common.addresses import Address
 
@@ -687,7 +687,7 @@ class Machine:
         platform: Decides which wheels run here; see `host/hardware/own_platform.py`.
         build: Names the node's code; see `host/own_build.py`. Empty in the simulator, where an
             unrelated edit must not change a run.
-        shelf: Where the remembered results of a name and an owner are, if not in a tag.
+        memo_store: Where the remembered results of a name and an owner are, if not in a tag.
         program_environment: For an embedded node, returns the environment of its program.
         meter: CPU and memory of the node and its tasks.
         memory_levels: One for each limit on the node's memory; none if they are unknown.
@@ -715,7 +715,7 @@ class Machine:
     installer: str = ""
     platform: str = ""
     build: str = ""
-    shelf: Callable[[str, str], Shelf] | None = None
+    memo_store: Callable[[str, str], MemoStore] | None = None
     program_environment: Callable[[], Mapping[str, str]] | None = None
     meter: Meter = field(default_factory=NoMeter)
     memory_levels: Callable[[], Sequence[MemoryLevel]] = tuple

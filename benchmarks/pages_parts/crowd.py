@@ -174,5 +174,5 @@ if __name__ == "__main__":
     logging.basicConfig(level=logging.ERROR)
     gc.set_threshold(100_000)
     gc.disable()
-    with patch("peerdisco.node.node.keep_roster", _nothing):
+    with patch("peerdisco.node.node.keep_saving_members", _nothing):
         asyncio.run(main(*sys.argv[1:]))

@@ -68,10 +68,11 @@ def with_code(limits: CallLimits, function: Any, cluster: Cluster, files: object
 
 
 def _warn_of_local_results(name: str) -> None:
-    from peerdisco.host.storage.folder_shelf import FolderShelf, folder_of  # it needs asyncio
+    # This module imports asyncio, which most programs do not need.
+    from peerdisco.host.storage.folder_memo_store import FolderMemoStore, folder_of
 
     with suppress(OSError):
-        if FolderShelf(name).listing().runs:
+        if FolderMemoStore(name).listing().runs:
             sys.stderr.write(
                 f"peerdisco: WARNING: this job pays again for the results in {folder_of(name)}, "
                 "which were stored without a cluster. To use them, even while the job runs, call "
@@ -103,9 +104,9 @@ def spent_by(cluster: Cluster, job: str) -> dict[int, int]:
 def listing_of(cluster: Cluster, name: str) -> Listing:
     """Return what is stored under a `remember` name."""
     if cluster.ends_with_us:
-        from peerdisco.host.storage.folder_shelf import FolderShelf  # it needs asyncio
+        from peerdisco.host.storage.folder_memo_store import FolderMemoStore  # it needs asyncio
 
-        return FolderShelf(name).listing()
+        return FolderMemoStore(name).listing()
     with suppress(NotFound):
         tag = cluster.tag(name)
         runs = tuple(urls[0] for urls in tag.urls if urls)

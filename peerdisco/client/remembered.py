@@ -10,7 +10,7 @@ from peerdisco.client.errors import BadInput
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.dataflow.errors import TRUST_HINT, UnsafeRecord
 from peerdisco.dataflow.remembered import Pickled
-from peerdisco.host.storage.folder_shelf import FolderShelf, folder_of
+from peerdisco.host.storage.folder_memo_store import FolderMemoStore, folder_of
 from peerdisco.spec.amounts import BadOption
 from peerdisco.spec.call_limits import Result
 from peerdisco.spec.call_options import checked_limits
@@ -70,7 +70,7 @@ class Remembered:
             if len(kept) == len(results):
                 entries.append(run)
             elif self._cluster.ends_with_us:
-                FolderShelf(self._name).replace(run, run_of(kept) if kept else b"")
+                FolderMemoStore(self._name).replace(run, run_of(kept) if kept else b"")
             elif kept:
                 entries.append(self._put(kept))
         if not self._cluster.ends_with_us:
@@ -90,7 +90,7 @@ class Remembered:
         cluster, name = self._cluster, self._name
         if cluster.ends_with_us:
             raise BadInput("upload() needs a cluster: pass peer=, or set PEERDISCO")
-        local, remote = FolderShelf(name).listing(), listing_of(cluster, name)
+        local, remote = FolderMemoStore(name).listing(), listing_of(cluster, name)
         if not local.runs:
             raise BadInput(f"there are no remembered results in {folder_of(name)}")
         if remote.runs and remote.code != local.code:

@@ -1,8 +1,17 @@
-"""The composition root: reads from top to bottom as the list of a node's components.
+"""Creates all components of a node, connects them, and runs them.
 
-`run_node` is the whole daemon except for its process: the same coroutine runs under
-`startup/daemon.py` on a real machine and in the simulator on a simulated one. Only this module
-knows all components; it passes each one what it needs from the others.
+`run_node` is the whole daemon except for its process. The same coroutine runs on a real machine
+under `startup/daemon.py`, and on a simulated machine in the simulator. Only this module knows every
+component, and it passes to each component what that component needs from the others.
+
+A node starts in three steps:
+
+1. The basic services start: gossip, Raft and storage. They already answer other nodes.
+2. The node joins its cluster, or founds a new cluster, and waits until it knows the layout.
+3. The services that need a cluster start: tasks, job coordination and schedules. Only now does the
+   node open its client port.
+
+When the node stops, it first tells the cluster, and then stops its services in the reverse order.
 """
 
 from __future__ import annotations
@@ -27,18 +36,19 @@ from peerdisco.node.api.cluster.settings import SettingsApi
 from peerdisco.node.api.masking import masked
 from peerdisco.node.coordination import Coordination, CoordinationConfig, Policy, Ports
 from peerdisco.node.coordination.catalog.job_records import is_over, owner_of
-from peerdisco.node.coordination.limits.tag_shelf import TagShelf
+from peerdisco.node.coordination.limits.tag_memo_store import TagMemoStore
 from peerdisco.node.coordination.retention import Retention, RetentionConfig
 from peerdisco.node.joining.address_watch import stop_if_duplicate, watch
+from peerdisco.node.joining.bootstrap import Bootstrap
 from peerdisco.node.joining.clocks import ClockCheck, differing
 from peerdisco.node.joining.display_names import Names
-from peerdisco.node.joining.entrance import ClusterMembers, Entrance, PermanentMembers, keep_roster
 from peerdisco.node.joining.ephemeral import Lifetime, check_directory
-from peerdisco.node.joining.founding import Founding
 from peerdisco.node.joining.identity import Identity, load_identity
 from peerdisco.node.joining.joining import GRANT_LIFE_S, join_routes, with_addresses
 from peerdisco.node.joining.layout_group import LayoutGroup
+from peerdisco.node.joining.members import ClusterMembers, PermanentMembers
 from peerdisco.node.joining.reachability import Reachability
+from peerdisco.node.joining.seed_joiner import SeedJoiner, keep_saving_members
 from peerdisco.node.notifications.core import NotificationsConfig
 from peerdisco.node.notifications.notifier import Notifier
 from peerdisco.node.notifications.sender import Sender
@@ -62,12 +72,12 @@ from peerdisco.node.status.facts import (
     says_ephemeral,
 )
 from peerdisco.node.status.feed import Feed
-from peerdisco.node.status.hoard import Hoard
 from peerdisco.node.status.load import Loads, Weakest
-from peerdisco.node.status.lookout import Lookout
 from peerdisco.node.status.member_log import MemberLog
 from peerdisco.node.status.pauses import Pauses
-from peerdisco.node.status.reports import Outlook, Reports
+from peerdisco.node.status.report_fetcher import ReportFetcher
+from peerdisco.node.status.reports import MembershipView, Reports
+from peerdisco.node.status.retention_warning import RetentionWarning
 from peerdisco.node.status.slots import Slots
 from peerdisco.node.status.usage import UsageReader
 from peerdisco.spec.moves import MoversConfig
@@ -101,7 +111,7 @@ logger = logging.getLogger(__name__)
 
 EXCHANGE = "gossip/exchange"
 BACK_BY_S = 600.0
-"""A stopping node announces that it returns within this time; until then its data stays."""
+"""A stopping node announces that it will return within this time, which delays a rebuild."""
 
 STOP_GRACE_S = 2.0
 RUN_GRANT_LIFE_S = 90 * 86400.0
@@ -109,7 +119,7 @@ RUN_GRANT_LIFE_S = 90 * 86400.0
 STORE_CHECK_INTERVAL_S = 1.0
 UDP_PORTS = {UdpLibrary.AIOUDP: open_aioudp_port, UdpLibrary.ASYNCIO: open_asyncio_port}
 JOIN_AFTER_S = {True: 2.0, False: 30.0}
-"""How long a node must be alive before it stores data, on one machine and on a network."""
+"""How long a node must be alive before it stores data. The key is `NodeConfig.local`."""
 
 
 async def run_node(
@@ -119,16 +129,23 @@ async def run_node(
     *,
     observe: Callable[[Node], None] = lambda _: None,
 ) -> None:
-    """Run a node until cancelled, or until an ephemeral one ends by itself.
+    """Run a node until it is cancelled. An ephemeral node also returns once it is idle.
 
-    `on_ready` is called once the node is a member, has a layout and serves clients; `observe`
-    before, when it is wired but not running. Raises ConfigurationError or JoinFailed
-    when it cannot become a node, StoreFailed when its disk refuses a write, and OSError when the
-    peer port is taken.
+    Args:
+        machine: The real or simulated machine, through which the node reaches the outside world.
+        config: The node's options.
+        on_ready: Called once the node has joined its cluster and serves clients.
+        observe: Called once the components are connected, but before they start.
+
+    Raises:
+        ConfigurationError, JoinFailed: The node cannot start, or cannot join its cluster.
+        StoreFailed: The node's disk has refused a write.
+        OSError: The peer port is already in use.
     """
     await check_directory(machine.disk, config)
     identity = await load_identity(machine.disk, machine.entropy)
-    log, index = machine.open_store("log"), machine.open_store("index")
+    log = machine.open_store("log")
+    index = machine.open_store("index")
     try:
         seal = PacketCipher(
             KeyRing([identity.secret.gossip_key]), identity.node_id, machine.entropy(8)
@@ -141,7 +158,8 @@ async def run_node(
             observe(node)
             await node.run(on_ready)
         except ExceptionGroup as group:
-            if (cause := _first(group) or _store_failed(config.name, (log, index))) is None:
+            cause = _find_own_error(group) or _find_store_failure(config.name, (log, index))
+            if cause is None:
                 raise
             logger.debug("node_failed", exc_info=group)
             raise cause from None
@@ -153,7 +171,7 @@ async def run_node(
 
 
 async def _stop(services: list[asyncio.Task[None]]) -> None:
-    """Cancel services and wait: a cancellation takes some turns to reach their innermost tasks."""
+    """Cancel services, and wait briefly until the cancellation has reached their inner tasks."""
     for service in services:
         if not service.cancelling():
             service.cancel()
@@ -162,7 +180,11 @@ async def _stop(services: list[asyncio.Task[None]]) -> None:
 
 
 class Node:
-    """All parts of one node, wired."""
+    """All components of one node, connected to each other.
+
+    Several components need each other. The earlier component then receives a lambda, which looks up
+    the later component when it is called.
+    """
 
     def __init__(
         self,
@@ -197,7 +219,7 @@ class Node:
         self._name_of = self._names.of
         self._members = ClusterMembers(self.membership, lambda: self.storage.layout, self._name_of)
         self.reachability = Reachability(datagrams)
-        self._founding = Founding(me, self.peers, self.reachability, lambda: self.storage.layout)
+        self._bootstrap = Bootstrap(me, self.peers, self.reachability, lambda: self.storage.layout)
 
         self.groups = self._make_groups(log, datagrams)
         self.storage = self._make_storage(log, index, datagrams)
@@ -213,7 +235,7 @@ class Node:
             self._with_overrides("layout", PlannerConfig(join_after_s=JOIN_AFTER_S[config.local])),
             is_ephemeral=config.is_ephemeral,
         )
-        self.entrance = Entrance(machine.disk, self.membership, self.reachability)
+        self.seed_joiner = SeedJoiner(machine.disk, self.membership, self.reachability)
 
         self.pauses = Pauses(me, machine.disk, self.peers, self.membership, machine.wall_time)
         self.slots = Slots(config.slots, machine.disk, self.peers, self.membership, self._on_slots)
@@ -227,14 +249,15 @@ class Node:
         self.scheduler = self._make_scheduler(ports)
         self.notifier = self._make_notifier()
         rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
-        alive, damaged = self.membership.alive, partial(is_damaged, log)
-        self._raft = Inspector(self.groups, self.peers, alive, damaged, rebuilders)
+        damaged = partial(is_damaged, log)
+        self._raft = Inspector(self.groups, self.peers, self.membership.alive, damaged, rebuilders)
         self._make_observers(datagrams)
         self.api = self._make_api()
 
     def _make_access(self) -> None:
         """Create the components that hold the tokens of clients and the secrets of jobs."""
-        machine, registers = self._machine, self.storage.registers
+        machine = self._machine
+        registers = self.storage.registers
         cluster_secret = self.identity.secret
         tokens = TokenList(registers, machine.disk, machine.wall_time)
         self.access: ClientAccess = ClientAccess(machine, self.config, cluster_secret, tokens)
@@ -244,26 +267,28 @@ class Node:
         self._variables = JobVariables(self._secrets.values, machine.program_environment)
 
     def _make_observers(self, datagrams: Datagrams) -> None:
-        """Create the components that report on this node and the others to monitoring and pages."""
-        machine, me, jobs = self._machine, self.identity.node_id, self.coordination.groups
+        """Create the components that collect the data for the metrics and the web UI."""
+        machine = self._machine
+        me = self.identity.node_id
+        jobs = self.coordination.groups
 
-        def outlook() -> Outlook:
-            return Outlook(tuple(self.membership.permanent()), self.storage.layout.epoch)
+        def read_own_view() -> MembershipView:
+            return MembershipView(tuple(self.membership.permanent()), self.storage.layout.epoch)
 
         self.usage = UsageReader(machine, self.runner, self.storage, jobs, self.groups)
-        self._reports = Reports(machine, self.peers, self.runner, jobs, self.usage, outlook)
+        self._reports = Reports(machine, self.peers, self.runner, jobs, self.usage, read_own_view)
         self.loads = Loads(
             me,
             self.membership,
             datagrams,
             self.runner,
             self.storage,
-            self._weakest,
-            self._needs_zone,
+            self._find_weakest_groups,
+            self._depends_on_one_zone,
             self._reports.memory_used,
         )
-        self._lookout = Lookout(
-            me, self.peers, self.membership, machine.wall_time, outlook, self._name_of
+        self._report_fetcher = ReportFetcher(
+            me, self.peers, self.membership, machine.wall_time, read_own_view, self._name_of
         )
         self._feed = Feed(me, machine.wall_time, self._name_of)
         self.membership.subscribe(self._feed.on_member)
@@ -326,7 +351,8 @@ class Node:
                 self.membership.members(), self.storage.layout
             ),
         )
-        for_lookups = None if site.is_ephemeral else datagrams  # stay out of routing tables
+        # An ephemeral node stores nothing, so it must stay out of other nodes' routing tables.
+        for_lookups = None if site.is_ephemeral else datagrams
         return Storage(
             site,
             datagrams=for_lookups,
@@ -375,14 +401,15 @@ class Node:
         )
 
     def _make_retention(self, ports: Ports) -> Retention:
-        def wrong_clocks() -> tuple[str, ...]:
-            return differing(
-                [*filter(None, map(self.membership.member, self.membership.permanent()))]
-            )
+        def find_wrong_clocks() -> tuple[str, ...]:
+            members = map(self.membership.member, self.membership.permanent())
+            return differing([member for member in members if member])
 
         config = self._with_overrides("retention", RetentionConfig())
-        is_first, hoard = self.storage.collector.is_first, Hoard(self.storage, self.membership)
-        return Retention(ports, self.coordination.jobs, is_first, wrong_clocks, config, hoard.watch)
+        is_first = self.storage.collector.is_first
+        warning = RetentionWarning(self.storage, self.membership)
+        jobs = self.coordination.jobs
+        return Retention(ports, jobs, is_first, find_wrong_clocks, config, warning.update)
 
     def _make_scheduler(self, ports: Ports) -> Scheduler:
         return Scheduler(
@@ -423,24 +450,28 @@ class Node:
             pauses=self.pauses,
             wall_time=self._machine.wall_time,
             rng=self._machine.rng("coordination"),
-            read_spec=lambda pack: read_spec(pack, self._pythons),
+            read_spec=lambda pack: read_spec(pack, self._list_python_versions),
             usable_bytes=self.storage.health.usable_bytes,
-            shelf=self._machine.shelf or partial(TagShelf, self.storage),
+            memo_store=self._machine.memo_store or partial(TagMemoStore, self.storage),
             is_ephemeral=self.config.is_ephemeral,
             on_forgetting=self.storage.on_forgetting,
             admit=self._variables.admit,
             end_run=lambda *args: self.coordination.end_run(*args),
         )
 
-    def _weakest(self) -> Weakest:
-        """The Raft groups that can lose the fewest voters, including jobs that have lost all."""
+    def _find_weakest_groups(self) -> Weakest:
+        """Return how many more voters the weakest Raft groups can lose, and those groups' names.
+
+        The number is -1 for groups without a majority, including jobs that have lost every voter.
+        """
         spare, groups = self._raft.weakest()
-        if voterless := self.coordination.groups.voterless.groups():
+        voterless = self.coordination.groups.voterless.groups()
+        if voterless:
             return -1, sorted({*voterless, *(groups if spare < 0 else ())})
         return spare, groups
 
-    def _needs_zone(self) -> bool:
-        """Whether a Raft group that this node leads would lose its majority with some zone."""
+    def _depends_on_one_zone(self) -> bool:
+        """Return True if losing one zone would cost a group that this node leads its majority."""
         zones = {node.id: node.zone for node in self.storage.layout.nodes}
 
         def zone_of(node: str) -> str:
@@ -468,7 +499,7 @@ class Node:
             retention=self.retention,
             loads=self.loads,
             usage=self.usage,
-            lookout=self._lookout,
+            report_fetcher=self._report_fetcher,
             feed=self._feed,
             settings=self.settings,
             invitations=self,
@@ -489,8 +520,8 @@ class Node:
         await self.pauses.load()
         await self.slots.load()
         await self._names.load()
-        needed_by, runner = self.coordination.agent.needed_by, self.runner
-        lifetime = Lifetime(self.config, self.pauses, needed_by, lambda: sum(runner.ended))
+        needed_by = self.coordination.agent.needed_by
+        lifetime = Lifetime(self.config, self.pauses, needed_by, lambda: sum(self.runner.ended))
         async with (
             self.peers.listening(self.config.listen_host, self.config.peer_port, routes),
             asyncio.TaskGroup() as tasks,
@@ -505,52 +536,55 @@ class Node:
                     self.loads.run(),
                     self._machine.meter.run(),
                     self._reports.run(),
-                    self._lookout.run(),
+                    self._report_fetcher.run(),
                     announce_exempt_tags(self.storage, self.membership),
                     self.pauses.run(),
                     self.access.tokens.run(),
                     watch(me, self.membership, self._machine.own_host, self._on_moved),
                     stop_if_duplicate(self.membership),
                     self._watch_stores(),
-                    self.entrance.run(lambda: self.storage.layout.epoch > 0),
+                    self.seed_joiner.run(lambda: self.storage.layout.epoch > 0),
                 )
             ]
-            users: list[asyncio.Task[None]] = []
+            cluster_services: list[asyncio.Task[None]] = []
             try:
                 async with lifetime.limit():
-                    users = await self._enter(tasks)
-                    async with self._clients():
+                    cluster_services = await self._enter(tasks)
+                    async with self._serve_clients():
                         on_ready(self)
                         try:
                             await lifetime.until_idle()
                         finally:
-                            self._abandon(users)
+                            self._cancel_if_ephemeral(cluster_services)
             finally:
                 await self._announce_stop()
-                await _stop(users)  # before the storage, or they would report it as failing
+                # These services stop first, or they would report the stopped storage as failing.
+                await _stop(cluster_services)
                 for service in services:
                     service.cancel()
 
     async def _enter(self, tasks: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
         """Join the existing cluster or found a new one, and wait until its layout is known.
 
-        Then starts the services that need membership and storage, and returns their tasks.
+        Afterwards, start the services that need a cluster, and return their tasks.
         """
         await self.storage.wait_started()
         reopened = self.layout_group.reopen()
         may_found = self.config.may_found and not reopened
-        seeds, while_slow = self.config.seeds, self._machine.while_slow
-        if may_found and await while_slow(seeds, lambda _: self._founding.is_my_task(seeds)):
+        seeds = self.config.seeds
+        while_slow = self._machine.while_slow
+        if may_found and await while_slow(seeds, lambda _: self._bootstrap.must_found(seeds)):
             await self.layout_group.found()
-        await while_slow(seeds, lambda _: self.entrance.enter(seeds))
-        if not reopened and not self.entrance.knows_others and self.storage.layout.epoch == 0:
+        await while_slow(seeds, lambda _: self.seed_joiner.enter(seeds))
+        # A node without seeds and without a past is the first node of a new cluster.
+        if not reopened and not self.seed_joiner.knows_others and self.storage.layout.epoch == 0:
             await self.layout_group.found()
         await self.layout_group.known()
         self._feed.begin(self.storage.layout)
         return [
             tasks.create_task(service)
             for service in (
-                keep_roster(self._machine.disk, self.membership),
+                keep_saving_members(self._machine.disk, self.membership),
                 self._names.run(),
                 self._clock.run(),
                 self.runner.serve(),
@@ -563,19 +597,22 @@ class Node:
             )
         ]
 
-    def _clients(self) -> contextlib.AbstractAsyncContextManager[None]:
-        """Serve REST and pages within the block."""
-        private = is_loopback(self.config.http_host)
-        context = None if private else self._security.browser_context(self._hosts)
+    def _serve_clients(self) -> contextlib.AbstractAsyncContextManager[None]:
+        """Return a context manager that serves the REST API and the web UI."""
+        is_private = is_loopback(self.config.http_host)
+        context = None if is_private else self._security.browser_context(self._hosts)
         return client_ports(self.api, self.config, self._hosts, self.access, context)
 
-    def _abandon(self, users: list[asyncio.Task[None]]) -> None:
-        """Cancel an ephemeral node's services at once: it must not report its workers' deaths."""
-        for service in users if self.config.is_ephemeral else ():
+    def _cancel_if_ephemeral(self, cluster_services: list[asyncio.Task[None]]) -> None:
+        """Cancel an ephemeral node's services at once.
+
+        The node's workers are about to be killed, and their deaths must not count as task failures.
+        """
+        for service in cluster_services if self.config.is_ephemeral else ():
             service.cancel()
 
     async def _announce_stop(self) -> None:
-        """Announce that this node stops, and will return unless it is ephemeral."""
+        """Tell the cluster that this node is stopping. An ephemeral node leaves for good."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(STOP_GRACE_S):
                 if self.config.is_ephemeral:
@@ -583,7 +620,7 @@ class Node:
                 else:
                     await self.membership.stopping(BACK_BY_S)
 
-    # -- what others can ask for
+    # Addresses and invitations.
 
     @property
     def web_address(self) -> str:
@@ -602,23 +639,24 @@ class Node:
         return self._address_of(self.identity.node_id) or self.config.advertise
 
     def join_command(self, grant: str = "") -> str:
-        """The command that joins another machine; by default with a fresh grant."""
+        """Return the command that joins another machine. Without a `grant`, a new one is issued."""
         addresses = self._seed_addresses()
         grant = grant or self.access.issue(TokenKind.JOIN, GRANT_LIFE_S)[0]
         return f"peerdisco --join {with_addresses(self.identity.secret, grant, addresses[:3])}"
 
     def client_string(self, grant: str = "") -> str:
-        """A value for PEERDISCO; by default with a fresh grant."""
-        return self.access.client_string(self.http_address, grant, self._others())
+        """Return a value for a client's `PEERDISCO`. Without a `grant`, a new one is issued."""
+        return self.access.client_string(self.http_address, grant, self._list_other_members())
 
     def _client_of_run(self) -> str:
         return self.client_string(self.access.issue(TokenKind.CLIENT, RUN_GRANT_LIFE_S)[0])
 
-    def _pythons(self) -> list[str]:
+    def _list_python_versions(self) -> list[str]:
         living = filter(None, map(self.membership.member, self.membership.alive()))
         return [facts.python for facts in facts_of_workers(living)]
 
     async def _announce_facts(self) -> None:
+        """Publish this node's name, version and resources by gossip."""
         space = await self._machine.disk.space()
         facts = NodeFacts(
             name=self.config.name,
@@ -651,19 +689,20 @@ class Node:
         await self._announce_facts()
 
     async def _on_moved(self) -> None:
-        """Accept the new address in requests, and announce it."""
+        """Accept requests for this node's new address, and announce that address."""
         if self._address[0] not in self._hosts:
             self._hosts.append(self._address[0])
         await self._announce_facts()
 
     async def _watch_stores(self) -> None:
-        """Stop the node once a store has failed: it can no longer guarantee durability."""
+        """Stop the node if a metadata store fails, because its writes are no longer durable."""
         while True:
             await asyncio.sleep(STORE_CHECK_INTERVAL_S)
-            if failed := _store_failed(self.config.name, self._stores):
-                raise failed
+            failure = _find_store_failure(self.config.name, self._stores)
+            if failure is not None:
+                raise failure
 
-    # -- events between components
+    # Events that pass between components.
 
     def _on_member(self, change: MemberChanged) -> None:
         member = change.member
@@ -681,15 +720,18 @@ class Node:
         self.groups.receive(peer, frame)
 
     def _on_link_lost(self, peer: str) -> None:
-        """A refused connection is a failure hint, for elections and for gossip."""
+        """Tell Raft and gossip that a peer refuses connections.
+
+        That is faster evidence of a crash than a timeout, so an election can start at once.
+        """
         self.groups.link_lost(peer)
         self.membership.suspect(peer, "its TCP port refuses connections")
 
     def _address_of(self, node: str) -> Address | None:
         return self.membership.address_of(node)
 
-    def _others(self) -> list[Member]:
-        """The other living nodes that are not ephemeral."""
+    def _list_other_members(self) -> list[Member]:
+        """Return the other live members that are not ephemeral."""
         me = self.identity.node_id
         return [
             member
@@ -698,21 +740,21 @@ class Node:
         ]
 
     def _seed_addresses(self) -> tuple[Address, ...]:
-        """The addresses of the living nodes that are not ephemeral, this one first."""
-        others = [member.address for member in self._others()]
+        """Return the addresses through which a new node can join, with this node's first."""
+        others = [member.address for member in self._list_other_members()]
         return tuple(others) if others and self.config.is_ephemeral else (self._address, *others)
 
 
-def _first(group: ExceptionGroup[Exception]) -> PeerdiscoError | None:
+def _find_own_error(group: ExceptionGroup[Exception]) -> PeerdiscoError | None:
     """Find the first PeerdiscoError in a possibly nested exception group."""
     for error in group.exceptions:
-        found = _first(error) if isinstance(error, ExceptionGroup) else error
+        found = _find_own_error(error) if isinstance(error, ExceptionGroup) else error
         if isinstance(found, PeerdiscoError):
             return found
     return None
 
 
-def _store_failed(node: str, stores: Iterable[MetadataStore]) -> StoreFailed | None:
+def _find_store_failure(node: str, stores: Iterable[MetadataStore]) -> StoreFailed | None:
     """Return a StoreFailed if any store has failed, whichever component noticed it."""
     for failure in filter(None, (store.failure for store in stores)):
         return StoreFailed(

@@ -48,7 +48,7 @@ class Listing(NamedTuple):
     notes: Mapping[str, str] = {}
 
 
-class Shelf(Protocol):
+class MemoStore(Protocol):
     """Holds the runs of one name. Methods raise StorageError and OSError."""
 
     def try_lock(self, job: str, locks: ExitStack) -> str:

@@ -33,7 +33,7 @@ from peerdisco.dataset.sources.parquet import parquet_source
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import VALUE
 from peerdisco.functions.readers import file_reader, json_reader
-from peerdisco.host.storage.folder_shelf import FolderShelf, folder_of
+from peerdisco.host.storage.folder_memo_store import FolderMemoStore, folder_of
 from peerdisco.spec.remembered import CODE
 from peerdisco.spec.written_output import shown
 from peerdisco_common.plural import plural
@@ -66,7 +66,7 @@ def remembered_source(location: object, peer: Peer) -> Source | None:
     try:
         inputs: list[Input] = [location] if CODE in cluster.attributes(name) else []
     except NotFound:
-        runs = FolderShelf(name).listing().runs if cluster.ends_with_us else ()
+        runs = FolderMemoStore(name).listing().runs if cluster.ends_with_us else ()
         inputs = [folder_of(name) / run for run in runs]
     except Refused:  # For example, a token is missing. The ordinary path gives a better error.
         return None

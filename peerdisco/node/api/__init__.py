@@ -61,8 +61,8 @@ from peerdisco.node.runner.config import ExportConfig
 from peerdisco.node.schedules.scheduler import Scheduler
 from peerdisco.node.status.feed import Feed
 from peerdisco.node.status.load import Loads
-from peerdisco.node.status.lookout import Lookout
 from peerdisco.node.status.pauses import Pauses
+from peerdisco.node.status.report_fetcher import ReportFetcher
 from peerdisco.node.status.slots import Slots
 from peerdisco.node.status.usage import UsageReader
 from peerdisco_dht import Storage
@@ -108,7 +108,7 @@ class Api:
         retention: Retention,
         loads: Loads,
         usage: UsageReader,
-        lookout: Lookout,
+        report_fetcher: ReportFetcher,
         feed: Feed,
         settings: SettingsApi,
         invitations: Issuer,
@@ -139,7 +139,7 @@ class Api:
         self.metrics = add(MetricsApi(cluster, usage, lambda: self.schedules.list()))
         self.settings = add(settings)
         self.nodes = add(NodesApi(cluster, pauses, slots))
-        self.activity = add(ActivityApi(cluster, self.nodes, lookout, feed))
+        self.activity = add(ActivityApi(cluster, self.nodes, report_fetcher, feed))
         on_revoked = scheduler.pause_for_token
         self.tokens = add(TokensApi(machine, access, invitations, membership.members, on_revoked))
         self.schedules = add(SchedulesApi(scheduler, access, machine.entropy))

@@ -8,12 +8,12 @@ from dataclasses import dataclass
 
 from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.joining.entrance import ClusterMembers
+from peerdisco.node.joining.members import ClusterMembers
 from peerdisco.node.output_cache.entries import EntryTags
 from peerdisco.node.peers import Peers
 from peerdisco.node.runner import Runner
 from peerdisco.node.status.pauses import Pauses
-from peerdisco.spec.remembered import Shelf
+from peerdisco.spec.remembered import MemoStore
 from peerdisco_dht import Blobs, Registers, StorageError, Usage
 from peerdisco_dht.versions.versioned_tags import VersionedTags
 from peerdisco_election import Groups, RaftError
@@ -34,7 +34,7 @@ class Ports:
         wall_time: Seconds since the epoch, for display.
         read_spec: Reads the plain header of a job pack; raises ValueError for anything else.
         usable_bytes: How much more this node can store until its disk is low; -1 if unknown.
-        shelf: Opens the remembered results of a name, for a job of an owner.
+        memo_store: Opens the remembered results of a name, for a job of an owner.
         is_ephemeral: Whether this node only runs tasks.
         on_forgetting: Takes a function to call before the names of purged jobs become free. It
             must drop what is remembered of ended jobs by their names.
@@ -55,7 +55,7 @@ class Ports:
     rng: random.Random
     read_spec: Callable[[bytes], Awaitable[JobSpec]]
     usable_bytes: Callable[[], int]
-    shelf: Callable[[str, str], Shelf]
+    memo_store: Callable[[str, str], MemoStore]
     is_ephemeral: bool = False
     on_forgetting: Callable[[Callable[[], None]], None] = lambda _listener: None
     admit: Callable[[JobSpec], Awaitable[None]] | None = None

@@ -115,7 +115,7 @@ class Retention:
     Args:
         is_first: Whether this is the node that sweeps.
         wrong_clocks: Notices about nodes whose clocks are out of sync.
-        watch_hoard: Called at each check, with whether this node sweeps and has no policy.
+        update_warning: Called at each check, with whether this node sweeps and has no policy.
     """
 
     def __init__(
@@ -125,9 +125,9 @@ class Retention:
         is_first: Callable[[], bool],
         wrong_clocks: Callable[[], Sequence[str]],
         config: RetentionConfig,
-        watch_hoard: Callable[[bool], Awaitable[None]],
+        update_warning: Callable[[bool], Awaitable[None]],
     ) -> None:
-        self._watch_hoard = watch_hoard
+        self._update_warning = update_warning
         self._uploads = StrayUploads(ports, config.upload_s)
         self._ports = ports
         self._jobs = jobs
@@ -160,7 +160,7 @@ class Retention:
                 is_off = is_first and (await self.state()).limits == OFF
                 if is_first and not is_off:
                     has_work = await self.sweep()
-                await self._watch_hoard(is_off)
+                await self._update_warning(is_off)
                 if is_first:
                     await self._uploads.sweep()
             except STORAGE_ERRORS as error:

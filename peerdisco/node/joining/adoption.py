@@ -3,15 +3,15 @@
 A node whose cluster is empty may join another one. It then deletes all state of its own cluster,
 since the agreed state of two clusters must not mix. The intent is saved first, so that the next
 start can complete a change that a power failure interrupted. How a secret is obtained is in
-`joining.py`; how members find each other, in `entrance.py`.
+`joining.py`; how members find each other, in `seed_joiner.py`.
 """
 
 from __future__ import annotations
 
 from peerdisco.errors import ConfigurationError, JoinRefused
 from peerdisco.machine import Disk, Machine, MetadataStore
-from peerdisco.node.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.node.joining.identity import GENERATION_PATH, KEY_PATH, load_secret, save_secret
+from peerdisco.node.joining.seed_joiner import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import Token
 from peerdisco_common.addresses import Address

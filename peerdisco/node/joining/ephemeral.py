@@ -14,8 +14,8 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from peerdisco.config import NodeConfig
 from peerdisco.errors import ConfigurationError
 from peerdisco.machine import Disk
-from peerdisco.node.joining.entrance import known_addresses
 from peerdisco.node.joining.identity import KEY_PATH
+from peerdisco.node.joining.seed_joiner import known_addresses
 from peerdisco.node.status.pauses import Pauses
 
 logger = logging.getLogger(__name__)

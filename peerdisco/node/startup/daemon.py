@@ -50,12 +50,12 @@ from peerdisco.host.own_build import own_build
 from peerdisco.host.own_client import CLIENT_PATH
 from peerdisco.host.processes.deployer import host_deployer
 from peerdisco.host.service_manager import ServiceManager
-from peerdisco.host.storage.folder_shelf import FolderShelf
+from peerdisco.host.storage.folder_memo_store import FolderMemoStore
 from peerdisco.host.worker_user import worker_user
 from peerdisco.machine import Machine, Setting
 from peerdisco.node.access.client_access import local_users
 from peerdisco.node.joining.adoption import finish_adoption
-from peerdisco.node.joining.entrance import known_addresses
+from peerdisco.node.joining.seed_joiner import known_addresses
 from peerdisco.node.node import Node, run_node
 from peerdisco.node.startup.capacity import embedded_options, with_capacity
 from peerdisco.node.startup.client_file import client_file
@@ -442,12 +442,12 @@ class Embedded:
     def _run(self) -> None:
         try:
             with host_machine(self._directory, durable=False) as machine:
-                shelved = dataclasses.replace(
+                embedded = dataclasses.replace(
                     machine,
-                    shelf=lambda name, _: FolderShelf(name),
+                    memo_store=lambda name, _: FolderMemoStore(name),
                     program_environment=os.environ.copy,
                 )
-                asyncio.run(self._main(shelved))
+                asyncio.run(self._main(embedded))
         except BaseException as error:
             self._failure = error
             self._ready.set()

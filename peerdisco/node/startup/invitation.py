@@ -14,10 +14,10 @@ from peerdisco.config import NodeConfig
 from peerdisco.errors import ConfigurationError
 from peerdisco.machine import Disk, Machine
 from peerdisco.node.joining.adoption import adopt, has_joined_by, note_joined_by
-from peerdisco.node.joining.entrance import UDP_TIMEOUT_S, known_addresses, no_datagrams
 from peerdisco.node.joining.identity import KEY_BYTES, SECRET_PATH, load_secret
 from peerdisco.node.joining.joining import is_for, redeem_token
 from peerdisco.node.joining.reachability import Reachability
+from peerdisco.node.joining.seed_joiner import UDP_TIMEOUT_S, build_udp_error, known_addresses
 from peerdisco.node.node import UDP_PORTS
 from peerdisco.security.secrets import ClusterSecret, node_id_of_private
 from peerdisco.security.tokens import (
@@ -110,7 +110,7 @@ async def _check_udp(
     datagrams = await Datagrams.open(sender, seal, config.udp_host, config.peer_port, open_port)
     try:
         if not await Reachability(datagrams).reach(list(addresses), timeout=UDP_TIMEOUT_S):
-            raise no_datagrams(addresses)
+            raise build_udp_error(addresses)
     finally:
         await datagrams.aclose()
 

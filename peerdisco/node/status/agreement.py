@@ -1,7 +1,7 @@
-"""Whether other nodes see the cluster as this one does.
+"""Detects whether other nodes see different members, or a different layout, than this node.
 
-News takes a few seconds to reach all nodes, so only the same difference, with the same node, in
-every comparison over DISAGREEMENT_S is a disagreement.
+Gossip takes a few seconds to reach all nodes, so short differences are normal. A difference counts
+as a disagreement only if every comparison with the same node has shown it for `DISAGREEMENT_S`.
 """
 
 from __future__ import annotations
@@ -9,64 +9,86 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping
 
-from peerdisco.node.status.reports import Outlook
+from peerdisco.node.status.reports import MembershipView
 from peerdisco_common.rest.activity import Agreement, Disagreement
 
-WITNESSES = 3
+COMPARED_NODES = 3
 DISAGREEMENT_S = 15.0
 PAUSE_S_MAX = 70.0
-"""After a longer gap between comparisons, all differences count as new."""
+"""After a longer gap between two comparisons, all differences count as new."""
 _LAYOUT = ""
-"""The key that stands for the layout in a map of differences, whose other keys are node ids."""
+"""The subject of a difference in the layout. Every other subject is a node's ID."""
 
 
 class Comparison:
-    """Compares this node's view of the cluster with others', and tracks how long they differ."""
+    """Compares this node's view of the cluster with other nodes' views, and times differences."""
 
     def __init__(self, me: str, name_of: Callable[[str], str]) -> None:
         self._me = me
         self._name_of = name_of
-        self._began: dict[tuple[str, str, object], float] = {}
+        self._first_seen: dict[tuple[str, str, object], float] = {}
         self._compared_at = -math.inf
 
-    def witnesses(self, own: Outlook) -> list[str]:
-        """The nodes to compare with: the next ones by id, so that the choice is stable."""
+    def choose_peers(self, own: MembershipView) -> list[str]:
+        """Return the nodes to compare with. They follow this node by ID, so they rarely change."""
         others = sorted(set(own.living) - {self._me}, key=lambda node: (node < self._me, node))
-        return others[:WITNESSES]
+        return others[:COMPARED_NODES]
 
-    def judge(self, own: Outlook, theirs: Mapping[str, Outlook | str], now: float) -> Agreement:
-        """Compare other nodes' views with ours; a `str` says why a node has sent none."""
-        before = self._began if now <= self._compared_at + PAUSE_S_MAX else {}
-        self._began, self._compared_at = {}, now
-        living = set(own.living)
-        agree: list[str] = []
-        disagree, undecided = [], []
-        for node, other in sorted(theirs.items(), key=lambda item: self._name_of(item[0])):
+    def judge(
+        self, own: MembershipView, views: Mapping[str, MembershipView | str], now: float
+    ) -> Agreement:
+        """Sort other nodes into those that agree with this node, disagree, or are undecided.
+
+        In `views`, a string stands for a node that has not sent its view.
+        """
+        earlier = self._first_seen if now <= self._compared_at + PAUSE_S_MAX else {}
+        self._first_seen = {}
+        self._compared_at = now
+        agreeing, disagreeing, undecided = [], [], []
+        for node, view in sorted(views.items(), key=lambda item: self._name_of(item[0])):
             name = self._name_of(node)
-            if isinstance(other, str):
+            if isinstance(view, str):
                 undecided.append(name)
                 continue
-            differences: dict[str, object] = {
-                one: one in living for one in living.symmetric_difference(other.living)
-            }
-            if other.epoch != own.epoch:
-                differences[_LAYOUT] = min(other.epoch, own.epoch)
-            disputed = set()
-            for about, how in differences.items():
-                began = self._began[node, about, how] = before.get((node, about, how), now)
-                if now >= began + DISAGREEMENT_S:
-                    disputed.add(about)
-            if disputed:
-                disagree.append(
-                    Disagreement(
-                        name=name,
-                        lacks=tuple(sorted(map(self._name_of, sorted(disputed & living)))),
-                        adds=tuple(
-                            sorted(map(self._name_of, sorted(disputed - living - {_LAYOUT})))
-                        ),
-                        epoch=other.epoch if _LAYOUT in disputed else None,
-                    )
-                )
+            differences = _find_differences(own, view)
+            lasting = set()
+            for subject, detail in differences.items():
+                first_seen = earlier.get((node, subject, detail), now)
+                self._first_seen[node, subject, detail] = first_seen
+                if now >= first_seen + DISAGREEMENT_S:
+                    lasting.add(subject)
+            if lasting:
+                disagreeing.append(self._describe(name, lasting, own, view))
+            elif differences:
+                undecided.append(name)
             else:
-                (undecided if differences else agree).append(name)
-        return Agreement(agree=tuple(agree), disagree=tuple(disagree), undecided=tuple(undecided))
+                agreeing.append(name)
+        return Agreement(
+            agree=tuple(agreeing), disagree=tuple(disagreeing), undecided=tuple(undecided)
+        )
+
+    def _describe(
+        self, name: str, subjects: set[str], own: MembershipView, other: MembershipView
+    ) -> Disagreement:
+        missing = sorted(subjects & set(own.living))
+        extra = sorted(subjects - set(own.living) - {_LAYOUT})
+        return Disagreement(
+            name=name,
+            lacks=tuple(sorted(map(self._name_of, missing))),
+            adds=tuple(sorted(map(self._name_of, extra))),
+            epoch=other.epoch if _LAYOUT in subjects else None,
+        )
+
+
+def _find_differences(own: MembershipView, other: MembershipView) -> dict[str, object]:
+    """Return each subject on which two views differ, with a detail that identifies the difference.
+
+    If the detail changes, as it does while a node catches up with the layout, the timer restarts.
+    """
+    living = set(own.living)
+    differences: dict[str, object] = {
+        node: node in living for node in living.symmetric_difference(other.living)
+    }
+    if other.epoch != own.epoch:
+        differences[_LAYOUT] = min(other.epoch, own.epoch)
+    return differences

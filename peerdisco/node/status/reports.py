@@ -1,6 +1,7 @@
-"""What a node reports for the pages of another node; `lookout.py` asks for it.
+"""Serves this node's activity, log and usage samples to other nodes, for their web UI.
 
-Activity and log travel as the messages of REST, whose fields have names and defaults.
+`report_fetcher.py` is the client. The activity and the log are sent as REST messages, whose fields
+have names and defaults, so that nodes of different releases understand each other.
 """
 
 from __future__ import annotations
@@ -28,20 +29,21 @@ from peerdisco_common.rest.activity import (
 ACTIVITY = "node/activity"
 LOG = "node/log"
 SAMPLES = "node/samples"
-OUTLOOK = "node/outlook"
+MEMBERSHIP_VIEW = "node/outlook"
 
 TASKS_MAX = 100
 JOBS_MAX = 50
 LOG_LINES_MAX = 100
 CPU_SPAN_S = 2.5
-"""The shortest time over which the present use of CPUs is measured."""
+"""The current CPU usage is averaged over at least this long."""
 
 
-class Outlook(Message, frozen=True, array_like=True):
-    """How a node sees the cluster.
+class MembershipView(Message, frozen=True, array_like=True):
+    """The members and the layout that one node currently knows.
 
     Attributes:
-        living: The ids of the living members that are not ephemeral.
+        living: The IDs of the live members that are not ephemeral.
+        epoch: The version number of the layout.
     """
 
     living: tuple[str, ...] = ()
@@ -58,48 +60,49 @@ class Reports:
         runner: Runner,
         jobs: CoordinatedJobs,
         usage: UsageReader,
-        outlook: Callable[[], Outlook],
+        own_view: Callable[[], MembershipView],
     ) -> None:
         self._machine = machine
         self._runner = runner
         self._jobs = jobs
         self._usage = usage
-        self._outlook = outlook
+        self._own_view = own_view
         self._sampler = Sampler(usage.snapshot, machine.wall_time)
-        self._marks: tuple[Usage, ...] = ()
-        """The usage at the latest requests, at least CPU_SPAN_S apart."""
+        self._checkpoints: tuple[Usage, ...] = ()
+        """Usage snapshots from the latest requests, taken at least `CPU_SPAN_S` apart."""
         self.run = self._sampler.run
         peers.serve(ACTIVITY, self._on_activity)
         peers.serve(LOG, self._on_log)
         peers.serve(SAMPLES, self._on_samples)
-        peers.serve(OUTLOOK, self._on_outlook)
+        peers.serve(MEMBERSHIP_VIEW, self._on_membership_view)
 
     def memory_used(self) -> int:
-        """The resident bytes of this node and its tasks when they were last measured, or 0."""
-        usage = max((self._sampler.latest, *self._marks), key=lambda one: one.at)
+        """Return the last measured resident memory of this node and its tasks, in bytes."""
+        usage = max((self._sampler.latest, *self._checkpoints), key=lambda usage: usage.at)
         return usage.node_memory_bytes + usage.tasks_memory_bytes
 
     async def _on_activity(self, _peer: str, _body: bytes) -> bytes:
         usage = await self._usage.snapshot()
-        now, running = asyncio.get_running_loop().time(), self._runner.running()
+        now = asyncio.get_running_loop().time()
+        running = self._runner.running()
         tasks = (
             RunningTask(
-                job=one.assignment.job,
-                stage=one.assignment.stage,
-                stage_name=one.assignment.stage_name,
-                task=one.assignment.task,
-                attempt=one.assignment.attempt,
-                running_s=now - one.started_at,
-                records_in=one.records_in,
-                records_out=one.records_out,
-                gpus=one.devices,
+                job=attempt.assignment.job,
+                stage=attempt.assignment.stage,
+                stage_name=attempt.assignment.stage_name,
+                task=attempt.assignment.task,
+                attempt=attempt.assignment.attempt,
+                running_s=now - attempt.started_at,
+                records_in=attempt.records_in,
+                records_out=attempt.records_out,
+                gpus=attempt.devices,
             )
-            for one in running[:TASKS_MAX]
+            for attempt in running[:TASKS_MAX]
         )
         environments = self._machine.environments.states()
         activity = NodeActivity(
             started_at=usage.started_at,
-            cpus_used=self._cpus_used(usage),
+            cpus_used=self._measure_cpus(usage),
             cpus=usage.cpus,
             memory_used_bytes=usage.node_memory_bytes + usage.tasks_memory_bytes,
             memory_bytes=usage.memory_bytes,
@@ -110,32 +113,34 @@ class Reports:
             tasks=tuple(tasks),
             jobs_active=usage.jobs_active,
             jobs=tuple(self._jobs.active()[:JOBS_MAX]),
-            environments=tuple(EnvironmentView(**asdict(one)) for one in environments),
+            environments=tuple(EnvironmentView(**asdict(state)) for state in environments),
         )
         return msgpack.encode(activity)
 
-    def _cpus_used(self, usage: Usage) -> float:
-        """The cores in use since the latest measurement that is old enough, if there is one."""
-        known = sorted((self._sampler.latest, *self._marks), key=lambda one: -one.at)
-        before = next((one for one in known if one.at <= usage.at - CPU_SPAN_S), known[-1])
-        if before is known[0] or not self._marks:
-            self._marks = (*self._marks[-1:], usage)
+    def _measure_cpus(self, usage: Usage) -> float:
+        """Return the average number of cores in use since a snapshot that is old enough."""
+        known = sorted(
+            (self._sampler.latest, *self._checkpoints), key=lambda snapshot: -snapshot.at
+        )
+        before = next((old for old in known if old.at <= usage.at - CPU_SPAN_S), known[-1])
+        if before is known[0] or not self._checkpoints:
+            self._checkpoints = (*self._checkpoints[-1:], usage)
         used_s = usage.node_cpu_s + usage.tasks_cpu_s - before.node_cpu_s - before.tasks_cpu_s
         return round(max(used_s, 0.0) / max(usage.at - before.at, CPU_SPAN_S), 2)
 
     async def _on_log(self, _peer: str, _body: bytes) -> bytes:
         lines = reversed(self._machine.log.recent()[-LOG_LINES_MAX:])
-        return msgpack.encode(NodeLog(lines=tuple(map(_line_view, lines))))
+        return msgpack.encode(NodeLog(lines=tuple(map(_build_line_view, lines))))
 
     async def _on_samples(self, _peer: str, body: bytes) -> bytes:
         return encode(self._sampler.samples(decode(body, SamplesWanted)))
 
-    async def _on_outlook(self, _peer: str, _body: bytes) -> bytes:
-        return encode(self._outlook())
+    async def _on_membership_view(self, _peer: str, _body: bytes) -> bytes:
+        return encode(self._own_view())
 
 
-def _line_view(line: LogLine) -> LogLineView:
-    """A log line for REST, made valid UTF-8: it may quote a file name that is not."""
+def _build_line_view(line: LogLine) -> LogLineView:
+    """Convert a log line to its REST message, escaping file names that are not valid UTF-8."""
     message, traceback = (
         text.encode(errors="backslashreplace").decode() for text in (line.message, line.traceback)
     )

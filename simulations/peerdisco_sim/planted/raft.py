@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peerdisco.node.joining.entrance import ClusterMembers
+from peerdisco.node.joining.members import ClusterMembers
 from peerdisco_election import quorum
 from peerdisco_election.candidate import Candidate
 from peerdisco_election.core import Core

@@ -24,7 +24,7 @@ from peerdisco.node.coordination.retention import Limits, expired
 from peerdisco.node.coordination.state.messages import JobSummaries
 from peerdisco.node.coordination.stray_uploads import StrayUploads
 from peerdisco.node.status.facts import CLOCK_KEY, NodeClock
-from peerdisco.node.status.hoard import Hoard
+from peerdisco.node.status.retention_warning import RetentionWarning
 from peerdisco_common.codec import encode
 from peerdisco_dht import AddNodes, StorageNode
 from peerdisco_webui import make_app
@@ -426,12 +426,12 @@ def test_uploads_without_a_job_are_deleted_by_the_second_check(jobs, tmp_path):
 
 @pytest.mark.quick
 def test_the_status_says_when_ended_jobs_fill_disks_without_retention(run, jobs, monkeypatch):
-    watch, advice = jobs.retention._watch_hoard, "`peerdisco job retention set --max-age 30d`"
+    watch, advice = jobs.retention._update_warning, "`peerdisco job retention set --max-age 30d`"
     jobs.ready("old")
     jobs.node.do(watch, True)
     assert advice not in run("status").stdout
     jobs.node.do(watch, False)
-    monkeypatch.setattr(Hoard, "_disk_bytes", lambda _: 1000)
+    monkeypatch.setattr(RetentionWarning, "_disk_bytes", lambda _: 1000)
     jobs.node.do(watch, True)
     assert advice in run("status").stdout
     jobs.node.do(watch, False)

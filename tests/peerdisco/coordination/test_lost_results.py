@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from peerdisco.host.storage.folder_shelf import FolderShelf
+from peerdisco.host.storage.folder_memo_store import FolderMemoStore
 from peerdisco.node.coordination.limits.results import RememberedResults
 from peerdisco.spec.call_limits import CallLimits, CallRequest, Claim, Result
 from peerdisco.spec.remembered import KEY_BYTES
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.quick
 KEY = b"k" * KEY_BYTES
 
 
-class ForgetfulShelf(FolderShelf):
+class ForgetfulStore(FolderMemoStore):
     async def read(self, run, offset, size):
         raise LookupError(run)
 
@@ -25,7 +25,7 @@ def test_a_result_that_is_lost_amid_a_job_is_asked_again(tmp_path, monkeypatch):
 
     async def claims():
         limits = CallLimits(remember="name", code="code")
-        results = RememberedResults(ForgetfulShelf("name"), limits, warnings.append)
+        results = RememberedResults(ForgetfulStore("name"), limits, warnings.append)
         await results.store([Result(KEY, b"value", b"")])
         before, places = results.claim("task", request, may_call=True)
         with pytest.raises(LookupError):

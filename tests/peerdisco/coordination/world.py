@@ -404,7 +404,7 @@ class Node:
         self.storage = storage = Storage(site, datagrams=None, owner_of=owner_of)
         storage.adopt(world.layout)
         ports = Ports(
-            shelf=None,
+            memo_store=None,
             me=self.name,
             rpc=self.peers,
             members=self.members,

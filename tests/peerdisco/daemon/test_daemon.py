@@ -12,7 +12,7 @@ from peerdisco.errors import ConfigurationError
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.hardware import own_address
 from peerdisco.host.machine import host_machine
-from peerdisco.node.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
+from peerdisco.node.joining.seed_joiner import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.node.node import run_node
 from peerdisco.node.startup.daemon import Options, _network
 from peerdisco.node.startup.invitation import Invitation

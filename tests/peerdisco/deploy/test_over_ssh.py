@@ -189,7 +189,7 @@ def upgrade(net, user, plain):
     # A build that does not start is taken back, and reaches no second node. It fails by a file, so
     # that the same build can succeed afterwards.
     breaks = "if os.path.exists('/srv/broken'):\n    run = lambda _: sys.exit('broken!')\n"
-    newer = other_build(net, "newer", "daemon/daemon.py", f"import os\n{breaks}")
+    newer = other_build(net, "newer", "node/startup/daemon.py", f"import os\n{breaks}")
     (plain.folder / "broken").touch()
     before = nodes_on(user)
     more = ("--env-file", "/srv/variables")
@@ -208,7 +208,7 @@ def upgrade(net, user, plain):
     assert equipment(user) == (SECRET, "1.0")
     for host in (user, plain):
         build = host.folder / Path(nodes_on(host)[0][2].split()[0]).parents[1].relative_to("/srv")
-        assert breaks in next(build.glob("**/peerdisco/daemon/daemon.py")).read_text()
+        assert breaks in next(build.glob("**/peerdisco/node/startup/daemon.py")).read_text()
         assert list(build.glob("lib/*/site-packages/uv")) == []  # no extras, as before
         assert len(list(host.folder.glob(f"{OWN}/builds/*"))) == 2
 

@@ -22,7 +22,7 @@ import threading
 import time
 
 COMMAND = [sys.executable, "-m", "peerdisco"]
-OF_NODES = ("cli.start", "cli.settings", "daemon.daemon")
+OF_NODES = ("cli.start", "cli.settings", "node.startup.daemon")
 OF_COMMANDS = ("cli.start", "cli.ddfs", "cli.job", "cli.map", "client.resolve", "client.job")
 READ_AT_START = ("PYTHON", "LANG", "LC_", "TZ", "SSL_", "PEERDISCO_NATIVE")
 """Beginnings of the variables that come too late for a fork."""

@@ -49,12 +49,13 @@ def test_a_cluster_survives_one_loss_and_reads_survive_two(tmp_path, connect_to,
             input=[f"raw://{number}" for number in range(TASKS)], map=slow, reduce=total
         )
         until(lambda: job.status().stages[0].done >= 1, "the first maps are done")
-        # The node that this client talks to; of three, one leads the job and any may hold its maps.
-        leader = job.status().coordinator
-        nodes[0].kill()
-        survivors = nodes[1:]
+        # The node that accepted the job normally coordinates it, so the client must move too.
+        coordinator = job.status().coordinator
+        (killed,) = (node for node in nodes if node.name == coordinator)
+        killed.kill()
+        survivors = [node for node in nodes if node is not killed]
         assert [("total", TASKS)] == list(result_iterator(job.wait(timeout=60)))
-        assert leader
+        assert job.status().coordinator in [node.name for node in survivors]
 
         for node in survivors:
             other = DDFS(connect_to(node))

@@ -14,7 +14,7 @@ from peerdisco import DDFS
 from peerdisco.client import Cluster
 from peerdisco.demo.nodes import HOST, DaemonProcess, join_token_of
 from peerdisco.host.free_ports import free_ports
-from peerdisco.node.joining.entrance import Seeds
+from peerdisco.node.joining.seed_joiner import Seeds
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import make_grant
 from peerdisco_common.codec import encode

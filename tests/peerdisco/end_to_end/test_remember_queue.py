@@ -11,7 +11,7 @@ import cloudpickle
 import pytest
 
 import peerdisco as pd
-from peerdisco.host.storage.folder_shelf import FolderShelf
+from peerdisco.host.storage.folder_memo_store import FolderMemoStore
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
 
@@ -72,7 +72,7 @@ def test_a_job_does_not_wait_for_its_ancestors(cluster):
 def test_embedded_nodes_exclude_each_other(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     with ExitStack() as first, ExitStack() as second:
-        assert not FolderShelf("n").try_lock("older", first)
-        assert "job older of process" in FolderShelf("n").try_lock("newer", second)
+        assert not FolderMemoStore("n").try_lock("older", first)
+        assert "job older of process" in FolderMemoStore("n").try_lock("newer", second)
         first.close()
-        assert not FolderShelf("n").try_lock("newer", second)
+        assert not FolderMemoStore("n").try_lock("newer", second)

@@ -14,8 +14,8 @@ from peerdisco.node.joining.adoption import (
     finish_adoption,
     holds_data,
 )
-from peerdisco.node.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.node.joining.identity import KEY_PATH, load_identity, load_secret, save_secret
+from peerdisco.node.joining.seed_joiner import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco_common.codec import decode, encode
 

@@ -13,8 +13,8 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.node.joining import entrance as subject
-from peerdisco.node.joining.entrance import ClusterMembers
+from peerdisco.node.joining import seed_joiner as subject
+from peerdisco.node.joining.members import ClusterMembers
 from peerdisco.node.status.facts import FACTS_KEY, NodeFacts
 from peerdisco_common.codec import encode
 from peerdisco_common.codec import encode as encode_own
@@ -179,10 +179,10 @@ async def test_a_partitioned_cluster_is_rejoined_through_its_seeds(
     monkeypatch.setattr(subject, "RETRY_ALONE_S", 0.001)
     monkeypatch.setattr(subject, "MISSING_INTERVAL_S", 0.005)
     disk = SeedsFile(here, there)
-    entrance = subject.Entrance(cast("Any", disk), cast("Any", partition), cast("Any", None))
-    await entrance.enter(())
+    seed_joiner = subject.SeedJoiner(cast("Any", disk), cast("Any", partition), cast("Any", None))
+    await seed_joiner.enter(())
     partition.tried.clear()
-    looking = asyncio.ensure_future(entrance.run())
+    looking = asyncio.ensure_future(seed_joiner.run())
     await asyncio.sleep(0.05)
     looking.cancel()
     assert {*partition.tried} == {there}
@@ -210,7 +210,9 @@ async def test_a_full_disk_does_not_stop_a_node(
     monkeypatch.setattr(subject, "ROSTER_INTERVAL_S", 0.001)
     members = SimpleNamespace(members=lambda: [ME, A], known=list, roster=lambda: b"")
     disk = FullDisk()
-    keeping = asyncio.ensure_future(subject.keep_roster(cast("Any", disk), cast("Any", members)))
+    keeping = asyncio.ensure_future(
+        subject.keep_saving_members(cast("Any", disk), cast("Any", members))
+    )
     async with asyncio.timeout(5):
         await asyncio.wait(
             [keeping, asyncio.ensure_future(disk.wrote_twice.wait())],
@@ -229,7 +231,7 @@ async def test_peers_that_never_return_are_forgotten(monkeypatch: pytest.MonkeyP
     )
     membership.restore(encode(MemberList(ME, (Row(A, 1, 0, MemberState.ALIVE, "10.0.0.2", 8990),))))
     disk = FullDisk()
-    keeping = asyncio.ensure_future(subject.keep_roster(cast("Any", disk), membership))
+    keeping = asyncio.ensure_future(subject.keep_saving_members(cast("Any", disk), membership))
     async with asyncio.timeout(5):
         await disk.wrote_twice.wait()
     keeping.cancel()

@@ -16,9 +16,9 @@ from peerdisco.node.status.history import (
     Sum,
     UsageSample,
 )
-from peerdisco.node.status.lookout import OLDER, Lookout
 from peerdisco.node.status.pauses import PAUSE_KEY, Pause
-from peerdisco.node.status.reports import Outlook
+from peerdisco.node.status.report_fetcher import OLDER, ReportFetcher
+from peerdisco.node.status.reports import MembershipView
 from peerdisco.node.status.usage import Usage
 from peerdisco_common.background import background
 from peerdisco_common.codec import decode, encode
@@ -43,8 +43,8 @@ class Cluster:
     def __init__(self, spawn):
         self._spawn, self.samplers, self.calls, self.errors = spawn, {}, [], {}
         self.now = asyncio.get_running_loop().time
-        self.lookout = Lookout("a", self, self, self.wall, Outlook, str)  # type: ignore[arg-type]
-        spawn(self.lookout.run())
+        self.report_fetcher = ReportFetcher("a", self, self, self.wall, MembershipView, str)  # type: ignore[arg-type]
+        spawn(self.report_fetcher.run())
 
     def wall(self):
         return EPOCH + self.now()
@@ -89,14 +89,14 @@ async def test_a_sum_fetches_each_sample_once_and_only_while_somebody_looks(clus
     await asyncio.sleep(7200 + 5)
     assert cluster.calls == []
     for _ in range(3):
-        history = await cluster.lookout.history("", 1)
+        history = await cluster.report_fetcher.history("", 1)
     assert len(cluster.calls) == 2
     assert len(history.points) == STEPS_MAX
     assert {(p.nodes, p.slots, p.slots_busy, p.tasks_done) for p in history.points} == {
         (2, 8, 4, 2)
     }
     await asyncio.sleep(STEP_S)
-    later = await cluster.lookout.history("", 1)
+    later = await cluster.report_fetcher.history("", 1)
     assert cluster.calls[2:] == [1, 1]
     assert later.points[:-1] == history.points[1:]
 
@@ -107,12 +107,12 @@ async def test_missing_nodes_are_named_and_added_when_they_respond(cluster):
         cluster.start(name)
     cluster.errors = {"b": TimeoutError(), "c": NotServed()}
     await asyncio.sleep(65)
-    history = await cluster.lookout.history("", 1)
+    history = await cluster.report_fetcher.history("", 1)
     assert (history.missing, {point.nodes for point in history.points}) == (("b", "c"), {1})
-    assert await cluster.lookout.activity("c", 1) == OLDER
+    assert await cluster.report_fetcher.activity("c", 1) == OLDER
     del cluster.errors["b"]
     await asyncio.sleep(STEP_S)
-    history = await cluster.lookout.history("", 1)
+    history = await cluster.report_fetcher.history("", 1)
     assert (history.missing, {point.nodes for point in history.points}) == (("c",), {2})
 
 
@@ -120,12 +120,12 @@ async def test_missing_nodes_are_named_and_added_when_they_respond(cluster):
 async def test_the_time_in_which_a_node_was_down_stays_a_gap(cluster):
     first = cluster.start("a")
     await asyncio.sleep(35)
-    await cluster.lookout.history("a", 1)
+    await cluster.report_fetcher.history("a", 1)
     first.cancel()
     await asyncio.sleep(55)
     cluster.start("a")
     await asyncio.sleep(35)
-    history = await cluster.lookout.history("a", 1)
+    history = await cluster.report_fetcher.history("a", 1)
     assert [point.at - EPOCH for point in history.points] == [15, 30, 105, 120]
 
 
@@ -193,9 +193,9 @@ def test_ephemeral_nodes_share_an_event_and_the_feed_is_bounded():
     ],
 )
 def test_only_a_lasting_difference_is_a_disagreement(views, is_reported):
-    comparison, own = agreement.Comparison("a", str), Outlook(tuple("abc"), 1)
+    comparison, own = agreement.Comparison("a", str), MembershipView(tuple("abc"), 1)
     for number, view in enumerate(views):
-        found = comparison.judge(own, {"b": Outlook(tuple(view), 1), "c": own}, 4.0 * number)
+        found = comparison.judge(own, {"b": MembershipView(tuple(view), 1), "c": own}, 4.0 * number)
     assert found.agree == ("c",)
     assert found.disagree == ((Disagreement(name="b", lacks=("c",)),) if is_reported else ())
     assert found.undecided == (() if is_reported else ("b",))

@@ -9,7 +9,7 @@ from aiohttp import web
 from peerdisco.node.api.cluster.cluster import ClusterApi
 from peerdisco.node.api.cluster.nodes import NodesApi
 from peerdisco.node.status.feed import EVENTS_MAX, Feed
-from peerdisco.node.status.lookout import ROUND_TIMEOUT_S, Lookout
+from peerdisco.node.status.report_fetcher import ROUND_TIMEOUT_S, ReportFetcher
 from peerdisco_common.rest.activity import ClusterEvent, ClusterEvents, NodeLog, NodeView
 from peerdisco_common.rest.errors import Unavailable
 from peerdisco_common.rest.messages import MemberState, MemberView
@@ -25,11 +25,15 @@ ABSENT = (MemberState.DEAD, MemberState.LEFT)
 class ActivityApi:
     """What the pages of the cluster and of a node show."""
 
-    def __init__(self, cluster: ClusterApi, nodes: NodesApi, lookout: Lookout, feed: Feed) -> None:
+    def __init__(
+        self, cluster: ClusterApi, nodes: NodesApi, report_fetcher: ReportFetcher, feed: Feed
+    ) -> None:
         self._cluster = cluster
-        self._lookout = lookout
+        self._report_fetcher = report_fetcher
         self._feed = feed
-        self.find, self.history, self.agreement = nodes.find, lookout.history, lookout.agreement
+        self.find = nodes.find
+        self.history = report_fetcher.history
+        self.agreement = report_fetcher.agreement
 
     def routes(self) -> tuple[Route, ...]:
         return (
@@ -69,14 +73,14 @@ class ActivityApi:
 
     async def node(self, member: MemberView, wait_s: float) -> NodeView:
         """A member with its current activity, if it reports that in time."""
-        found = _absence(member) or await self._lookout.activity(member.id, wait_s)
+        found = _absence(member) or await self._report_fetcher.activity(member.id, wait_s)
         if isinstance(found, str):
             return NodeView(member=member, missing=found)
         return NodeView(member=member, activity=found)
 
     async def log(self, member: MemberView, wait_s: float) -> NodeLog | str:
         """The latest log lines of a member, or the reason why there are none."""
-        return _absence(member) or await self._lookout.log(member.id, wait_s)
+        return _absence(member) or await self._report_fetcher.log(member.id, wait_s)
 
     def events(self, node: str = "") -> Sequence[ClusterEvent]:
         """What has happened to the cluster, or to the node with this id; newest first."""

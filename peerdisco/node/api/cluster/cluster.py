@@ -29,9 +29,9 @@ from peerdisco.node.status.facts import (
     has_left,
     is_permanent,
 )
-from peerdisco.node.status.hoard import hoarding
 from peerdisco.node.status.load import Loads
 from peerdisco.node.status.pauses import pause_of, paused
+from peerdisco.node.status.retention_warning import find_retention_warning
 from peerdisco.node.status.safety import (
     REUNION_S,
     are_all_living,
@@ -216,7 +216,7 @@ class ClusterApi:
                 *held_back(layout, living),
                 *kept_out(layout, living),
                 *drained(layout, permanent),
-                *hoarding(permanent),
+                *find_retention_warning(permanent),
                 *schedules.notices(),
                 *undelivered.notices(),
             ),

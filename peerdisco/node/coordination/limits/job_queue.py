@@ -94,9 +94,9 @@ class JobQueue:
     async def _lock(self, names: Sequence[str], owner: str, locks: ExitStack) -> None:
         """Lock the result stores against other programs, in sorted order to avoid deadlocks."""
         for name in names:
-            shelf = self._ports.shelf(name, owner)
+            memo_store = self._ports.memo_store(name, owner)
             has_waited = False
-            while holder := shelf.try_lock(self._job, locks):
+            while holder := memo_store.try_lock(self._job, locks):
                 if has_waited:  # At first, the holder may be our own previous job, just ending.
                     self._show(
                         f"waiting for {holder}, which also has remember={name!r}, to reuse its "

@@ -29,7 +29,7 @@ from peerdisco.node.coordination.limits.index import Place, ResultIndex
 from peerdisco.node.coordination.limits.provenance import Provenance
 from peerdisco.spec import remembered
 from peerdisco.spec.call_limits import MESSAGE_BYTES_MAX, CallLimits, CallRequest, Claim, Result
-from peerdisco.spec.remembered import HEAD, Listing, Shelf
+from peerdisco.spec.remembered import HEAD, Listing, MemoStore
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht import Denied
@@ -70,8 +70,10 @@ class RememberedResults:
         is_loaded: An event that is set once the results of earlier jobs have been indexed.
     """
 
-    def __init__(self, shelf: Shelf, limits: CallLimits, warn: Callable[[str], None]) -> None:
-        self._shelf = shelf
+    def __init__(
+        self, memo_store: MemoStore, limits: CallLimits, warn: Callable[[str], None]
+    ) -> None:
+        self._memo_store = memo_store
         self._limits = limits
         self._warn = warn
         self._listing = Listing()
@@ -158,7 +160,7 @@ class RememberedResults:
         for _ in range(CONFLICTS_MAX):
             new = {key: result for key, result in results.items() if self._index.find(key) is None}
             run = remembered.run_of(new.values())
-            if not new or await self._add(await self._shelf.put(run), run, new_keys=new):
+            if not new or await self._add(await self._memo_store.put(run), run, new_keys=new):
                 return new
         raise TimeoutError("other jobs keep storing the same results")
 
@@ -184,7 +186,7 @@ class RememberedResults:
         due = next((tier[:MERGED_RUNS] for tier in tiers.values() if len(tier) >= MERGED_RUNS), ())
         if due:
             run = remembered.merged([await self._fetch(name, 0, size) for name, size in due])
-            name = await self._shelf.put(run)
+            name = await self._memo_store.put(run)
             async with self._changing:
                 await self._add(name, run, dict(due))
 
@@ -202,12 +204,12 @@ class RememberedResults:
                 return False  # another job has merged them, or the user has deleted them
             if self._listing.code != self._limits.code:
                 await self._reload_listing()
-                await self._shelf.mark(self._limits.code)
+                await self._memo_store.mark(self._limits.code)
                 await self._reload_listing()
             await self._write_notes()
             if self._listing is not checked and any(map(self._index.find, new_keys)):
                 return False
-            listing = await self._shelf.add(self._listing, name, instead_of)
+            listing = await self._memo_store.add(self._listing, name, instead_of)
             if listing is not None:
                 await self._index_run(name, run[: remembered.records_offset(run)])
                 self._listing = listing
@@ -220,12 +222,12 @@ class RememberedResults:
         notes = self._provenance.unwritten()
         if notes:
             for key, text in notes.items():
-                await self._shelf.note(key, text)
+                await self._memo_store.note(key, text)
                 self._provenance.written[key] = text
             await self._reload_listing()
 
     async def _reload_listing(self) -> None:
-        listing = await self._shelf.list(self._listing)
+        listing = await self._memo_store.list(self._listing)
         if listing is self._listing:
             return
         problem = remembered.objection(listing, self._limits)
@@ -233,7 +235,7 @@ class RememberedResults:
             raise Unusable(problem)
         await each([run for run in listing.runs if run not in self._index.sizes], self._load)
         if self._limits.accepts_old and listing.runs:
-            await self._shelf.mark(self._limits.code)
+            await self._memo_store.mark(self._limits.code)
         self._limits = replace(self._limits, accepts_old=False)
         self._listing = listing
         self._index.keep(listing.runs)
@@ -262,7 +264,7 @@ class RememberedResults:
 
     async def _fetch(self, run: str, offset: int, size: int) -> bytes:
         try:
-            return await self._shelf.read(run, offset, size)
+            return await self._memo_store.read(run, offset, size)
         except LookupError:
             self._missing[run] = None
             raise

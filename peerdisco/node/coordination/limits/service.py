@@ -80,8 +80,8 @@ class CallService:
             self._gates[step] = Gate(limits, counted, self._clock(), is_successor=is_successor)
             name = limits.remember
             if name:
-                shelf = ports.shelf(name, core.spec.owner)
-                self._results[name] = RememberedResults(shelf, limits, self._warn)
+                memo_store = ports.memo_store(name, core.spec.owner)
+                self._results[name] = RememberedResults(memo_store, limits, self._warn)
         self._committed: dict[int, int] = {}
         """For each function, the number of calls that the committed log counts as spent."""
         self._confirmed_at = -math.inf

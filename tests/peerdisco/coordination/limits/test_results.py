@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from peerdisco.host.storage.folder_shelf import FolderShelf
+from peerdisco.host.storage.folder_memo_store import FolderMemoStore
 from peerdisco.node.coordination.limits import results as module
 from peerdisco.node.coordination.limits.results import RememberedResults, Unusable
 from peerdisco.spec.call_limits import CallLimits, CallRequest, Claim, Result
@@ -19,7 +19,9 @@ def opened(tmp_path, monkeypatch):
     monkeypatch.setattr(module, "PAGE_BYTES", 1000)
 
     async def open_results(code="a"):
-        results = RememberedResults(FolderShelf("n"), CallLimits(remember="n", code=code), print)
+        results = RememberedResults(
+            FolderMemoStore("n"), CallLimits(remember="n", code=code), print
+        )
         await results.refresh()
         return results
 
@@ -41,7 +43,7 @@ async def test_two_jobs_write_and_merge_under_one_name_and_lose_nothing(opened):
         assert new == await known(job, list(new))
         stored |= new
         await draws.choice(jobs).refresh()
-    assert len(FolderShelf("n").listing().runs) < 32
+    assert len(FolderMemoStore("n").listing().runs) < 32
     for job in (*jobs, await opened()):
         await job.refresh()
         assert stored == await known(job, [*stored, bytes(16)])

@@ -1,7 +1,9 @@
-"""How new nodes that start together, with one secret and the same seeds, become one cluster.
+"""Forms one cluster from new nodes that start together, with the same secret and the same seeds.
 
-Only the node at the first seed founds it, so there is no race. It does so only when every seed has
-responded and none has a layout, so a first node that has lost its disk does not found another.
+If two nodes each founded a cluster, the two clusters could never merge. Only the node at the first
+seed address may therefore found the cluster. It waits until every seed has responded, and founds
+the cluster only if no seed has a layout. Without that check, a first node that has lost its disk
+would found a second cluster beside the existing one.
 """
 
 from __future__ import annotations
@@ -11,9 +13,9 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from peerdisco.node.joining.entrance import UDP_TIMEOUT_S, no_datagrams
 from peerdisco.node.joining.names import resolve
 from peerdisco.node.joining.reachability import Reachability
+from peerdisco.node.joining.seed_joiner import UDP_TIMEOUT_S, build_udp_error
 from peerdisco.node.peers import Peers
 from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.codec import BadMessage
@@ -31,7 +33,12 @@ REPEAT_S = 60.0
 
 @dataclass(frozen=True, slots=True)
 class _Response:
-    """What is at one address of a seed: a cluster, a new node with that id, or a failure."""
+    """The result of asking one seed address whether a cluster exists.
+
+    Attributes:
+        node: The ID of the node at the address, if that node has no cluster yet.
+        failure: Why the address did not respond, or "" if it did.
+    """
 
     address: Address
     has_cluster: bool = False
@@ -39,8 +46,8 @@ class _Response:
     failure: str = ""
 
 
-class Founding:
-    """Decides whether a node without a layout founds the cluster."""
+class Bootstrap:
+    """Decides whether a new node must found the cluster, or join a cluster that exists."""
 
     def __init__(
         self, me: str, peers: Peers, reachability: Reachability, layout: Callable[[], Layout]
@@ -51,51 +58,56 @@ class Founding:
         self._layout = layout
         peers.serve(WHO, self._on_who)
 
-    async def is_my_task(self, seeds: tuple[Address, ...]) -> bool:
-        """Wait until there is a cluster (False), or this node has to found it (True).
+    async def must_found(self, seeds: tuple[Address, ...]) -> bool:
+        """Wait for the seeds, and return True if this node must found the cluster.
 
-        Raises JoinFailed if the others respond by TCP only.
+        Returns False as soon as a cluster exists. Raises JoinFailed if the other nodes respond by
+        TCP, but not by UDP.
         """
         loop = asyncio.get_running_loop()
-        logged, logged_at = "", loop.time()
+        logged_reason = ""
+        logged_at = loop.time()
         while not self._has_layout():
             async with asyncio.TaskGroup() as tasks:
-                asked = [tasks.create_task(self._ask_seed(seed)) for seed in seeds]
-            responses = [one for task in asked for one in task.result()]
-            if members := [one.address for one in responses if one.has_cluster]:
+                requests = [tasks.create_task(self._ask_seed(seed)) for seed in seeds]
+            responses = [response for request in requests for response in request.result()]
+            members = [response.address for response in responses if response.has_cluster]
+            if members:
                 await self._check_udp(members)
                 return False
-            reason = self._obstacle(asked[0].result(), responses)
+            reason = self._find_obstacle(requests[0].result(), responses)
             if not reason:
-                others = [one.address for one in responses if one.node != self._me]
+                others = [response.address for response in responses if response.node != self._me]
                 await self._check_udp(others)
-                if self._has_layout():
+                if self._has_layout():  # A member may have contacted this node during that check.
                     return False
                 logger.info("founding_cluster all seeds have responded, and none has a cluster")
                 return True
-            if reason != logged or loop.time() - logged_at >= REPEAT_S:
-                logged, logged_at = reason, loop.time()
+            if reason != logged_reason or loop.time() - logged_at >= REPEAT_S:
+                logged_reason = reason
+                logged_at = loop.time()
                 logger.info("waiting_for_cluster %s", reason)
             await asyncio.sleep(RETRY_S)
         return False
 
     def _has_layout(self) -> bool:
-        """Whether this node has a layout, which members that found it first may have passed on."""
+        """Return True if a member of an existing cluster has sent this node the layout."""
         return self._layout().epoch > 0
 
-    def _obstacle(self, first: list[_Response], responses: list[_Response]) -> str:
-        """Why this node may not found the cluster now; empty if it may."""
-        if failures := dict.fromkeys(one.failure for one in responses if one.failure):
+    def _find_obstacle(self, first_seed: list[_Response], responses: list[_Response]) -> str:
+        """Return the reason why this node may not found the cluster now, or "" if it may."""
+        failures = dict.fromkeys(response.failure for response in responses if response.failure)
+        if failures:
             return (
                 "each seed must be the peer port of a running node with the same secret: "
                 + "; ".join(failures)
             )
-        founders = {one.node for one in first}
+        founders = {response.node for response in first_seed}
         if len(founders) > 1:
             return "no cluster exists, and none is founded: the first seed must name a single node"
         if self._me not in founders:
             return "the node at the first seed is about to found it"
-        if all(one.node == self._me for one in responses):
+        if all(response.node == self._me for response in responses):
             return "the seeds name no other node, which could tell whether the cluster exists"
         return ""
 
@@ -123,7 +135,7 @@ class Founding:
 
     async def _check_udp(self, others: list[Address]) -> None:
         if not await self._reachability.reach(others, timeout=UDP_TIMEOUT_S):
-            raise no_datagrams(tuple(dict.fromkeys(others)))
+            raise build_udp_error(tuple(dict.fromkeys(others)))
 
     async def _on_who(self, _peer: str, _body: bytes) -> bytes:
         return self._me.encode()

@@ -12,7 +12,7 @@ from peerdisco_dht import Caller, Conflict, NoSuchTag, Storage
 from peerdisco_dht.blobs.pins import TAG_OWNER
 
 
-class TagShelf:
+class TagMemoStore:
     """A result store that keeps each file of memoized results as a blob in a tag.
 
     A file's name is its blob URL. If the tag does not exist, it is created for `owner`.

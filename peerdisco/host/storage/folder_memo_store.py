@@ -1,4 +1,4 @@
-"""`FolderShelf`: remembered results as files, for an embedded node, whose tags end with it."""
+"""Stores memoized results as local files, because an embedded node's tags end with its program."""
 
 from __future__ import annotations
 
@@ -23,8 +23,11 @@ def folder_of(name: str) -> Path:
     return Path(state, "peerdisco-remembered", name).absolute()
 
 
-class FolderShelf:
-    """A `Shelf` that several programs may use at once: a file is never changed, only replaced."""
+class FolderMemoStore:
+    """A `MemoStore` in a local folder, which several programs may use at the same time.
+
+    That is safe because a file is never modified, but only replaced as a whole.
+    """
 
     def __init__(self, name: str) -> None:
         self._folder = folder_of(name)

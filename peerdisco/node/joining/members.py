@@ -1,0 +1,159 @@
+"""Answers the questions that job coordination and storage ask about the cluster's members.
+
+Gossip knows which nodes are alive, and the layout knows which nodes store data. These classes
+combine both sources, so that the other components need to know neither.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from peerdisco.messages import Capacity
+from peerdisco.node.status.facts import FACTS_KEY, facts_of, has_vanished, is_permanent
+from peerdisco.node.status.pauses import pause_of
+from peerdisco_common.addresses import Address
+from peerdisco_dht import Layout, NodeState
+from peerdisco_gossip import Member, MemberChanged, Membership, MemberState
+
+AWAY_S = 600.0
+"""A node that is down for longer than this no longer counts as a member, unless it stores data."""
+
+
+class ClusterMembers:
+    """The members of the cluster, as job coordination sees them.
+
+    Every node that stores data counts as a member, even if gossip has not heard of that node yet.
+    Otherwise a node that restarts while most others are down would mistake the few nodes that it
+    has met for the whole cluster, and would give a job too few voters.
+    """
+
+    def __init__(
+        self,
+        membership: Membership,
+        layout: Callable[[], Layout],
+        name_of: Callable[[str], str] = str,
+    ) -> None:
+        self._membership = membership
+        self._layout = layout
+        self.name_of = name_of
+
+    def alive(self) -> list[str]:
+        """Return the sorted IDs of the nodes that are alive or suspected, including this node."""
+        return self._membership.alive()
+
+    def permanent(self) -> list[str]:
+        """Return the sorted IDs of the live nodes, except those that are known to be ephemeral."""
+        return self._membership.permanent()
+
+    def known(self) -> list[str]:
+        """Return the sorted IDs of all nodes of the cluster, including nodes that are down."""
+        removed = frozenset(self.removed())
+        storage_nodes = [node.id for node in self._layout().nodes]
+        known = [node for node in (*self.recent(AWAY_S), *storage_nodes) if node not in removed]
+        return sorted({*self.alive(), *known})
+
+    def without_ephemeral(self, nodes: Iterable[str]) -> list[str]:
+        """Return the given nodes except for ephemeral nodes, which cannot be a job's voters."""
+        layout = self._layout()
+        permanent = []
+        for node in nodes:
+            member = self._membership.member(node)
+            # A node that gossip has not met is known from the saved members or from the layout,
+            # and neither of those lists ephemeral nodes.
+            if member is None or is_permanent(member, layout):
+                permanent.append(node)
+        return permanent
+
+    def recent(self, absent_s: float) -> list[str]:
+        """Return the IDs of the nodes that were alive within the last `absent_s` seconds."""
+        return self._membership.known(absent_s)
+
+    def removed(self) -> list[str]:
+        """Return the IDs of the nodes that have left, or that an operator has removed."""
+        members = self._membership.members()
+        layout = self._layout()
+        left = [member.id for member in members if member.state is MemberState.LEFT]
+        gone = [node.id for node in layout.nodes if node.state is NodeState.GONE]
+        return [*left, *gone, *layout.lost]
+
+    def zones(self) -> dict[str, str]:
+        """Return the zone of each storage node. A node without a zone counts as its own zone."""
+        nodes = self._layout().nodes
+        return {node.id: node.zone or node.id for node in nodes if node.state is NodeState.UP}
+
+    def group_size(self) -> int:
+        """Return how many voters a job needs to survive as many node failures as the data does."""
+        return self._layout().group_size
+
+    def unfit(self, python: str) -> list[str]:
+        """Return the IDs of the live nodes that run a different version of Python.
+
+        If every node runs a different version, the list is empty, because some node must then
+        receive the job and report why it cannot run. A node of unknown version is never listed.
+        """
+        alive = self._membership.alive()
+        versions = {node: _find_python(self._membership.member(node)) for node in alive}
+        unfit = [node for node in alive if versions[node] not in ("", python)]
+        return unfit if len(unfit) < len(alive) else []
+
+    def capacities(self) -> dict[str, Capacity]:
+        """Return the resources that each recently live node has announced for tasks."""
+        announced = _collect_facts(self._list_recent())
+        return {node: facts_of(facts).for_tasks for node, facts in announced.items()}
+
+    def paused(self) -> list[str]:
+        """Return the IDs of the live nodes that must not receive new tasks."""
+        members = map(self._membership.member, self._membership.alive())
+        return [member.id for member in members if member and pause_of(member)]
+
+    def wires(self) -> dict[str, tuple[int, int]]:
+        """Return the lowest and the highest wire version that each node has announced.
+
+        A node is left out if no job would wait for it. That is the case if the node has been down
+        for longer than `AWAY_S`, or if it is ephemeral and down.
+        """
+        awaited = (member for member in self._list_recent() if not has_vanished(member))
+        return {node: facts_of(facts).wire for node, facts in _collect_facts(awaited).items()}
+
+    def subscribe(self, callback: Callable[[object], None]) -> None:
+        """Call `callback` whenever a member joins, becomes suspected, dies or leaves.
+
+        Changes to a member's metadata, such as its load, are frequent and are not reported.
+        """
+
+        def report_state_change(change: MemberChanged) -> None:
+            if change.member.state is not change.previous:
+                callback(change)
+
+        self._membership.subscribe(report_state_change)
+
+    def _list_recent(self) -> Iterable[Member]:
+        members = map(self._membership.member, self._membership.known(absent_s=AWAY_S))
+        return filter(None, members)
+
+
+class PermanentMembers:
+    """The members of the cluster, as storage sees them.
+
+    Ephemeral nodes are left out, because the blobs that they cache must not count as replicas.
+    """
+
+    def __init__(self, membership: Membership) -> None:
+        self._membership = membership
+
+    def alive(self) -> list[str]:
+        """Return the sorted IDs of the permanent nodes that are alive or suspected."""
+        return self._membership.permanent()
+
+    def address_of(self, node: str) -> Address | None:
+        return self._membership.address_of(node)
+
+
+def _collect_facts(members: Iterable[Member]) -> dict[str, bytes]:
+    """Return the encoded `NodeFacts` by node ID, for the members that have announced them."""
+    announced = {member.id: member.metadata.get(FACTS_KEY) for member in members}
+    return {node: facts for node, facts in announced.items() if facts}
+
+
+def _find_python(member: Member | None) -> str:
+    return "" if member is None else facts_of(member.metadata.get(FACTS_KEY)).python
