@@ -38,9 +38,9 @@ from peerdisco.node.coordination import Coordination, CoordinationConfig, Policy
 from peerdisco.node.coordination.catalog.job_records import is_over, owner_of
 from peerdisco.node.coordination.limits.tag_memo_store import TagMemoStore
 from peerdisco.node.coordination.retention import Retention, RetentionConfig
-from peerdisco.node.joining.address_watch import stop_if_duplicate, watch
+from peerdisco.node.joining.address_watch import follow_address, stop_if_duplicate
 from peerdisco.node.joining.bootstrap import Bootstrap
-from peerdisco.node.joining.clocks import ClockCheck, differing
+from peerdisco.node.joining.clocks import ClockCheck, warn_of_wrong_clocks
 from peerdisco.node.joining.display_names import Names
 from peerdisco.node.joining.ephemeral import Lifetime, check_directory
 from peerdisco.node.joining.identity import Identity, load_identity
@@ -403,7 +403,7 @@ class Node:
     def _make_retention(self, ports: Ports) -> Retention:
         def find_wrong_clocks() -> tuple[str, ...]:
             members = map(self.membership.member, self.membership.permanent())
-            return differing([member for member in members if member])
+            return warn_of_wrong_clocks([member for member in members if member])
 
         config = self._with_overrides("retention", RetentionConfig())
         is_first = self.storage.collector.is_first
@@ -540,7 +540,7 @@ class Node:
                     announce_exempt_tags(self.storage, self.membership),
                     self.pauses.run(),
                     self.access.tokens.run(),
-                    watch(me, self.membership, self._machine.own_host, self._on_moved),
+                    follow_address(me, self.membership, self._machine.own_host, self._on_moved),
                     stop_if_duplicate(self.membership),
                     self._watch_stores(),
                     self.seed_joiner.run(lambda: self.storage.layout.epoch > 0),

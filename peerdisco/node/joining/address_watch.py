@@ -1,6 +1,6 @@
-"""Watches this node's address: its machine may move, or a clone of its disk may be started.
+"""Notices when this node's machine gets a new address, or when a copy of this node is started.
 
-How a node finds its address at the start is in `host/hardware/own_address.py`.
+`host/hardware/own_address.py` finds the address with which a node starts.
 """
 
 from __future__ import annotations
@@ -18,13 +18,17 @@ logger = logging.getLogger(__name__)
 INTERVAL_S = 10.0
 
 
-async def watch(
+async def follow_address(
     me: str,
     membership: Membership,
     own_host: Callable[[str], str],
     moved: Callable[[], Awaitable[None]],
 ) -> None:
-    """Poll the machine's address until cancelled, and announce it when it changes."""
+    """Poll the machine's address until cancelled, and announce each new address by gossip.
+
+    `own_host` receives the previous host, and returns the current host. `moved` is called after
+    each change.
+    """
     while True:
         await asyncio.sleep(INTERVAL_S)
         before, port = membership.address_of(me) or ("", 0)
@@ -36,9 +40,10 @@ async def watch(
 
 
 async def stop_if_duplicate(membership: Membership) -> None:
-    """Raise ConfigurationError if another node has the same id and this one has to stop.
+    """Wait until gossip finds that this node must stop, because another node has the same ID.
 
-    Otherwise both would vote, and requests for data of one would reach the other.
+    This raises ConfigurationError, which ends the node. If both nodes kept running, they could vote
+    twice under one ID, and requests for one node's data could reach the other node.
     """
     duplicate = await membership.must_stop()
     where = f" at {format_address(duplicate.address)}" if duplicate.address[0] else ""

@@ -1,6 +1,7 @@
-"""Detects clocks that are out of sync: each node compares its own with those of other nodes.
+"""Detects wrong clocks, by comparing each node's clock with the clocks of other nodes.
 
-The expiry of tokens, leases and deleted tags depends on wall time.
+Raft and the registers never depend on wall time, but the expiry of tokens, leases and deleted tags
+does. `peerdisco status` therefore names any node whose clock is wrong.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from peerdisco_gossip import Member, Membership
 METHOD = "clock"
 INTERVAL_S = 30.0
 PEERS_MAX = 4
-"""How many nodes' clocks are compared with this one's: of five clocks, two may be wrong."""
+"""How many other clocks are read. The median of five clocks is right even if two are wrong."""
 TIMEOUT_S = 2.0
 STEP_S = 10
 """A difference is announced again when it has changed by this much."""
@@ -32,13 +33,13 @@ logger = logging.getLogger(__name__)
 
 
 class Reading(Message, frozen=True, array_like=True):
-    """The wall time of the responding node."""
+    """The response to a clock request, in whole seconds since the epoch."""
 
     wall_time: Annotated[int, msgspec.Meta(ge=0, lt=1 << 40)]
 
 
 class ClockCheck:
-    """Compares this node's clock with others'."""
+    """Compares this node's clock with a few other clocks, and announces a large difference."""
 
     def __init__(
         self, me: str, peers: Peers, membership: Membership, wall_time: Callable[[], float]
@@ -50,12 +51,11 @@ class ClockCheck:
         peers.serve(METHOD, self._on_request)
 
     async def run(self) -> None:
-        """Announce when the clock goes out of sync, and when it is back, until cancelled."""
+        """Check the clock until cancelled. Announce when it becomes wrong, and when it recovers."""
         announced = 0
         while True:
-            ahead_s = round(
-                median_difference([await self._ahead_of(node) for node in self._peers_to_compare()])
-            )
+            differences = [await self._measure_lead(node) for node in self._choose_peers()]
+            ahead_s = round(median_difference(differences))
             if abs(ahead_s) < CLOCKS_DIFFER_S:
                 ahead_s = 0
             if abs(ahead_s - announced) >= STEP_S:
@@ -64,21 +64,21 @@ class ClockCheck:
                 logger.warning("clock_differs ahead_s=%d", announced)
             await asyncio.sleep(INTERVAL_S)
 
-    def _peers_to_compare(self) -> list[str]:
-        """The next permanent nodes by id: always the same, so that connections are reused."""
+    def _choose_peers(self) -> list[str]:
+        """Return the permanent nodes that follow this node by ID, so connections are reused."""
         alive = self._membership.permanent()
         return [
             *(node for node in alive if node > self._me),
             *(node for node in alive if node < self._me),
         ][:PEERS_MAX]
 
-    async def _ahead_of(self, node: str) -> float | None:
-        """How far this clock is ahead of another one; None if unknown."""
+    async def _measure_lead(self, node: str) -> float | None:
+        """Return the seconds by which this clock is ahead of a node's clock, or None if unknown."""
         asked_at = self._wall_time()
         try:
             response = await self._peers.call(node, METHOD, b"", timeout=TIMEOUT_S)
             return (asked_at + self._wall_time()) / 2 - decode(response, Reading).wall_time
-        except (OSError, BadMessage):  # earlier versions do not respond
+        except (OSError, BadMessage):  # Nodes of earlier releases do not respond.
             return None
 
     async def _on_request(self, _: str, __: bytes) -> bytes:
@@ -86,19 +86,20 @@ class ClockCheck:
 
 
 def median_difference(differences: Iterable[float | None]) -> float:
-    """The median of this clock's differences from all clocks, its own included.
+    """Return the median difference between this clock and all clocks, including itself.
 
-    With two clocks it is unknown which one is right, so both count as out of sync.
+    If there are only two clocks, nobody can tell which is right, so both count as wrong.
     """
-    known = [0.0, *(one for one in differences if one is not None)]
+    known = [0.0, *(seconds for seconds in differences if seconds is not None)]
     return sorted(known, key=abs)[len(known) // 2]
 
 
-def differing(living: Sequence[Member]) -> tuple[str, ...]:
-    """A notice that names the nodes whose clocks are out of sync, if any."""
+def warn_of_wrong_clocks(living: Sequence[Member]) -> tuple[str, ...]:
+    """Return a tuple with a warning that names the nodes with wrong clocks, or an empty tuple."""
     off = []
     for member in living:
-        if ahead_s := clock_of(member.metadata.get(CLOCK_KEY)).ahead_s:
+        ahead_s = clock_of(member.metadata.get(CLOCK_KEY)).ahead_s
+        if ahead_s:
             side = "ahead" if ahead_s > 0 else "behind"
             off.append(f"{name_of(member)} is {span(abs(ahead_s))} {side}")
     if not off:

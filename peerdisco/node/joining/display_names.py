@@ -1,7 +1,8 @@
-"""The display names of nodes, also of those that gossip has forgotten or has not met again.
+"""Remembers the display names of nodes, even after gossip has forgotten those nodes.
 
-Operators name a lost node in commands, perhaps days and restarts later, so the names of the
-layout's nodes are saved. Jobs show where their attempts ran, so recent others stay in memory.
+An operator may name a lost node in a command days later, and after several restarts. The names of
+the nodes in the layout are therefore saved on disk. The names of other recent nodes stay in memory,
+because a job's page shows where each attempt has run.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ RECENT_MAX = 4096
 
 
 class SavedNames(Message, frozen=True, array_like=True):
-    """The saved display names, by node id."""
+    """The file that maps node IDs to display names."""
 
     names: dict[str, str]
 
 
 class Names:
-    """The names that this node has heard."""
+    """Maps node IDs to display names, and remembers the names of nodes that are gone."""
 
     def __init__(self, disk: Disk, membership: Membership, layout: Callable[[], Layout]) -> None:
         self._disk = disk
@@ -40,12 +41,12 @@ class Names:
         self._recent: BoundedDict[str, str] = BoundedDict(RECENT_MAX)
         self._saved: dict[str, str] = {}
         self._epoch = 0
-        """The epoch of the layout whose names were saved last; 0 when a name has changed since."""
+        """The layout epoch for which the names were last saved, or 0 if a name has changed."""
         membership.subscribe(self._on_member)
 
     def of(self, node: str) -> str:
-        """The name of a node, or the beginning of its id if the name is unknown."""
-        return self._known(node) or node[:8]
+        """Return a node's display name, or the start of its ID if the name is unknown."""
+        return self._look_up(node) or node[:8]
 
     async def load(self) -> None:
         if await self._disk.size(PATH) is None:
@@ -63,17 +64,18 @@ class Names:
             if layout.epoch == self._epoch:
                 continue
             self._epoch = layout.epoch
-            placed = (one.id for each in (layout.placement, *layout.previous) for one in each.nodes)
+            placements = (layout.placement, *layout.previous)
+            placed = (node.id for placement in placements for node in placement.nodes)
             nodes = (*placed, *layout.voters, *layout.lost)
-            names = {node: name for node in nodes if (name := self._known(node))}
+            names = {node: name for node in nodes if (name := self._look_up(node))}
             if names != self._saved:
                 self._saved = names
                 try:
                     await self._disk.write(PATH, encode(SavedNames(names)))
-                except OSError as error:  # the file is optional
+                except OSError as error:  # The node can run without this file.
                     logger.warning("names_not_saved path=%s error=%s", PATH, error)
 
-    def _known(self, node: str) -> str:
+    def _look_up(self, node: str) -> str:
         if name := self._recent.get(node):
             return name
         member = self._membership.member(node)

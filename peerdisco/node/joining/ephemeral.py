@@ -1,7 +1,8 @@
-"""The life of an ephemeral node: where it may start, and when it ends by itself.
+"""Decides where an ephemeral node may start, and when it stops by itself.
 
-Such a node only runs tasks, so any number of them may vanish at once. It says so in its facts
-(`status/facts.py`). Other nodes then choose it for no vote and no copy, and gossip forgets it soon.
+An ephemeral node only runs tasks, so any number of such nodes may vanish at once. The node
+announces that it is ephemeral (`status/facts.py`). Other nodes then never choose it as a voter or
+as a replica, and gossip forgets it soon after it has gone.
 """
 
 from __future__ import annotations
@@ -21,19 +22,20 @@ from peerdisco.node.status.pauses import Pauses
 logger = logging.getLogger(__name__)
 
 MARK_PATH = "identity/ephemeral"
-"""Exists while the node of a data directory has only ever been ephemeral."""
+"""This file exists as long as only ephemeral nodes have used the data directory."""
 CHECK_INTERVAL_S = 1.0
-CLOSING_SHARE = 0.1
-"""A node takes no new tasks during this last share of its lifetime."""
+CLOSING_FRACTION = 0.1
+"""A node accepts no new tasks during this final fraction of its lifetime."""
 CLOSING_S_MAX = 300.0
 """The longest time for which a node takes no new tasks before its end."""
 
 
 async def check_directory(disk: Disk, config: NodeConfig) -> None:
-    """Note in the data directory which kind of node uses it; call before the identity is loaded.
+    """Record in the data directory whether its node is ephemeral.
 
-    Raises ConfigurationError, and changes nothing, if an ephemeral node would found a cluster, or
-    take the place of a node on which the cluster may rely.
+    Call this before `load_identity`, whose new key would make the directory look used. Raises
+    ConfigurationError, and changes nothing, if an ephemeral node would found a cluster or would
+    reuse the directory of a permanent node. The cluster may rely on that node's data and votes.
     """
     is_marked = await disk.size(MARK_PATH) is not None
     if not config.is_ephemeral:
@@ -56,11 +58,15 @@ async def check_directory(disk: Disk, config: NodeConfig) -> None:
 
 
 class Lifetime:
-    """Ends a node by `exit_after_s` and `exit_when_idle_s`; without them it lives until cancelled.
+    """Ends a node that has reached its time limit, or that has been idle for too long.
+
+    The limits are `exit_after_s` and `exit_when_idle_s` in the node's configuration. Without them,
+    the node runs until it is cancelled.
 
     Args:
-        needed_by: The jobs that need this node now.
-        attempts: How many attempts have ended here; it reveals short ones between two checks.
+        needed_by: Returns the names of the jobs that currently need this node.
+        attempts: Returns how many task attempts have ended on this node. The count reveals short
+            attempts that began and ended between two checks.
     """
 
     def __init__(
@@ -77,12 +83,12 @@ class Lifetime:
 
     @contextlib.asynccontextmanager
     async def limit(self) -> AsyncIterator[None]:
-        """Leave the block when the time is up, also if the node has not found its cluster."""
+        """Leave the `with` block at the time limit, even if the node is still joining."""
         after_s = self._config.exit_after_s
         if after_s is None:
             yield
             return
-        open_s = after_s - min(CLOSING_SHARE * after_s, CLOSING_S_MAX)
+        open_s = after_s - min(CLOSING_FRACTION * after_s, CLOSING_S_MAX)
         closing = asyncio.get_running_loop().call_later(
             open_s, self._pauses.close, "its time is almost up"
         )
@@ -98,7 +104,8 @@ class Lifetime:
 
     async def until_idle(self) -> None:
         """Return when no job has needed this node for long enough."""
-        loop, idle_s = asyncio.get_running_loop(), self._config.exit_when_idle_s
+        loop = asyncio.get_running_loop()
+        idle_s = self._config.exit_when_idle_s
         if idle_s is None:
             await loop.create_future()
             return
@@ -106,12 +113,14 @@ class Lifetime:
         attempts = self._attempts()
         while loop.time() - needed_at < idle_s:
             await asyncio.sleep(min(CHECK_INTERVAL_S, idle_s))
-            now, before, attempts = loop.time(), attempts, self._attempts()
-            if attempts != before:
+            now = loop.time()
+            earlier_attempts = attempts
+            attempts = self._attempts()
+            if attempts != earlier_attempts:
                 needed_at = worked_at = now
             elif jobs := self._needed_by():
                 needed_at = now
                 if now - worked_at >= idle_s:
-                    worked_at = float("inf")  # log only once until the next attempt
+                    worked_at = float("inf")  # This logs only once until the next attempt.
                     logger.info("not_idle needed_by=%s jobs=%d", jobs[0], len(jobs))
         logger.info("stopping reason=idle idle_s=%.0f", idle_s)

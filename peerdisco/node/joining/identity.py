@@ -1,8 +1,9 @@
-"""The identity of this node, in its data directory.
+"""Creates and loads this node's identity, which is stored in its data directory.
 
-A node makes its key pair at its first start. Its id is derived from the key, its generation counts
-its starts, and the cluster secret says where it belongs. All three survive a restart; none depends
-on the machine's name or address, so a replaced machine never blocks its successor.
+A node generates a key pair at its first start, and derives its ID from that key. Its *generation*
+counts its starts, and the cluster secret determines which cluster it belongs to. None of these
+depends on the machine's name or address, so a new machine can take over a lost machine's address
+without being mistaken for it.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ class Identity:
     """The identity of a node during one of its starts.
 
     Attributes:
-        node_id: 160 bits in base32; the same at every start.
-        generation: 1 at the first start, one more at each further one.
-        private_key: Raw Ed25519 key.
+        node_id: A 160-bit ID in base32, which is the same at every start.
+        generation: The number of this start, counted from 1.
+        private_key: The node's raw Ed25519 key.
     """
 
     node_id: str
@@ -41,25 +42,27 @@ async def load_identity(disk: Disk, entropy: Callable[[int], bytes]) -> Identity
 
     Raises ConfigurationError, and changes nothing, if the stored identity is corrupt.
     """
-    key = await _read_or_make(disk, KEY_PATH, lambda: entropy(KEY_BYTES), KEY_BYTES)
-    secret = await _read_or_make(disk, SECRET_PATH, lambda: entropy(SECRET_BYTES), SECRET_BYTES)
-    generation = await _next_generation(disk)
+    key = await _read_or_create(disk, KEY_PATH, lambda: entropy(KEY_BYTES), KEY_BYTES)
+    secret = await _read_or_create(disk, SECRET_PATH, lambda: entropy(SECRET_BYTES), SECRET_BYTES)
+    generation = await _count_start(disk)
     return Identity(node_id_of_private(key), generation, key, ClusterSecret(secret))
 
 
 async def load_secret(disk: Disk) -> ClusterSecret | None:
-    """The secret of the cluster that this data directory belongs to, if it has one yet."""
+    """Return the secret of the data directory's cluster, or None if the directory is new."""
     if await disk.size(SECRET_PATH) is None:
         return None
     return ClusterSecret(await _read(disk, SECRET_PATH, SECRET_BYTES))
 
 
 async def save_secret(disk: Disk, secret: ClusterSecret) -> None:
-    """Make the data directory belong to a cluster."""
+    """Store a cluster's secret, which makes the data directory belong to that cluster."""
     await disk.write(SECRET_PATH, secret.raw.hex().encode())
 
 
-async def _read_or_make(disk: Disk, path: str, make: Callable[[], bytes], size_bytes: int) -> bytes:
+async def _read_or_create(
+    disk: Disk, path: str, make: Callable[[], bytes], size_bytes: int
+) -> bytes:
     if await disk.size(path) is None:
         await disk.write(path, make().hex().encode())
     return await _read(disk, path, size_bytes)
@@ -78,7 +81,11 @@ async def _read(disk: Disk, path: str, size_bytes: int) -> bytes:
     return value
 
 
-async def _next_generation(disk: Disk) -> int:
+async def _count_start(disk: Disk) -> int:
+    """Increase the saved generation, and return its new value.
+
+    The value is saved before it is used, so that a crash cannot make two starts share a generation.
+    """
     before = 0
     if await disk.size(GENERATION_PATH) is not None:
         text = (await disk.read(GENERATION_PATH)).decode(errors="replace").strip()

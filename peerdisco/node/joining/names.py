@@ -1,4 +1,7 @@
-"""The addresses behind seeds: a DNS name may stand for many nodes, and for others tomorrow."""
+"""Resolves the DNS names of seeds.
+
+A name may stand for many nodes, and its addresses may change, so nothing is cached.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +14,11 @@ from peerdisco_common.addresses import Address
 
 ADDRESSES_PER_NAME_MAX = 16
 RESOLVE_TIMEOUT_S = 6.0
-"""Long enough for a resolver to give up on its first name server and try the next."""
+"""This leaves the resolver enough time to give up on one name server, and to try the next."""
 
 
 def is_name(host: str) -> bool:
-    """Whether a host has to be resolved."""
+    """Return True if a host is a DNS name, and False if it is an IP address."""
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -24,7 +27,7 @@ def is_name(host: str) -> bool:
 
 
 async def resolve(seed: Address) -> list[Address]:
-    """The numeric addresses of a seed, at least one. Raises OSError."""
+    """Return the IP addresses of a seed. Raises OSError if the name cannot be resolved."""
     host, port = seed
     if not is_name(host):
         return [(str(ipaddress.ip_address(host)), port)]
@@ -39,7 +42,7 @@ async def resolve(seed: Address) -> list[Address]:
 
 
 async def resolve_all(seeds: Iterable[Address]) -> list[Address]:
-    """The numeric addresses of all seeds; unknown names are skipped."""
+    """Return the IP addresses of all seeds, and skip any name that cannot be resolved."""
     numeric: list[Address] = []
     for seed in seeds:
         try:

@@ -26,7 +26,7 @@ class Reachability:
         datagrams.subscribe(CHANNEL, self._on_datagram)
 
     async def reach(self, addresses: list[Address], *, timeout: float) -> bool:
-        """Whether any of the addresses responds by UDP within `timeout` seconds."""
+        """Return True if any of the addresses responds by UDP within `timeout` seconds."""
         self._responded.clear()
         try:
             async with asyncio.timeout(timeout):

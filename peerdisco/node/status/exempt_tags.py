@@ -1,7 +1,7 @@
-"""Tags that the verdict on a cluster excludes from its guarantee.
+"""Announces the tags to which the cluster's promise of fault tolerance does not apply.
 
-They have asked for one or two copies, or have lost a blob already. Each node announces a few of
-each kind, from among those that it knows.
+Such a tag has asked for only one or two replicas, or has already lost a blob. Each node announces a
+few tags of each kind by gossip, so that `peerdisco status` can name them.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from peerdisco_dht import Storage
 from peerdisco_gossip import Member, Membership
 
 SINGLE, DOUBLE, LOST = "single", "double", "lost"
-"""The keys in gossip."""
+"""The keys in the gossip metadata, for tags with one replica, two replicas or a lost blob."""
 LOST_MAX = 2
-"""Lost blobs that a node announces, each with its tag."""
+"""How many lost blobs a node announces, each with the name of its tag."""
 NAMES_MAX = 4
-"""Tags that a node announces: one more than a verdict shows, so it can say there are more."""
+"""A node announces one more tag than the status shows, so the status can say "and more"."""
 NAME_CHARACTERS_MAX = 100
-"""Longer names are cut, since a gossip value has half a kilobyte at most."""
+"""Longer names are shortened, because a gossip value can take at most 512 bytes."""
 INTERVAL_S = 2.0
 REFRESH_EVERY = 15
-"""Intervals between reads of the announced tags: this node may have missed a change."""
+"""The announced tags are read again after this many intervals, in case a change was missed."""
 
 
 async def announce_exempt_tags(storage: Storage, membership: Membership) -> None:
@@ -40,27 +40,27 @@ async def announce_exempt_tags(storage: Storage, membership: Membership) -> None
 
     for number in count():
         lost = nsmallest(LOST_MAX, storage.lost_blobs.found.items())
-        announce(LOST, [f"{blob} in {_shortened(tag)}" for tag, blob in lost])
+        announce(LOST, [f"{blob} in {_shorten(tag)}" for tag, blob in lost])
         for key, copies in ((SINGLE, 1), (DOUBLE, 2)):
-            names = nsmallest(NAMES_MAX, (tag for tag, n in tags.found.items() if n == copies))
-            announce(key, [*map(_shortened, names)])
+            names = nsmallest(NAMES_MAX, (tag for tag, has in tags.found.items() if has == copies))
+            announce(key, [*map(_shorten, names)])
             for name in names if number % REFRESH_EVERY == 0 else ():
                 await tags.refresh(name)
         await asyncio.sleep(INTERVAL_S)
 
 
 def exempt_tags(living: Iterable[Member], key: str) -> tuple[str, ...]:
-    """The first few names that these members announce under a key."""
-    names = {name for member in living for name in _names_in(member.metadata.get(key))}
+    """Return the first few tag names that these members announce under a metadata key."""
+    names = {name for member in living for name in _decode_names(member.metadata.get(key))}
     return tuple(sorted(names)[:NAMES_MAX])
 
 
-def _names_in(value: bytes | None) -> tuple[str, ...]:
+def _decode_names(value: bytes | None) -> tuple[str, ...]:
     try:
         return decode(value, tuple[str, ...]) if value else ()
     except BadMessage:
         return ()
 
 
-def _shortened(name: str) -> str:
+def _shorten(name: str) -> str:
     return name if len(name) <= NAME_CHARACTERS_MAX else f"{name[:NAME_CHARACTERS_MAX]}..."

@@ -1,4 +1,4 @@
-"""What a node announces about itself through gossip. Pure."""
+"""The messages in which a node describes itself to the cluster through gossip. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ LOAD_KEY = "load"
 LAYOUT_KEY = "layout"
 CLOCK_KEY = "clock"
 BUILD_KEY = "build"
-"""The build has its own key, since the longest names and labels leave no space in `NodeFacts`."""
+"""The build has its own key, because long names and labels can fill the value of `FACTS_KEY`."""
 LAYOUT_GROUP = "layout"
 """The name of the Raft group that orders the storage layout."""
 
@@ -24,24 +24,24 @@ FACTS_MAX = 4096
 
 
 class NodeFacts(Message, frozen=True, array_like=True):
-    """The properties that a node announces, and that hardly ever change while it runs.
+    """The properties of a node that rarely change while it runs, as announced by gossip.
 
     Attributes:
-        python: The `major.minor` that its workers run.
-        http: Where clients reach it, `host:port`.
-        slots: Tasks that it runs at the same time.
-        stores: Whether it offers its disk.
-        zone: The node's failure domain; empty if unknown.
-        capacity: Share of the data.
-        total_bytes: Size of the file system under its data.
-        wire: The lowest and the highest wire version that it supports; see `spec/wire_versions.py`.
-        left_open: Whether it still admits all local users, as an earlier release did.
-        trusts_network: Whether it serves Disco's clients on other machines.
-        memory_bytes: The memory that tasks may reserve; with `gpus` and `labels`, its `Capacity`.
-        platform: Decides which wheels run there; empty if unknown.
-        revokes: Whether it checks tokens against the list of revocations.
-        is_ephemeral: Whether it only runs tasks, and may vanish at any time.
-        has_tls: Whether clients need TLS; an earlier release does not say so.
+        python: The Python version of the node's workers, such as "3.12".
+        http: The `host:port` at which clients reach the node.
+        slots: How many tasks the node runs at the same time.
+        stores: Whether the node offers its disk for storage.
+        zone: The node's failure domain, or "" if it is unknown.
+        capacity: The node's weight when data is placed.
+        total_bytes: The size of the file system that contains the data directory.
+        wire: The lowest and the highest wire version that the node supports.
+        left_open: Whether the node still admits all local users, as an earlier release did.
+        trusts_network: Whether the node serves Disco's clients on other machines.
+        memory_bytes: The memory that tasks may reserve.
+        platform: The platform that determines which wheels the node can run, or "".
+        revokes: Whether the node checks tokens against the list of revocations.
+        is_ephemeral: Whether the node only runs tasks, and may vanish at any time.
+        has_tls: Whether clients need TLS. Nodes of earlier releases always report False.
     """
 
     name: str = ""
@@ -71,29 +71,32 @@ class NodeFacts(Message, frozen=True, array_like=True):
 
 
 class NodeLoad(Message, frozen=True, array_like=True):
-    """How busy and how full a node is, and its pending work; see `load.py`.
+    """Reports how busy and how full a node is, and which repairs it still has to perform.
 
     Attributes:
-        free_bytes: Free space under its data.
-        space: The storage's state, given that free space: `ok`, `low` or `read-only`.
-        rebuild_bytes: What it has to send to other nodes, so that all blobs have their copies.
-        rebuild_s: How long that takes at the present speed; -1 while it is unknown.
-        since: The epoch of the placement for which it has scanned all its files; -1 from a version
-            that reports neither this nor the following fields.
-        copies: The fewest copies of any of its files that has too few; 0 if none has.
-        spare: How many more voters the weakest of its Raft groups can lose; -1 if they have lost
-            their majority.
-        groups: Names of some weakest groups, if they can lose fewer nodes than the files can.
-        safe_s: How long its handover, scan and urgent repairs will take; -1 while unknown.
-        ended: How many attempts have succeeded, failed transiently and failed permanently there
-            since its start; only in a `NodeUse`, like the following fields.
-        memory_taken_bytes: What its running attempts have reserved.
-        gpus_taken: The thousandths of each device that its running attempts have reserved.
-        is_drained: Whether all its data has moved to others; None unless it is to be drained.
-        needs_zone: Whether one zone has all copies of one of its files, or the majority of a group
-            that it leads; true for an earlier release, which does not know.
-        scarce: A few blobs that have too few copies; only in a `NodeUse`.
-        memory_used_bytes: What it and its tasks had resident at its last sample; likewise.
+        free_bytes: The free space on the file system that contains the data directory.
+        space: The resulting state of the storage, which is `ok`, `low` or `read-only`.
+        rebuild_bytes: How much the node must still send before all its blobs are fully replicated.
+        rebuild_s: How long that will take at the current speed, or -1 if that is unknown.
+        since: The epoch of the placement for which the node has scanned all its blobs. The value
+            is -1 for a release that reports neither this field nor the following fields.
+        copies: The lowest replica count among the node's under-replicated blobs, or 0.
+        spare: How many more voters the node's weakest Raft group can lose, or -1 if that group has
+            lost its majority.
+        groups: The names of a few of the weakest groups, if they tolerate fewer failures than the
+            blobs do.
+        safe_s: How long the node's handover, scan and urgent repairs will take, or -1 if unknown.
+        ended: How many attempts have succeeded, failed transiently and failed permanently since
+            the node started.
+        memory_taken_bytes: The memory that the running attempts have reserved.
+        gpus_taken: The thousandths of each GPU that the running attempts have reserved.
+        is_drained: Whether all data has moved to other nodes, or None if the node is not draining.
+        needs_zone: Whether a single zone has all replicas of one of the node's blobs, or the
+            majority of a group that the node leads. It is True for earlier releases.
+        scarce: The IDs of a few blobs that have too few replicas.
+        memory_used_bytes: The resident memory of the node and its tasks at the last sample.
+
+    The fields in `load.NOT_GOSSIPED` have values only after the node was polled.
     """
 
     slots_busy: int = 0
@@ -116,9 +119,9 @@ class NodeLoad(Message, frozen=True, array_like=True):
 
 
 class NodeUse(Message, frozen=True, array_like=True):
-    """The part of a load that changes all the time; a node sends it on request.
+    """The quickly changing fields of a `NodeLoad`, which a node sends only on request.
 
-    The fields are those of `NodeLoad`.
+    Gossiping these fields would flood a large cluster.
     """
 
     slots_busy: int = 0
@@ -133,18 +136,18 @@ class NodeUse(Message, frozen=True, array_like=True):
 
 
 class NodeClock(Message, frozen=True, array_like=True):
-    """The report of a node whose clock is off, or was; see `joining/clocks.py`.
+    """The error of a node's clock, as measured in `joining/clocks.py`.
 
     Attributes:
-        ahead_s: How far it is ahead of most other clocks; negative if it is behind.
+        ahead_s: How far the clock is ahead of most other clocks. A slow clock has a negative value.
     """
 
     ahead_s: int = 0
 
 
-@functools.lru_cache(FACTS_MAX)  # facts seldom change, and are read all the time
+@functools.lru_cache(FACTS_MAX)  # Facts rarely change, but are read constantly.
 def facts_of(value: bytes | None) -> NodeFacts:
-    """The facts in a metadata value; empty ones when there are none or they are not understood."""
+    """Decode a node's facts from gossip metadata. An invalid value yields the defaults."""
     try:
         return decode(value, NodeFacts) if value else NodeFacts()
     except BadMessage:
@@ -152,32 +155,35 @@ def facts_of(value: bytes | None) -> NodeFacts:
 
 
 def says_ephemeral(key: str, value: bytes) -> bool:
-    """Whether this part of a member's metadata says that it is ephemeral."""
+    """Return True if one entry of a member's metadata declares that member to be ephemeral."""
     return key == FACTS_KEY and facts_of(value).is_ephemeral
 
 
 def is_permanent(member: Member, layout: Layout) -> bool:
-    """Whether a member is known not to be ephemeral. Its facts arrive a moment after it joins."""
+    """Return True if it is certain that a member is not ephemeral.
+
+    A member's facts arrive shortly after the member joins. Until then, only the layout can tell.
+    """
     if FACTS_KEY in member.metadata:
         return not member.is_ephemeral
     return layout.node(member.id) is not None or member.id in layout.voters
 
 
 def lacks_register_sets(member: Member) -> bool:
-    """Whether a member is known to run a release that keeps registers with blobs."""
+    """Return True if a member's release is known to replicate registers only like blobs."""
     facts = member.metadata.get(FACTS_KEY)
     return facts is not None and not supports(facts_of(facts).wire[1], Feature.REGISTER_SETS)
 
 
 def lacks_forgetting(member: Member) -> bool:
-    """Whether a member may run a release that keeps old values of forgotten registers."""
+    """Return True unless a member's release is known to support the removal of tombstones."""
     return not supports(facts_of(member.metadata.get(FACTS_KEY)).wire[1], Feature.FORGETTING)
 
 
 def all_keep_versions(members: Iterable[Member], layout: Layout) -> bool:
-    """Whether no member is known to run a release that keeps no versions of tags.
+    """Return True unless some member runs a release that is too old to keep versions of tags.
 
-    A member that is down counts while it is expected back.
+    A member that is down still counts, as long as the cluster expects it to return.
     """
     return all(
         supports(facts_of(member.metadata[FACTS_KEY]).wire[1], Feature.TAG_VERSIONS)
@@ -187,17 +193,17 @@ def all_keep_versions(members: Iterable[Member], layout: Layout) -> bool:
 
 
 def has_vanished(member: Member) -> bool:
-    """Whether a member is ephemeral and gone; gossip remembers it for a moment."""
+    """Return True for an ephemeral member that has gone, but that gossip still lists."""
     return member.is_ephemeral and member.state >= MemberState.DEAD
 
 
 def is_drained(member: Member) -> bool | None:
-    """Whether a member has last announced that all its data has moved to others."""
+    """Return whether all of a draining member's data has moved, or None if it is not draining."""
     return load_of(member.metadata.get(LOAD_KEY)).is_drained
 
 
 def has_left(member: Member, layout: Layout) -> bool:
-    """Whether a member is down and not expected back: it was ephemeral, drained or removed."""
+    """Return True if a member is down for good, because it was ephemeral, drained or removed."""
     if member.state < MemberState.DEAD:
         return False
     entry = layout.node(member.id)
@@ -207,24 +213,24 @@ def has_left(member: Member, layout: Layout) -> bool:
 
 
 def facts_of_workers(members: Iterable[Member]) -> list[NodeFacts]:
-    """The facts of those members that have slots."""
-    facts = (facts_of(member.metadata.get(FACTS_KEY)) for member in members)
-    return [one for one in facts if one.slots]
+    """Return the facts of the members that can run tasks."""
+    announced = (facts_of(member.metadata.get(FACTS_KEY)) for member in members)
+    return [facts for facts in announced if facts.slots]
 
 
 def build_of(member: Member) -> str:
-    """The build that a member runs; empty before 0.4.0."""
+    """Return the hash of the source that a member runs, or "" for a release before 0.4.0."""
     return member.metadata.get(BUILD_KEY, b"").decode(errors="replace")
 
 
 def name_of(member: Member) -> str:
-    """The display name of a member, if it is known."""
+    """Return a member's display name, or the start of its ID if the name has not arrived yet."""
     return facts_of(member.metadata.get(FACTS_KEY)).name or member.id[:8]
 
 
 @functools.lru_cache(FACTS_MAX)
 def load_of(value: bytes | None) -> NodeLoad:
-    """The load in a metadata value; the defaults if there is none or it is not understood."""
+    """Decode a node's load from gossip metadata. An invalid value yields the defaults."""
     try:
         return decode(value, NodeLoad) if value else NodeLoad()
     except BadMessage:
@@ -232,7 +238,7 @@ def load_of(value: bytes | None) -> NodeLoad:
 
 
 def clock_of(value: bytes | None) -> NodeClock:
-    """The clock in a metadata value; the defaults if there is none or it is not understood."""
+    """Decode a clock's error from gossip metadata. A missing or invalid value yields no error."""
     try:
         return decode(value, NodeClock) if value else NodeClock()
     except BadMessage:

@@ -1,7 +1,8 @@
-"""Each node's usage over the last hour, and its sum over nodes.
+"""Records each node's resource usage over the last hour, for the charts of the web UI.
 
-A node samples itself and sends nothing. Whoever draws a chart fetches the samples that it does not
-have yet, and adds them to its `Sum`. Steps are numbered by the wall clock of the node that asks.
+Time is divided into *steps* of `STEP_S` seconds. Each node samples its own usage once per step, and
+sends nothing by itself. A node that draws a chart fetches the samples that it lacks, and adds them
+to its `Sum`. The steps are numbered according to that node's clock.
 """
 
 from __future__ import annotations
@@ -18,14 +19,14 @@ from peerdisco_common.rest.activity import Point
 STEP_S = 15.0
 STEPS_MAX = 240
 VALUES = Point.__struct_fields__[2:]
-"""The meaning of the values of a sample; later releases may append some."""
+"""The names of the values in a sample. Later releases may append further values."""
 
 
 class SamplesWanted(Message, frozen=True, array_like=True):
-    """Asks for the samples of the steps after `after`, up to `until`.
+    """A request for a node's usage samples, from the step after `after` up to the step `until`.
 
     Attributes:
-        now: The caller's wall time, by which the steps are shifted if the clocks differ.
+        now: The caller's wall time. If the clocks differ, the step numbers are shifted to match.
     """
 
     after: int
@@ -34,7 +35,7 @@ class SamplesWanted(Message, frozen=True, array_like=True):
 
 
 class UsageSample(Message, frozen=True, array_like=True):
-    """The VALUES of one node in the step that ends at `step * STEP_S`."""
+    """One node's resource usage during the step that ends at the time `step * STEP_S`."""
 
     step: int
     values: tuple[float, ...]
@@ -47,7 +48,7 @@ class Samples(Message, frozen=True, array_like=True):
 
 
 class Sampler:
-    """The samples of this node.
+    """Samples this node's resource usage once per step, and keeps the last hour's samples.
 
     Attributes:
         latest: The usage at the last sample, or at the start.
@@ -70,20 +71,23 @@ class Sampler:
             await asyncio.sleep((round(wall / STEP_S) + 1) * STEP_S - wall)
             usage = await self._usage()
             step = round(usage.at / STEP_S)
-            while self._samples and self._samples[-1].step >= step:  # the clock was set back
+            while self._samples and self._samples[-1].step >= step:  # The clock was set back.
                 self._samples.pop()
-            self._samples.append(UsageSample(step, _values(self.latest, usage, now() - began)))
-            self.latest, began = usage, now()
+            self._samples.append(
+                UsageSample(step, _compute_values(self.latest, usage, now() - began))
+            )
+            self.latest = usage
+            began = now()
 
     def samples(self, wanted: SamplesWanted) -> Samples:
-        """The wanted samples, with their steps shifted to the caller's clock."""
+        """Return the requested samples, numbered according to the caller's clock."""
         shift = round((wanted.now - self._wall_time()) / STEP_S)
-        after, until = wanted.after - shift, wanted.until - shift
-        chosen = (one for one in self._samples if after < one.step <= until)
-        return Samples(tuple(UsageSample(one.step + shift, one.values) for one in chosen))
+        shifted = (UsageSample(sample.step + shift, sample.values) for sample in self._samples)
+        chosen = (sample for sample in shifted if wanted.after < sample.step <= wanted.until)
+        return Samples(tuple(chosen))
 
 
-def _values(before: Usage, after: Usage, seconds: float) -> tuple[float, ...]:
+def _compute_values(before: Usage, after: Usage, seconds: float) -> tuple[float, ...]:
     def rate(*counters: str) -> float:
         grown: float = sum(getattr(after, name) - getattr(before, name) for name in counters)
         return round(max(grown, 0) / seconds, 4)
@@ -102,14 +106,14 @@ def _values(before: Usage, after: Usage, seconds: float) -> tuple[float, ...]:
 
 
 class Sum:
-    """The samples of some nodes, added up by step. It keeps those of nodes that are gone."""
+    """Adds up the usage samples of several nodes for each step, including nodes that have gone."""
 
     def __init__(self) -> None:
         self._totals: dict[int, tuple[int, tuple[float, ...]]] = {}
         self._reached: dict[str, int] = {}
 
     def reached(self, node: str, until: int) -> int:
-        """The last step with a sample from a node, or the start of the hour before `until`."""
+        """Return the step of a node's last sample, or else the first step of the hour."""
         return self._reached.get(node, until - STEPS_MAX)
 
     def add(self, node: str, samples: Iterable[UsageSample]) -> None:
@@ -125,14 +129,15 @@ class Sum:
 
     def keep(self, until: int) -> None:
         """Forget samples more than an hour older than the step `until`."""
-        if any(step > until for step in self._totals):  # the clock was set back
-            self._totals, self._reached = {}, {}
+        if any(step > until for step in self._totals):  # The clock was set back.
+            self._totals = {}
+            self._reached = {}
         oldest = until - STEPS_MAX
-        self._totals = {step: one for step, one in self._totals.items() if step > oldest}
+        self._totals = {step: total for step, total in self._totals.items() if step > oldest}
         self._reached = {node: step for node, step in self._reached.items() if step > oldest}
 
     def points(self) -> tuple[Point, ...]:
-        """The sums as points of a chart, oldest first."""
+        """Return the sums as the points of a chart, oldest first."""
         return tuple(
             Point(at=step * STEP_S, nodes=nodes, **dict(zip(VALUES, totals, strict=True)))
             for step, (nodes, totals) in sorted(self._totals.items())

@@ -1,8 +1,8 @@
-"""What a node reports about itself: its pending work by gossip, how busy it is on request.
+"""Spreads each node's load through the cluster, partly by gossip and partly on request.
 
-What `safety.py` needs goes through gossip, since every node must know it at any time. The number of
-running tasks changes every second, which would flood gossip in a large cluster, so nodes request it
-when a user looks at the cluster.
+Every node must always know the pending repairs of all nodes, to judge the cluster's fault tolerance
+(`safety.py`). Those figures therefore travel by gossip. The number of running tasks changes every
+second, which would flood a large cluster. A node polls for it only while a user is looking.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from peerdisco_dht import Condition, Layout, Storage
 from peerdisco_gossip import Datagrams, Member, Membership, MemberState
 
 CHANNEL = 4
-"""The datagram channel. An empty datagram is a request; the response is a `NodeUse`."""
+"""The UDP channel for polls. A request is an empty datagram, and its response is a `NodeUse`."""
 INTERVAL_S = 2.0
 """How often a node measures its load, and how long the responses to a poll are used at most."""
 POLLED_NODES_PER_S = 25
@@ -35,12 +35,14 @@ REBUILD_BYTES_STEP = 1 << 20
 SECONDS_STEP = 5
 GROUPS_MAX = 3
 GROUPS_CHARACTERS_MAX = 100
-"""Total length of the group names after the first: a gossip value has half a kilobyte at most."""
+"""Limits the group names after the first, because a gossip value can take at most 512 bytes."""
 NOT_GOSSIPED = ("ended", "memory_taken_bytes", "gpus_taken", "scarce", "memory_used_bytes")
 
 Weakest = tuple[int, Sequence[str]]
-"""How many more voters the weakest groups of a node can lose, -1 when they have lost their
-majority; and their names."""
+"""How many more voters a node's weakest Raft groups can lose, and the names of those groups.
+
+The number is -1 if the groups have lost their majority.
+"""
 
 
 class TaskCounts(Protocol):
@@ -51,18 +53,23 @@ class TaskCounts(Protocol):
         """How many attempts have ended so far, as in `NodeUse`."""
 
     def taken(self) -> Reserved:
-        """The resources that the running attempts have reserved."""
+        """Return the resources that the running attempts have reserved."""
 
 
 class PolledLoad(NamedTuple):
-    """A node's response to a poll, with its gossiped load then, to detect newer gossip."""
+    """A node's response to a poll.
+
+    Attributes:
+        announced: The node's gossiped load at the time of the poll. If gossip now has a different
+            value, that value is newer than the response.
+    """
 
     use: NodeUse
     announced: bytes | None
 
 
 class Loads:
-    """The members of the cluster, as `Membership` knows them, and how busy each one is."""
+    """Announces this node's load by gossip, and polls the other nodes for theirs on request."""
 
     def __init__(
         self,
@@ -85,20 +92,24 @@ class Loads:
         self._weakest = weakest
         self._polled_at = -math.inf
         self._silent: dict[str, bytes | None] = {}
-        """Polled nodes that have not responded, with what they had announced."""
+        """The polled nodes that have not responded yet, each with its gossiped load."""
         self._all_responded = asyncio.Event()
         self._reports = {me: PolledLoad(NodeUse(), None)}
-        self.members, self.subscribe = membership.members, membership.subscribe
+        self.members = membership.members
+        self.subscribe = membership.subscribe
         datagrams.subscribe(CHANNEL, self._receive)
 
     async def run(self) -> None:
         """Measure and announce this node's load until cancelled."""
-        reported, announced = None, b""
+        reported = None
+        announced = b""
         health = self._storage.health
         while True:
-            taken, since = self._runner.taken(), self._storage.layout.since
+            taken = self._runner.taken()
+            since = self._storage.layout.since
             is_drained = await health.is_drained()
-            free_bytes, condition = (await health.space()).free, health.condition()
+            free_bytes = (await health.space()).free
+            condition = health.condition()
             load = load_now(
                 taken.slots,
                 free_bytes,
@@ -108,11 +119,12 @@ class Loads:
                 self._weakest(),
             )
             if since != self._storage.layout.since:
-                continue  # the layout changed while measuring
+                continue  # The figures belong to a placement that has just been replaced.
             needs_zone = condition.repair.needs_zone or self._needs_zone()
             load = replace(load, is_drained=is_drained, needs_zone=needs_zone)
             if gossiped_part(load) != reported:
-                reported, announced = gossiped_part(load), encode(load)
+                reported = gossiped_part(load)
+                announced = encode(load)
                 self._membership.set_metadata(LOAD_KEY, announced)
             use = NodeUse(
                 free_bytes=load.free_bytes,
@@ -121,15 +133,16 @@ class Loads:
                 scarce=condition.repair.scarce,
             )
             self._reports[self._me] = PolledLoad(use, announced)
-            self._own_use()
+            self._update_own_use()
             health.news.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(INTERVAL_S):
                     await health.news.wait()
 
-    def _own_use(self) -> NodeUse:
-        """Bring the figures of tasks in this node's report up to date, and return it."""
-        report, taken = self._reports[self._me], self._runner.taken()
+    def _update_own_use(self) -> NodeUse:
+        """Update the task figures in this node's own report, and return the report."""
+        report = self._reports[self._me]
+        taken = self._runner.taken()
         use = replace(
             report.use,
             slots_busy=taken.slots,
@@ -142,8 +155,9 @@ class Loads:
         return use
 
     def of(self, member: Member) -> NodeLoad:
-        """The latest known load of a member, from its last response or from gossip."""
-        announced, report = member.metadata.get(LOAD_KEY), self._reports.get(member.id)
+        """Return a member's latest known load, combined from gossip and the last poll."""
+        announced = member.metadata.get(LOAD_KEY)
+        report = self._reports.get(member.id)
         load = load_of(announced)
         if report is None:
             return load
@@ -152,8 +166,8 @@ class Loads:
         return replace(load, **asdict(report.use))
 
     async def refresh(self) -> None:
-        """Poll all living nodes, unless that was done a moment ago."""
-        self._own_use()
+        """Poll all live nodes and wait briefly for them, unless the last poll is still recent."""
+        self._update_own_use()
         now = asyncio.get_running_loop().time()
         nodes = len(self._reports.keys() | self._silent.keys())
         if now >= self._polled_at + min(INTERVAL_S, POLL_TIMEOUT_S + nodes / POLLED_NODES_PER_S):
@@ -183,7 +197,7 @@ class Loads:
 
     def _receive(self, sender: str, address: Address, payload: bytes) -> None:
         if not payload:
-            self._datagrams.send(address, CHANNEL, encode(self._own_use()))
+            self._datagrams.send(address, CHANNEL, encode(self._update_own_use()))
         elif sender in self._silent:
             announced = self._silent.pop(sender)
             with contextlib.suppress(BadMessage):
@@ -193,7 +207,10 @@ class Loads:
 
 
 def gossiped_part(load: NodeLoad) -> NodeLoad:
-    """The part of a load whose changes are gossiped; of the free space only the magnitude."""
+    """Reduce a load to the values whose changes are worth a new gossip message.
+
+    The free space is reduced to its order of magnitude, and quickly changing values are cleared.
+    """
     magnitude = load.free_bytes.bit_length()
     return replace(load, slots_busy=0, free_bytes=magnitude, rebuild_bytes=0, rebuild_s=0)
 
@@ -217,25 +234,25 @@ def load_now(
         free_bytes=free_bytes - free_bytes % FREE_BYTES_STEP,
         space=storage.space.state.value,
         rebuild_bytes=-(-repair.bytes_left // REBUILD_BYTES_STEP) * REBUILD_BYTES_STEP,
-        rebuild_s=_in_steps(rebuild_s),
+        rebuild_s=_round_to_step(rebuild_s),
         since=repair.since,
         copies=repair.fewest,
         spare=spare,
-        groups=_few(groups) if spare < layout.failures_tolerated else (),
-        safe_s=-1 if min(waits) < 0 else _roughly(max(waits)),
+        groups=_choose_group_names(groups) if spare < layout.failures_tolerated else (),
+        safe_s=-1 if min(waits) < 0 else _round_to_one_digit(max(waits)),
     )
 
 
-def _in_steps(seconds: float) -> int:
+def _round_to_step(seconds: float) -> int:
     return -1 if seconds < 0 else round(seconds / SECONDS_STEP) * SECONDS_STEP
 
 
-def _roughly(seconds: float) -> int:
+def _round_to_one_digit(seconds: float) -> int:
     """Round to one digit, so that a long repair is not announced again every few seconds."""
-    return int(float(f"{_in_steps(seconds):.1g}"))
+    return int(float(f"{_round_to_step(seconds):.1g}"))
 
 
-def _few(groups: Sequence[str]) -> tuple[str, ...]:
+def _choose_group_names(groups: Sequence[str]) -> tuple[str, ...]:
     named = list(groups[:1])
     for group in groups[1:GROUPS_MAX]:
         if sum(map(len, named[1:])) + len(group) <= GROUPS_CHARACTERS_MAX:

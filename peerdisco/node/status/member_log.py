@@ -1,4 +1,7 @@
-"""Logs the changes of members by their names, which arrive a moment after a new member."""
+"""Logs the state changes of members under their display names.
+
+A new member's name arrives shortly after the member itself, so its first log line waits for it.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ UNNAMED_MAX = 4096
 
 
 class MemberLog:
-    """One line for each change of another member's state."""
+    """Writes one log line whenever another member joins, becomes suspected, dies or leaves."""
 
     def __init__(self, me: str, log: Log) -> None:
         self._me = me
@@ -24,7 +27,7 @@ class MemberLog:
         """Living members that are not logged yet, because their names have not arrived."""
 
     def on_change(self, change: MemberChanged) -> None:
-        """Log a member's change; subscribe this to the membership."""
+        """Log a change of a member's state. The caller subscribes this method to gossip."""
         member = change.member
         has_name = FACTS_KEY in member.metadata
         if has_name:

@@ -1,12 +1,12 @@
-"""Paused nodes: they finish their tasks and get no new ones, until an operator resumes them.
+"""Pauses nodes, which then finish their running tasks but receive no new tasks.
 
-Each node keeps its own pause on its disk, so that it holds across restarts, and announces it in its
-gossip metadata, so that all nodes know of it. Any node forwards the request of an operator.
+A paused node saves its pause on disk, so the pause survives a restart. It also announces the pause
+by gossip, so that every coordinator knows. An operator can send the request to any node.
 
-A node also pauses itself when it fails the tasks of many jobs. A fault is a task that failed here
-and succeeded elsewhere, which the job's coordinator reports; a failure of the user's code, or of a
-server that all nodes need, does not count. Since a fault of all machines must not stop the cluster,
-only a third of the living nodes may pause themselves; the others resume.
+A node also pauses itself after *faults* in many jobs. A fault is a task that has failed on this
+node and then succeeded on another node, and the job's coordinator reports it. A bug in the user's
+code fails everywhere, so it is never a fault. A problem that affects all machines must not stop the
+whole cluster, so at most a third of the live nodes may pause themselves.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ GOSSIP_TIMEOUT_S = 2.0
 """How long a node waits until gossip confirms a change that it forwarded."""
 CHECK_INTERVAL_S = 2.0
 REASON_BYTES_MAX = 300
-"""The longest reason of a pause; it has to fit into a metadata value of gossip."""
+"""The reason for a pause is cut to this length, so that it fits into a gossip value."""
 FAULTY_JOBS = 5
 """A node pauses itself after faults in this many consecutive jobs."""
 FAULTS_SPAN_S = 60.0
@@ -47,10 +47,10 @@ PAUSES_CACHED_MAX = 4096
 
 
 class Pause(Message, frozen=True, array_like=True):
-    """Why and since when a node gets no new tasks.
+    """Records why and since when a node receives no new tasks.
 
     Attributes:
-        at: Wall time.
+        at: The start of the pause, in seconds since the epoch.
         is_own: Whether the node paused itself.
         is_final: Whether the node is about to end, so that it cannot be resumed.
     """
@@ -74,10 +74,10 @@ class Fault(Message, frozen=True, array_like=True):
 
 
 class Pauses:
-    """This node's pause, and what is known of the others'.
+    """Pauses and resumes this node, and forwards an operator's requests to other nodes.
 
     Attributes:
-        own: This node's pause; None while it takes tasks.
+        own: This node's pause, or None while the node accepts tasks.
     """
 
     def __init__(
@@ -95,30 +95,30 @@ class Pauses:
         self._wall_time = wall_time
         self._callbacks: list[Callable[[], None]] = []
         self._faults: dict[str, float] = {}
-        """The jobs with a fault since the last task that succeeded here, and its time."""
+        """The time of each job's first fault, since the last task that succeeded on this node."""
         self._saving = asyncio.Lock()
         self.own: Pause | None = None
         peers.serve(PAUSE_METHOD, self._on_order)
         peers.serve(FAULT_METHOD, self._on_fault)
 
     def subscribe(self, callback: Callable[[], None]) -> None:
-        """Call back whenever this node pauses or resumes."""
+        """Call `callback` whenever this node pauses or resumes."""
         self._callbacks.append(callback)
 
     async def load(self) -> None:
-        """Continue a pause from before the restart."""
+        """Restore the pause that was saved before the node restarted, if any."""
         if await self._disk.size(PATH) is None:
             return
         try:
-            self._become(decode(await self._disk.read(PATH), Pause))
+            self._set_pause(decode(await self._disk.read(PATH), Pause))
         except BadMessage as error:
             logger.warning("pause_unreadable path=%s error=%s", PATH, error)
 
     async def run(self) -> None:
-        """Resume when too many nodes have paused themselves."""
+        """Resume this node if it has paused itself but too many others have too. Runs forever."""
         while True:
             await asyncio.sleep(CHECK_INTERVAL_S)
-            if self.own is not None and self.own.is_own and not self._may_stay(self.own):
+            if self.own is not None and self.own.is_own and not self._may_pause_itself(self.own):
                 logger.warning("resumed too many nodes have paused themselves")
                 try:
                     await self._change(None)
@@ -126,26 +126,26 @@ class Pauses:
                     logger.warning("pause_not_removed path=%s error=%s", PATH, error)
 
     def close(self, reason: str) -> None:
-        """Take no new tasks until the node restarts."""
+        """Stop accepting tasks until the node restarts. An operator cannot end this pause."""
         logger.info("closing reason=%r", reason)
-        self._become(Pause(reason, self._wall_time(), is_final=True))
+        self._set_pause(Pause(reason, self._wall_time(), is_final=True))
 
-    def did_well(self) -> None:
+    def note_success(self) -> None:
         """Forget earlier faults, since a task has succeeded on this node."""
         self._faults.clear()
 
     async def order(self, node: str, reason: str) -> None:
         """Pause a node, or resume it if `reason` is empty, and wait for gossip to confirm it.
 
-        Raises OSError: the node did not respond, or cannot save it.
+        Raises OSError if that node does not respond, or cannot save the change.
         """
         await self._peers.call(
             node, PAUSE_METHOD, encode(PauseOrder(reason)), timeout=CALL_TIMEOUT_S
         )
-        await gossiped(lambda: self.is_paused(node) == bool(reason))
+        await wait_for_gossip(lambda: self.is_paused(node) == bool(reason))
 
     def is_paused(self, node: str) -> bool:
-        """Whether a node takes no new tasks, as far as this one knows."""
+        """Return True if a node is paused, according to the latest gossip."""
         if node == self._me:
             return self.own is not None
         member = self._membership.member(node)
@@ -154,7 +154,7 @@ class Pauses:
     async def _on_order(self, _peer: str, body: bytes) -> bytes:
         reason = decode(body, PauseOrder).reason
         logger.info("pause_ordered reason=%r", reason)
-        await self._change(Pause(_cut(reason), self._wall_time()) if reason else None)
+        await self._change(Pause(_shorten(reason), self._wall_time()) if reason else None)
         return b""
 
     async def _on_fault(self, _peer: str, body: bytes) -> bytes:
@@ -169,7 +169,7 @@ class Pauses:
         return b""
 
     async def _pause_myself(self, pause: Pause) -> None:
-        if not self._may_stay(pause):
+        if not self._may_pause_itself(pause):
             logger.warning("not_paused reason=%r too few nodes would be left", pause.reason)
             return
         logger.warning("paused reason=%r `peerdisco nodes resume` ends it", pause.reason)
@@ -179,26 +179,29 @@ class Pauses:
             logger.warning("pause_not_saved path=%s error=%s", PATH, error)
 
     async def _change(self, pause: Pause | None) -> None:
-        """Pause or resume at once, and save that. Raises OSError if it cannot be saved."""
+        """Pause or resume this node at once, and then save the change. Raises OSError."""
         if pause is None and self.own is None:
             return
         if self.own is not None and self.own.is_final:
             raise OSError(f"it takes no more tasks, since {self.own.reason}")
-        self._become(pause)
-        async with self._saving:  # of concurrent changes, the last one wins
+        self._set_pause(pause)
+        async with self._saving:  # The last of several concurrent changes wins.
             if self.own is None:
                 await self._disk.remove(PATH)
             elif not self.own.is_final:
                 await self._disk.write(PATH, encode(self.own))
 
-    def _become(self, pause: Pause | None) -> None:
+    def _set_pause(self, pause: Pause | None) -> None:
         self.own = pause
         self._membership.set_metadata(PAUSE_KEY, b"" if pause is None else encode(pause))
         for callback in self._callbacks:
             callback()
 
-    def _may_stay(self, mine: Pause) -> bool:
-        """Whether this node may pause itself: only the earliest third of the nodes may."""
+    def _may_pause_itself(self, mine: Pause) -> bool:
+        """Return True unless a third of the live nodes paused themselves before this node did.
+
+        All nodes order the pauses in the same way, so they agree on which nodes must resume.
+        """
         living = [
             member
             for member in self._membership.members()
@@ -215,8 +218,8 @@ class Pauses:
         return len(earlier) < len(living) // FAULTY_SHARE
 
 
-async def gossiped(is_known: Callable[[], bool]) -> None:
-    """Wait up to GOSSIP_TIMEOUT_S until gossip confirms a change that this node forwarded."""
+async def wait_for_gossip(is_known: Callable[[], bool]) -> None:
+    """Wait until `is_known` reports that gossip has delivered a change, or until a timeout."""
     deadline = asyncio.get_running_loop().time() + GOSSIP_TIMEOUT_S
     while not is_known():
         if asyncio.get_running_loop().time() >= deadline:
@@ -225,20 +228,20 @@ async def gossiped(is_known: Callable[[], bool]) -> None:
 
 
 def pause_of(member: Member) -> Pause | None:
-    """The pause that a member announces; None while it takes tasks."""
-    return _decoded(member.metadata.get(PAUSE_KEY, b""))
+    """Return the pause that a member announces, or None if the member accepts tasks."""
+    return _decode_pause(member.metadata.get(PAUSE_KEY, b""))
 
 
-@functools.lru_cache(PAUSES_CACHED_MAX)  # pauses are read all the time
-def _decoded(value: bytes) -> Pause | None:
+@functools.lru_cache(PAUSES_CACHED_MAX)  # Pauses are read constantly.
+def _decode_pause(value: bytes) -> Pause | None:
     try:
         return decode(value, Pause) if value else None
-    except BadMessage:  # from a later version: the node is paused all the same
+    except BadMessage:  # A later release wrote the value, but the node is still paused.
         return Pause("for a reason that this version cannot read", 0.0)
 
 
-def paused(living: Sequence[Member]) -> tuple[str, ...]:
-    """A notice that names the paused nodes and why; empty when there are none."""
+def warn_of_paused_nodes(living: Sequence[Member]) -> tuple[str, ...]:
+    """Return a tuple with a notice that names the paused nodes, or an empty tuple."""
     found = [(name_of(member), pause_of(member)) for member in living]
     names = [f"{name} ({pause.reason})" for name, pause in found if pause and not pause.is_final]
     if not names:
@@ -248,5 +251,5 @@ def paused(living: Sequence[Member]) -> tuple[str, ...]:
     )
 
 
-def _cut(reason: str) -> str:
+def _shorten(reason: str) -> str:
     return reason.encode()[:REASON_BYTES_MAX].decode(errors="ignore")

@@ -1,8 +1,8 @@
-"""What must finish before a machine can safely be lost, from the living nodes' reports. Pure.
+"""Derives from the nodes' reports what must finish before a machine can safely fail. Pure.
 
-Each node reports its pending work in gossip (`load.py`), with the placement that it refers to, so
-old reports do not count after a change of the layout. What a node has not reported, or an older
-version cannot report, is not guaranteed.
+Each node reports its pending repairs by gossip (`load.py`). A report names the placement that it
+refers to, so an old report does not count after the layout has changed. The status never promises
+safety on the strength of a report that is missing, or that an earlier release cannot make.
 """
 
 from __future__ import annotations
@@ -36,17 +36,21 @@ REUNION_S = 15.0
 ZONES_MIN = 3
 AFTER_REPLACEMENT = "more follow when silent nodes return or are replaced (`layout.dead_after_s`)"
 UNREPORTED = -1
-"""The `since` of a node whose version does not report it."""
+"""The value of `NodeLoad.since` for a node whose release does not report that field."""
 
 
-def lacking(layout: Layout, living: Sequence[Member], quiet_s: float) -> tuple[Lack, ...]:
-    """What keeps the cluster from losing as many nodes as its copies allow, the worst first.
+def list_weaknesses(layout: Layout, living: Sequence[Member], quiet_s: float) -> tuple[Lack, ...]:
+    """Return the reasons why the cluster is less fault tolerant than its replica count allows.
 
-    `quiet_s` is the time since a node last joined or left.
+    The most serious reason comes first. `quiet_s` is the time since any node joined or left.
     """
-    down = {one.id for one in layout.placement.candidates()} - {member.id for member in living}
-    lacks = [*_unreported(living), *_unsettled(layout, _loads(living), is_whole=not down)]
-    if names := _draining(layout, living, is_done=False):
+    storage_nodes = {node.id for node in layout.placement.candidates()}
+    down = storage_nodes - {member.id for member in living}
+    lacks = [
+        *_list_missing_reports(living),
+        *_list_pending_repairs(layout, _collect_loads(living), is_whole=not down),
+    ]
+    if names := _list_draining(layout, living, is_done=False):
         lacks.append(Lack(what=f"data is still moving off {few(names)}"))
     if quiet_s < SETTLE_S:
         left_s = max(1, round(SETTLE_S - quiet_s))
@@ -55,7 +59,7 @@ def lacking(layout: Layout, living: Sequence[Member], quiet_s: float) -> tuple[L
 
 
 def zone_facts(layout: Layout, living: Sequence[Member]) -> ZoneFacts | None:
-    """Whether a whole zone may be lost; None unless nodes name zones, and there are several."""
+    """Report whether the cluster can lose a whole zone, or return None if it has no zones."""
     placement = layout.placement
     count = len(placement.zone_sizes())
     if count < 2 or not any(node.zone for node in placement.candidates()):
@@ -73,15 +77,15 @@ def zone_facts(layout: Layout, living: Sequence[Member]) -> ZoneFacts | None:
             f"one zone has too many of the {placement.register_set_size} replicas of a tag; "
             "add nodes to the smaller zones, or another zone"
         )
-    elif names := [name for name, load in _loads(living).items() if load.needs_zone]:
+    elif names := [name for name, load in _collect_loads(living).items() if load.needs_zone]:
         obstacle = f"some files or Raft groups may depend on one zone, as reported by {few(names)}"
-    survives = all(one.survives(down) for one in (placement, *layout.previous))
+    survives = all(each.survives(down) for each in (placement, *layout.previous))
     dead = set(down) - {member.id for member in living}
     return ZoneFacts(
         count=count,
         obstacle=obstacle,
         survives_outage=survives,
-        survives_deaths=all(one.survives(dead) for one in (placement, *layout.previous)),
+        survives_deaths=all(each.survives(dead) for each in (placement, *layout.previous)),
     )
 
 
@@ -114,62 +118,63 @@ def are_all_living(layout: Layout, members: Sequence[Member]) -> bool:
     return living.issuperset((*expected, *storing, *layout.voters))
 
 
-def held_back(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
-    """A notice that names the nodes whose release keeps the cluster from surviving more."""
+def warn_of_limited_replicas(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
+    """Return a notice if old nodes keep tags and jobs from getting more replicas."""
     names = [name_of(member) for member in living if lacks_register_sets(member)]
     if not names or not register_replicas_wanted(layout):
         return ()
     return (f"Tags and jobs will survive more failures when these are upgraded: {few(names)}.",)
 
 
-def kept_out(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
-    """A notice that names the nodes whose release keeps new nodes from storing data."""
+def warn_of_blocked_joins(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
+    """Return a notice if old nodes keep new nodes from storing data."""
     names = [name_of(member) for member in living if lacks_forgetting(member)]
-    if not (names and layout.forgetting.epoch and joining(layout, living)):
+    if not (names and layout.forgetting.epoch and list_joining_nodes(layout, living)):
         return ()
     return (f"No further node stores data until these are upgraded or stopped: {few(names)}.",)
 
 
-def drained(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
-    """A notice that names the drained nodes which still run; empty when there are none."""
-    names = _draining(layout, living, is_done=True)
+def report_drained_nodes(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
+    """Return a notice if any drained nodes are still running, although they can be stopped."""
+    names = _list_draining(layout, living, is_done=True)
     return (f"Drained nodes hold nothing, and can be stopped: {few(names)}.",) if names else ()
 
 
-def joining(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
-    """The names of the nodes that will store data once they have been alive for long enough."""
+def list_joining_nodes(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
+    """Return the names of the new nodes that will store data after their waiting period."""
     placed = {*(node.id for node in layout.nodes), *layout.lost}
     new = (member for member in living if member.id not in placed)
-    return tuple(
-        sorted(name_of(one) for one in new if facts_of(one.metadata.get(FACTS_KEY)).stores)
-    )
+    offering = (member for member in new if facts_of(member.metadata.get(FACTS_KEY)).stores)
+    return tuple(sorted(map(name_of, offering)))
 
 
-def _draining(layout: Layout, living: Sequence[Member], *, is_done: bool) -> list[str]:
+def _list_draining(layout: Layout, living: Sequence[Member], *, is_done: bool) -> list[str]:
     nodes = {node.id for node in layout.nodes if node.state is NodeState.DRAINING}
-    return [name_of(one) for one in living if one.id in nodes and is_drained(one) is is_done]
+    draining = (member for member in living if member.id in nodes)
+    return [name_of(member) for member in draining if is_drained(member) is is_done]
 
 
-def stuck(living: Sequence[Member]) -> tuple[str, ...]:
-    """The Raft groups that have lost their majority, as reported by a living node."""
-    loads = [load for load in _loads(living).values() if load.spare < 0]
-    return _groups(loads)
+def list_stuck_groups(living: Sequence[Member]) -> tuple[str, ...]:
+    """Return the Raft groups that have lost their majority, according to any live node."""
+    loads = [load for load in _collect_loads(living).values() if load.spare < 0]
+    return _collect_groups(loads)
 
 
 def unavailable_groups(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
-    """The groups without a majority, the layout's included even if no living node reports it."""
-    groups, alive = stuck(living), [member.id for member in living]
+    """Return the Raft groups without a majority, even the layout's if no node reports it."""
+    groups = list_stuck_groups(living)
+    alive = [member.id for member in living]
     votes = sum(voter in alive for voter in layout.voters)
     is_lost = bool(layout.voters) and votes <= len(layout.voters) // 2
     return (*groups, LAYOUT_GROUP) if is_lost and LAYOUT_GROUP not in groups else groups
 
 
 def fewest_copies(living: Sequence[Member]) -> int:
-    """The fewest copies of any under-replicated file; -1 if there is none."""
-    return min((load.copies for load in _loads(living).values() if load.copies), default=-1)
+    """Return the lowest replica count among under-replicated blobs, or -1 if there are none."""
+    return min((load.copies for load in _collect_loads(living).values() if load.copies), default=-1)
 
 
-def _loads(living: Sequence[Member]) -> Mapping[str, NodeLoad]:
+def _collect_loads(living: Sequence[Member]) -> Mapping[str, NodeLoad]:
     return {
         name_of(each): load_of(each.metadata[LOAD_KEY]) for each in living if _has_reported(each)
     }
@@ -179,45 +184,47 @@ def _has_reported(member: Member) -> bool:
     return LOAD_KEY in member.metadata
 
 
-def _unreported(living: Sequence[Member]) -> Iterator[Lack]:
+def _list_missing_reports(living: Sequence[Member]) -> Iterator[Lack]:
     if silent := [name_of(each) for each in living if not _has_reported(each)]:
         yield Lack(what=f"no status received yet from {few(silent)}")
-    if old := [name for name, load in _loads(living).items() if load.since == UNREPORTED]:
+    if old := [name for name, load in _collect_loads(living).items() if load.since == UNREPORTED]:
         yield Lack(
             what="these nodes run an older version that does not report whether data is safe: "
             f"{few(old)}"
         )
 
 
-def _unsettled(layout: Layout, loads: Mapping[str, NodeLoad], *, is_whole: bool) -> Iterator[Lack]:
+def _list_pending_repairs(
+    layout: Layout, loads: Mapping[str, NodeLoad], *, is_whole: bool
+) -> Iterator[Lack]:
     if layout.previous:
         what = "tags and jobs are moving to other nodes"
-        yield Lack(what=what, seconds=_longest(loads.values()))
+        yield Lack(what=what, seconds=_find_longest_wait(loads.values()))
     search = {
         name: load for name, load in loads.items() if load.since not in (UNREPORTED, layout.since)
     }
     if search:
         what = f"still checking for missing file copies: {few([*search])}"
-        yield Lack(what=what, seconds=_longest(search.values()))
+        yield Lack(what=what, seconds=_find_longest_wait(search.values()))
     if rare := [load for load in loads.values() if load.copies]:
         copies = min(load.copies for load in rare)
         nodes = "one node" if copies == 1 else f"{copies} nodes"
         outlook = "more copies are being made" if is_whole or copies == 1 else AFTER_REPLACEMENT
         what = f"some files have copies on {nodes} only; {outlook}"
-        yield Lack(what=what, can_lose=copies - 1, seconds=_longest(rare))
+        yield Lack(what=what, can_lose=copies - 1, seconds=_find_longest_wait(rare))
     for spare in range(layout.failures_tolerated):
-        weak = _groups(load for load in loads.values() if load.spare == spare)
+        weak = _collect_groups(load for load in loads.values() if load.spare == spare)
         if (len(layout.voters) - 1) // 2 == spare and LAYOUT_GROUP not in weak:
-            weak = (*weak, LAYOUT_GROUP)  # during an election no node reports it
+            weak = (*weak, LAYOUT_GROUP)  # No node reports it during an election.
         if weak:
             yield Lack(what=f"too few Raft voters for {few(weak)}", can_lose=spare)
 
 
-def _groups(loads: Iterable[NodeLoad]) -> tuple[str, ...]:
+def _collect_groups(loads: Iterable[NodeLoad]) -> tuple[str, ...]:
     return tuple(sorted({group for load in loads for group in load.groups}))
 
 
-def _longest(loads: Iterable[NodeLoad]) -> int:
-    """The longest remaining time of these nodes; -1 if one of them does not know."""
+def _find_longest_wait(loads: Iterable[NodeLoad]) -> int:
+    """Return how long the slowest of these nodes still needs, or -1 if any node does not know."""
     times = [load.safe_s for load in loads if load.since != UNREPORTED]
     return -1 if min(times, default=-1) < 0 else max(times)

@@ -1,7 +1,7 @@
-"""Changes the number of slots of a running node, as Disco's table of nodes does.
+"""Changes the number of task slots of a running node, as Disco's table of nodes does.
 
-The node saves the number on its disk, like a pause (`pauses.py`), together with the one that it was
-started with: a start with a different one takes precedence. Other nodes see it in the node's facts.
+The node saves the new number on its disk, so the change survives a restart. It also saves the value
+that `--slots` had, because an operator who changes that option expects the option to win.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from peerdisco.machine import Disk
 from peerdisco.node.peers import Peers
 from peerdisco.node.status.facts import FACTS_KEY, facts_of
-from peerdisco.node.status.pauses import CALL_TIMEOUT_S, gossiped
+from peerdisco.node.status.pauses import CALL_TIMEOUT_S, wait_for_gossip
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_gossip import Membership
 
@@ -31,17 +31,17 @@ class SlotsOrder(Message, frozen=True, array_like=True):
 
 
 class SavedSlots(Message, frozen=True, array_like=True):
-    """A saved number of slots, valid while the node is started with the same number."""
+    """The saved number of slots, which applies as long as `--slots` still equals `started_with`."""
 
     slots: int
     started_with: int
 
 
 class Slots:
-    """How many tasks this node runs at once.
+    """Holds the number of tasks that this node runs at once, and lets an operator change it.
 
     Args:
-        apply: Puts a changed `count` into effect, and announces it.
+        apply: Called after `count` has changed, to resize the runner and announce the new number.
     """
 
     def __init__(
@@ -61,7 +61,7 @@ class Slots:
         peers.serve(METHOD, self._on_order)
 
     async def load(self) -> None:
-        """Restore the saved number of slots, unless the node was started with another one."""
+        """Restore the saved number of slots, unless the option `--slots` has changed."""
         if await self._disk.size(PATH) is None:
             return
         try:
@@ -70,19 +70,19 @@ class Slots:
             logger.warning("slots_unreadable path=%s error=%s", PATH, error)
             return
         if saved.started_with == self._started_with:
-            await self._become(saved.slots)
+            await self._set_count(saved.slots)
         else:
             await self._disk.remove(PATH)
 
     async def order(self, node: str, slots: int) -> None:
-        """Set the slots of a node; returns when gossip has confirmed it.
+        """Set the number of slots of any node, and wait briefly until gossip confirms the change.
 
-        Raises OSError: the node did not respond, is of an earlier release, or cannot save it.
+        Raises OSError if that node does not respond, is too old, or cannot save the number.
         """
         await self._peers.call(node, METHOD, encode(SlotsOrder(slots)), timeout=CALL_TIMEOUT_S)
-        await gossiped(lambda: self._announced(node) == slots)
+        await wait_for_gossip(lambda: self._read_announced(node) == slots)
 
-    def _announced(self, node: str) -> int:
+    def _read_announced(self, node: str) -> int:
         member = self._membership.member(node)
         return 0 if member is None else facts_of(member.metadata.get(FACTS_KEY)).slots
 
@@ -90,12 +90,12 @@ class Slots:
         slots = decode(body, SlotsOrder).slots
         if not 1 <= slots <= SLOTS_MAX:
             raise BadMessage(f"a node has 1 to {SLOTS_MAX} slots; got {slots}")
-        async with self._saving:  # of concurrent changes, the last one wins
+        async with self._saving:  # The last of several concurrent changes wins.
             await self._disk.write(PATH, encode(SavedSlots(slots, self._started_with)))
-            await self._become(slots)
+            await self._set_count(slots)
         return b""
 
-    async def _become(self, slots: int) -> None:
+    async def _set_count(self, slots: int) -> None:
         logger.info("slots_set slots=%d started_with=%d", slots, self._started_with)
         self.count = slots
         await self._apply()

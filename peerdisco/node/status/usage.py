@@ -1,7 +1,6 @@
-"""A snapshot of one node's counters and gauges, taken without a message to any other node.
+"""Takes a snapshot of this node's counters and gauges, without contacting any other node.
 
-It has no history and nothing about the cluster; `api/cluster/metrics.py` adds the verdict for
-Prometheus.
+`history.py` keeps past snapshots, and `api/cluster/metrics.py` exports the current one.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from peerdisco_election import Groups
 
 
 class Usage(Message, frozen=True, array_like=True):
-    """What a node does now, and has done since it started. Counters never fall while it runs.
+    """A snapshot of one node's gauges and counters. Counters only grow until the node restarts.
 
     Attributes:
         at: When this was measured. This and `started_at` are seconds since the epoch.
@@ -78,7 +77,7 @@ class CoordinatedJobs(Protocol):
     """How many jobs have ended in each phase."""
 
     def active(self) -> list[str]:
-        """The names of the unfinished jobs."""
+        """Return the names of the unfinished jobs."""
 
 
 class UsageReader:
@@ -100,10 +99,11 @@ class UsageReader:
         self._started_at = machine.wall_time()
 
     async def snapshot(self) -> Usage:
-        """The usage now; that of processes and of the disk may be a second or two old."""
+        """Return the current usage. The figures of processes and disks may be two seconds old."""
         measured = await self._machine.meter.measure()
         succeeded, transient, permanent = self._runner.ended
-        storage, ended = self._health.condition(), self._jobs.ended
+        storage = self._health.condition()
+        ended = self._jobs.ended
         return Usage(
             at=self._machine.wall_time(),
             started_at=self._started_at,

@@ -76,7 +76,7 @@ class Pauses:
     def subscribe(self, callback):
         self.callbacks.append(callback)
 
-    def did_well(self):
+    def note_success(self):
         pass
 
     def change(self, own):

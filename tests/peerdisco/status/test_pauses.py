@@ -6,7 +6,13 @@ import pytest
 
 from peerdisco.node.status import pauses as subject
 from peerdisco.node.status.facts import FACTS_KEY, NodeFacts
-from peerdisco.node.status.pauses import FAULT_METHOD, FAULTY_JOBS, Fault, Pauses, paused
+from peerdisco.node.status.pauses import (
+    FAULT_METHOD,
+    FAULTY_JOBS,
+    Fault,
+    Pauses,
+    warn_of_paused_nodes,
+)
 from peerdisco.node.status.slots import Slots
 from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
@@ -86,12 +92,12 @@ async def test_a_pause_survives_restarts_until_any_node_ends_it():
     await cluster.nodes["a"].order("b", "new disk")
     await cluster.restart("b")
     assert ["b"] == cluster.paused()
-    (notice,) = paused(cluster.members())
+    (notice,) = warn_of_paused_nodes(cluster.members())
     assert "b (new disk)" in notice
     await cluster.nodes["c"].order("b", "")
     await cluster.restart("b")
     assert [] == cluster.paused()
-    assert () == paused(cluster.members())
+    assert () == warn_of_paused_nodes(cluster.members())
 
 
 async def test_slots_that_were_set_last_until_the_node_starts_with_another_number():
@@ -122,7 +128,7 @@ async def test_a_node_that_fails_the_tasks_of_many_jobs_pauses_itself(quick):
     jobs = [f"job{number}" for number in range(FAULTY_JOBS)]
     await cluster.faults("a", jobs[1:] * 3)
     assert [] == cluster.paused(), "these are too few jobs"
-    cluster.nodes["a"].did_well()
+    cluster.nodes["a"].note_success()
     await cluster.faults("a", jobs[:1])
     assert [] == cluster.paused(), "a task has succeeded meanwhile"
     await cluster.faults("a", jobs)
@@ -142,7 +148,7 @@ async def test_a_fault_of_all_machines_pauses_a_third_of_them(quick, monkeypatch
     cluster = Cluster("a", "b", "c", "d", "e", "f")
     jobs = [f"job{number}" for number in range(FAULTY_JOBS)]
     with monkeypatch.context() as patch:
-        patch.setattr(Pauses, "_may_stay", lambda *_: True)
+        patch.setattr(Pauses, "_may_pause_itself", lambda *_: True)
         for name in cluster.nodes:
             await cluster.faults(name, jobs)
     assert 6 == len(cluster.paused())

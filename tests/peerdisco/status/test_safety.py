@@ -10,8 +10,8 @@ from peerdisco.node.status.safety import (
     are_all_living,
     fewest_copies,
     find_lost_zones,
-    lacking,
-    stuck,
+    list_stuck_groups,
+    list_weaknesses,
 )
 from peerdisco_common.codec import encode
 from peerdisco_dht import Condition, Layout, RepairProgress, StorageNode
@@ -43,9 +43,9 @@ def cluster(**loads):
 
 
 def test_nothing_is_missing_if_every_node_says_so():
-    assert lacking(LAYOUT, cluster(), LONG_AGO) == ()
+    assert list_weaknesses(LAYOUT, cluster(), LONG_AGO) == ()
     assert fewest_copies(cluster()) == -1
-    assert stuck(cluster()) == ()
+    assert list_stuck_groups(cluster()) == ()
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,7 @@ def test_nothing_is_missing_if_every_node_says_so():
     ],
 )
 def test_a_problem_of_one_node_is_reported_by_all(load, what, seconds):
-    (lack,) = lacking(LAYOUT, cluster(bob=load), LONG_AGO)
+    (lack,) = list_weaknesses(LAYOUT, cluster(bob=load), LONG_AGO)
     assert what in lack.what
     assert (0, seconds) == (lack.can_lose, lack.seconds)
 
@@ -67,26 +67,26 @@ def test_a_problem_of_one_node_is_reported_by_all(load, what, seconds):
 def test_moving_registers_are_reported_first_with_the_longest_time():
     """`status` said that one node could be lost, and its loss then lost tags."""
     moving = msgspec.structs.replace(LAYOUT, previous=(LAYOUT.placement,))
-    (lack,) = lacking(moving, cluster(eve=NodeLoad(since=SINCE, safe_s=20)), LONG_AGO)
+    (lack,) = list_weaknesses(moving, cluster(eve=NodeLoad(since=SINCE, safe_s=20)), LONG_AGO)
     assert ("tags and jobs are moving to other nodes", 20) == (lack.what, lack.seconds)
 
 
 def test_a_job_without_progress_is_reported_by_every_node():
     members = cluster(eve=NodeLoad(since=SINCE, spare=-1, groups=("job/x",)))
-    assert stuck(members) == ("job/x",)
-    assert lacking(LAYOUT, members, LONG_AGO) == ()
+    assert list_stuck_groups(members) == ("job/x",)
+    assert list_weaknesses(LAYOUT, members, LONG_AGO) == ()
 
 
 def test_no_node_promises_anything_right_after_a_departure():
     """The affected nodes may not have reported yet."""
-    (lack,) = lacking(LAYOUT, cluster(), 1.0)
+    (lack,) = list_weaknesses(LAYOUT, cluster(), 1.0)
     assert SETTLE_S - 1 == lack.seconds
 
 
 def test_five_copies_with_jobs_on_three_nodes_survive_one_loss():
     layout = msgspec.structs.replace(LAYOUT, nodes=tuple(map(StorageNode, "abcde")), replicas=5)
     members = cluster(ada=NodeLoad(since=SINCE, spare=1, groups=("job/x",)))
-    assert [1] == [lack.can_lose for lack in lacking(layout, members, LONG_AGO)]
+    assert [1] == [lack.can_lose for lack in list_weaknesses(layout, members, LONG_AGO)]
 
 
 def test_reports_fit_into_gossip():

@@ -14,7 +14,7 @@ from peerdisco.config import NodeConfig
 from peerdisco.jobpack import PYTHON
 from peerdisco.messages import GPU
 from peerdisco.node.access.client_access import left_open, open_to_network
-from peerdisco.node.joining.clocks import differing
+from peerdisco.node.joining.clocks import warn_of_wrong_clocks
 from peerdisco.node.joining.identity import Identity
 from peerdisco.node.joining.layout_group import LIVING
 from peerdisco.node.notifications.core import Health
@@ -30,19 +30,19 @@ from peerdisco.node.status.facts import (
     is_permanent,
 )
 from peerdisco.node.status.load import Loads
-from peerdisco.node.status.pauses import pause_of, paused
+from peerdisco.node.status.pauses import pause_of, warn_of_paused_nodes
 from peerdisco.node.status.retention_warning import find_retention_warning
 from peerdisco.node.status.safety import (
     REUNION_S,
     are_all_living,
-    drained,
     fewest_copies,
     find_lost_zones,
-    held_back,
-    joining,
-    kept_out,
-    lacking,
+    list_joining_nodes,
+    list_weaknesses,
+    report_drained_nodes,
     unavailable_groups,
+    warn_of_blocked_joins,
+    warn_of_limited_replicas,
     zone_facts,
 )
 from peerdisco.node.status.schedule_alerts import find_alerts
@@ -170,11 +170,14 @@ class ClusterApi:
         ready = layout.epoch > 0
         living = [member for member in self._members() if member.state in LIVING]
         permanent = [member for member in living if is_permanent(member, layout)]
-        waiting = joining(layout, permanent)
+        waiting = list_joining_nodes(layout, permanent)
         quiet_s = self._now() - self._moved_at
         workers = facts_of_workers(living)
         schedules, undelivered = find_alerts(permanent), find_undelivered(permanent)
-        stuck, lacks = unavailable_groups(layout, living), lacking(layout, permanent, quiet_s)
+        stuck, lacks = (
+            unavailable_groups(layout, living),
+            list_weaknesses(layout, permanent, quiet_s),
+        )
         has_just_returned = self._now() - self._returned_at < REUNION_S
         if stuck and has_just_returned and are_all_living(layout, self._members()):
             recovery = Lack(
@@ -211,11 +214,11 @@ class ClusterApi:
             notices=(
                 *left_open(living),
                 *open_to_network(living),
-                *differing(living),
-                *paused(living),
-                *held_back(layout, living),
-                *kept_out(layout, living),
-                *drained(layout, permanent),
+                *warn_of_wrong_clocks(living),
+                *warn_of_paused_nodes(living),
+                *warn_of_limited_replicas(layout, living),
+                *warn_of_blocked_joins(layout, living),
+                *report_drained_nodes(layout, permanent),
                 *find_retention_warning(permanent),
                 *schedules.notices(),
                 *undelivered.notices(),

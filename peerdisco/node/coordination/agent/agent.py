@@ -774,7 +774,7 @@ class Agent:
         failed them all. Other jobs continue: they may not need what is missing here.
         """
         if isinstance(outcome, Finished):
-            self._ports.pauses.did_well()
+            self._ports.pauses.note_success()
         if isinstance(outcome, Failed) and says_no_space(outcome.error.message):
             self._leftovers.disk_was_full()
         if not isinstance(outcome, Failed):
