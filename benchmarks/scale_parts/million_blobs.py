@@ -33,9 +33,9 @@ from peerdisco_dht import (
     NodeState,
     RemoveNodes,
     SetState,
-    Site,
     Storage,
     StorageConfig,
+    StorageContext,
     StorageNode,
 )
 from peerdisco_dht.blobs.blob_store import INLINE, ROWS
@@ -129,7 +129,7 @@ class Node:
         self.movers = NoMovers()
         self.log, self.index = SqliteStore(root / "log"), SqliteStore(root / "index")
         self.disk = HostDisk(root)
-        site = Site(
+        context = StorageContext(
             name,
             self.log,
             self.index,
@@ -142,7 +142,7 @@ class Node:
             StorageConfig(60.0, 60.0, 600.0, repair_interval_s=1e9, collection_interval_s=1e9),
             time.time,
         )
-        self.storage = Storage(site, datagrams=None)
+        self.storage = Storage(context, datagrams=None)
 
     def alive(self) -> list[str]:
         return self.cluster.up

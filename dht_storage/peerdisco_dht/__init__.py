@@ -17,6 +17,7 @@ from peerdisco_dht.capacity.tree import TagTree
 from peerdisco_dht.capacity.usage import Usage, UsageQuery, Used
 from peerdisco_dht.collection.messages import CollectionProgress
 from peerdisco_dht.config import StorageConfig
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import (
     BadName,
     Conflict,
@@ -65,7 +66,6 @@ from peerdisco_dht.layout.planner import (
 from peerdisco_dht.registers.registers import Registers
 from peerdisco_dht.repair.backlog import RepairProgress
 from peerdisco_dht.repair.scrub import ScrubPass
-from peerdisco_dht.site import Site
 from peerdisco_dht.storage import Storage
 from peerdisco_dht.tags.tags import Tag, TagHistory, TagInfo, TagPage, Tags
 from peerdisco_dht.tags.tokens import Caller, TokenKind
@@ -77,9 +77,9 @@ __all__ = [
     "Limit", "LookupResult", "LostNodes", "MemberView", "NoSuchBlob", "NoSuchTag", "NodeInventory",
     "NodeState", "OverQuota", "PlannerConfig", "Quota", "QuotaKind", "Registers", "RemoveNodes",
     "RepairProgress", "RequestRegisterReplicas", "Resume", "ScrubPass", "SetReplicas", "SetState",
-    "SetVoters", "Site", "SpaceState", "Storage", "StorageConfig", "StorageError", "StorageFull",
-    "StorageNode", "Tag", "TagHistory", "TagInfo", "TagPage", "TagTree", "Tags", "TokenKind",
-    "Unavailable", "Usage", "UsageQuery", "Used", "check_replicas", "choose_voters",
+    "SetVoters", "SpaceState", "Storage", "StorageConfig", "StorageContext", "StorageError",
+    "StorageFull", "StorageNode", "Tag", "TagHistory", "TagInfo", "TagPage", "TagTree", "Tags",
+    "TokenKind", "Unavailable", "Usage", "UsageQuery", "Used", "check_replicas", "choose_voters",
     "decode_layout", "durability_of", "encode_layout", "key_of_blob", "key_of_name",
     "partition_of_key", "plan", "register_replicas_wanted", "spread_voters",
 ]  # fmt: skip

@@ -15,6 +15,7 @@ from peerdisco_dht.blobs.replica_sets import ReplicaSets
 from peerdisco_dht.calls import NOTHING, Method, Nothing
 from peerdisco_dht.capacity.inventory import Inventory, InventoryCounter
 from peerdisco_dht.capacity.space import DiskSpace, Evictor, Space, SpaceState
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.layout.layout import NodeState
 from peerdisco_dht.pacing import Throttle, Traffic
@@ -23,7 +24,6 @@ from peerdisco_dht.repair.backlog import RepairProgress
 from peerdisco_dht.repair.census import Copies, count_copies
 from peerdisco_dht.repair.repair import Repair
 from peerdisco_dht.repair.scrub import Scrub, ScrubState
-from peerdisco_dht.site import Site
 
 
 class Condition(Message, frozen=True, array_like=True):
@@ -48,32 +48,36 @@ class Health:
 
     def __init__(
         self,
-        site: Site,
+        context: StorageContext,
         blob_store: BlobStore,
         disk_space: DiskSpace,
         repair: Repair,
         traffic: Traffic,
         replica_sets: ReplicaSets,
     ) -> None:
-        self._site = site
+        self._context = context
         self._blob_store = blob_store
         self._disk_space = disk_space
         self._repair = repair
-        self._counter = InventoryCounter(site, blob_store, replica_sets)
-        throttle = Throttle(traffic, site.config.scrub_bytes_per_s, site.config.scrub_bytes_per_s)
-        self._scrub = Scrub(site, blob_store, throttle)
+        self._counter = InventoryCounter(context, blob_store, replica_sets)
+        throttle = Throttle(
+            traffic, context.config.scrub_bytes_per_s, context.config.scrub_bytes_per_s
+        )
+        self._scrub = Scrub(context, blob_store, throttle)
         self._evictor = Evictor(
             disk_space,
             blob_store,
             repair.missing.replicated_elsewhere,
-            lambda: any(each.id == site.me for each in site.layouts.layout.placement.candidates()),
-            site.wall_time,
-            site.config.lease_s,
+            lambda: any(
+                each.id == context.me for each in context.layouts.layout.placement.candidates()
+            ),
+            context.wall_time,
+            context.config.lease_s,
         )
         self.news = repair.missing.news
-        site.serve(CONDITION, self._serve)
-        site.serve(SCRUB, self._begin_scrub)
-        site.serve(REPAIR, self._begin_repair)
+        context.serve(CONDITION, self._serve)
+        context.serve(SCRUB, self._begin_scrub)
+        context.serve(REPAIR, self._begin_repair)
 
     async def run(self) -> None:
         """Scrub, and evict caches when space is low, until cancelled."""
@@ -86,16 +90,16 @@ class Health:
 
     async def copies(self, blobs: Sequence[str], attributes: Mapping[str, str]) -> Copies:
         """Count the copies of some blobs of a tag with these attributes."""
-        return await count_copies(self._site, blobs, attributes)
+        return await count_copies(self._context, blobs, attributes)
 
     async def is_drained(self) -> bool | None:
         """Whether all of this node's data has moved to others; None unless it is being drained."""
-        layout = self._site.layouts.layout
-        entry = layout.node(self._site.me)
+        layout = self._context.layouts.layout
+        entry = layout.node(self._context.me)
         if entry is None or entry.state is NodeState.UP:
             return None
         old = (one.id for placement in layout.previous for one in placement.candidates())
-        return self._site.me not in old and not await self._counter.has_replicas()
+        return self._context.me not in old and not await self._counter.has_replicas()
 
     def condition(self) -> Condition:
         return Condition(self._repair.progress(), self._scrub.state, self._disk_space.space)
@@ -119,9 +123,9 @@ class Health:
 
     async def conditions(self) -> Mapping[NodeId, Condition]:
         """The condition of each node of the layout that responds."""
-        alive = self._site.members.alive()
-        nodes = [node.id for node in self._site.layouts.layout.nodes if node.id in alive]
-        responses = await ask_all(nodes, lambda node: self._site.call(node, CONDITION, NOTHING))
+        alive = self._context.members.alive()
+        nodes = [node.id for node in self._context.layouts.layout.nodes if node.id in alive]
+        responses = await ask_all(nodes, lambda node: self._context.call(node, CONDITION, NOTHING))
         return {node: each for node, each in responses.items() if isinstance(each, Condition)}
 
     async def is_low(self) -> bool:
@@ -137,8 +141,8 @@ class Health:
         return await self._call_all(REPAIR)
 
     async def _call_all(self, method: Method[Nothing, Nothing]) -> tuple[NodeId, ...]:
-        nodes = [node.id for node in self._site.layouts.layout.nodes]
-        responses = await ask_all(nodes, lambda node: self._site.call(node, method, NOTHING))
+        nodes = [node.id for node in self._context.layouts.layout.nodes]
+        responses = await ask_all(nodes, lambda node: self._context.call(node, method, NOTHING))
         return tuple(
             node for node, response in responses.items() if isinstance(response, Exception)
         )

@@ -16,9 +16,9 @@ from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.blobs.acknowledgement import Durability
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.blobs import Blobs
-from peerdisco_dht.blobs.disowning import Disowner
 from peerdisco_dht.blobs.leases import Leases
 from peerdisco_dht.blobs.moving import Piece
+from peerdisco_dht.blobs.pin_releaser import PinReleaser
 from peerdisco_dht.blobs.pinning import Pinner
 from peerdisco_dht.blobs.pins import SEGMENT_OWNER, TAG_OWNER
 from peerdisco_dht.blobs.putting import BlobInfo, Putter
@@ -37,11 +37,12 @@ from peerdisco_dht.capacity.space import DiskSpace, WritableMembers
 from peerdisco_dht.capacity.tree import TagTree
 from peerdisco_dht.capacity.usage import Usage
 from peerdisco_dht.collection.collector import Collector
-from peerdisco_dht.collection.forgetter import Forgetter
 from peerdisco_dht.collection.marker import Marker, References
 from peerdisco_dht.collection.participant import Participant
+from peerdisco_dht.collection.tombstone_collector import TombstoneCollector
 from peerdisco_dht.collection.tombstones import Tombstones
 from peerdisco_dht.config import StorageConfig
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.health import Health
 from peerdisco_dht.kademlia.service import Kademlia
@@ -65,7 +66,6 @@ from peerdisco_dht.registers.watching import Watch
 from peerdisco_dht.repair.lost import LostBlobs
 from peerdisco_dht.repair.repair import Repair
 from peerdisco_dht.repair.requests import ReplicaRequests
-from peerdisco_dht.site import Site
 from peerdisco_dht.tags.compaction import Compactor
 from peerdisco_dht.tags.head import TagHead, segments
 from peerdisco_dht.tags.quarantine import Quarantine
@@ -93,91 +93,103 @@ class Storage:
 
     def __init__(
         self,
-        site: Site,
+        context: StorageContext,
         *,
         datagrams: Datagrams | None,
         owner_of: Callable[[str, bytes], str | None] = lambda _key, _value: None,
         is_over: Callable[[str, bytes], bool] = lambda _key, _value: False,
         busy: Callable[[], bool] = lambda: False,
     ) -> None:
-        config, self._background, self._layouts = site.config, site.background, site.layouts
-        self._why_unversioned = site.why_unversioned
+        config, self._background, self._layouts = (
+            context.config,
+            context.background,
+            context.layouts,
+        )
+        self._why_unversioned = context.why_unversioned
         self._owner_of, self._is_over = owner_of, is_over
-        router = self._make_registers(site)
-        self._blob_store = BlobStore(site, leases := Leases(site.wall_time, config.lease_s))
+        router = self._make_registers(context)
+        self._blob_store = BlobStore(context, leases := Leases(context.wall_time, config.lease_s))
         traffic, disk_space, replica_sets = (
             Traffic(busy),
-            DiskSpace(site.disk, config),
-            ReplicaSets(site.layouts),
+            DiskSpace(context.disk, config),
+            ReplicaSets(context.layouts),
         )
         throttle = partial(_throttle, traffic, config)
         verifier, sender = (
             Verifier(self._blob_store, throttle()),
-            Sender(site, self._blob_store),
+            Sender(context, self._blob_store),
         )
         BlobService(
-            site, self._blob_store, verifier, replica_sets, disk_space.refusal, traffic, throttle()
+            context,
+            self._blob_store,
+            verifier,
+            replica_sets,
+            disk_space.refusal,
+            traffic,
+            throttle(),
         )
-        self._repair = Repair(site, self._blob_store, sender, throttle(), replica_sets)
-        writable = WritableMembers(site.me, site.members, disk_space)
-        putter = Putter(site, self._blob_store, sender, writable, self._repair.check_soon)
-        pinner = Pinner(site, self._blob_store, verifier, self._repair.check_soon)
-        disowner = Disowner(site, self._blob_store, self._repair.check_soon)
+        self._repair = Repair(context, self._blob_store, sender, throttle(), replica_sets)
+        writable = WritableMembers(context.me, context.members, disk_space)
+        putter = Putter(context, self._blob_store, sender, writable, self._repair.check_soon)
+        pinner = Pinner(context, self._blob_store, verifier, self._repair.check_soon)
+        pin_releaser = PinReleaser(context, self._blob_store, self._repair.check_soon)
         self.registers = Registers(router, self._rows)
         self.blobs = Blobs(
-            site,
+            context,
             self._blob_store,
             verifier,
             putter,
             pinner,
-            disowner,
+            pin_releaser,
             traffic,
             disk_space.check_put,
         )
         segments = _Segments(self.blobs)
-        self._compactor = Compactor(router, site.background, segments)
-        self._pages = Pages(router, site.background, segments)
-        self.tags = VersionedTags(site, router, segments, pinner, self._pages)
+        self._compactor = Compactor(router, context.background, segments)
+        self._pages = Pages(router, context.background, segments)
+        self.tags = VersionedTags(context, router, segments, pinner, self._pages)
         self.few_copies = Watch(self._rows, router, TAG_PREFIX, _few_copies)
-        self.usage = Usage(site, self.tags)
-        self.tree = TagTree(self.usage, site.background)
-        self.quotas = Quotas(self.registers, self.usage, site.background)
+        self.usage = Usage(context, self.tags)
+        self.tree = TagTree(self.usage, context.background)
+        self.quotas = Quotas(self.registers, self.usage, context.background)
         self._requests = ReplicaRequests(
-            site, self._blob_store, replica_sets, self.tags.named, self._repair.check_soon
+            context, self._blob_store, replica_sets, self.tags.named, self._repair.check_soon
         )
         self.health = Health(
-            site, self._blob_store, disk_space, self._repair, traffic, replica_sets
+            context, self._blob_store, disk_space, self._repair, traffic, replica_sets
         )
-        self.collector = self._make_collector(site, router)
+        self.collector = self._make_collector(context, router)
         objects = self.collector.object_to_earlier_release
-        Participant(site, self._blob_store, leases, replica_sets, self._repair, disk_space, objects)
-        self._tombstones = Tombstones(site, self._rows, self._is_dead)
-        self.forgetter = Forgetter(site, router, self.collector)
-        self.on_forgetting(disowner.forget)
-        self.lost_blobs = LostBlobs(site, self.tags, self.registers, self.collector.is_first)
+        Participant(
+            context, self._blob_store, leases, replica_sets, self._repair, disk_space, objects
+        )
+        self._tombstones = Tombstones(context, self._rows, self._is_dead)
+        self.tombstone_collector = TombstoneCollector(context, router, self.collector)
+        self.on_forgetting(pin_releaser.forget)
+        self.lost_blobs = LostBlobs(context, self.tags, self.registers, self.collector.is_first)
         self.kademlia = (
-            Kademlia(site.me, datagrams, site.members, site.layouts, site.rng)
+            Kademlia(context.me, datagrams, context.members, context.layouts, context.rng)
             if datagrams is not None
             else None
         )
 
-    def _make_registers(self, site: Site) -> Router:
+    def _make_registers(self, context: StorageContext) -> Router:
         """Create this node's part of all registers; returns the router that reaches them."""
-        self._rows = AcceptorRows(site.log, site.layouts, site.me)
-        acceptors = Acceptors(site, self._rows)
-        proposer = Proposer(site, acceptors, self._rows, self._kind_of, self._observe)
-        serve_registers(site, self._rows, proposer)
-        self._handover = Handover(site, proposer)
+        self._rows = AcceptorRows(context.log, context.layouts, context.me)
+        acceptors = Acceptors(context, self._rows)
+        proposer = Proposer(context, acceptors, self._rows, self._kind_of, self._observe)
+        serve_registers(context, self._rows, proposer)
+        self._handover = Handover(context, proposer)
         self.on_forgetting(proposer.forget)
-        return Router(site, proposer, acceptors)
+        return Router(context, proposer, acceptors)
 
-    def _make_collector(self, site: Site, router: Router) -> Collector:
+    def _make_collector(self, context: StorageContext, router: Router) -> Collector:
         """Create the parts of the garbage collection that find out which blobs are needed."""
         is_low = self.health.is_low
-        self._quarantine = Quarantine(router, site.wall_time, site.config.quarantine_s)
-        self._retention = Retention(site, router, self.tags, self._pages, self.usage, is_low)
-        Marker(site, router, self._references)
-        return Collector(site, self.registers, is_low, self._retention.objection)
+        self._quarantine = Quarantine(router, context.wall_time, context.config.quarantine_s)
+        self._retention = Retention(context, router, self.tags, self._pages, self.usage, is_low)
+        Marker(context, router, self._references)
+        return Collector(context, self.registers, is_low, self._retention.objection)
 
     async def run(self) -> None:
         """Serve and maintain the data until cancelled."""

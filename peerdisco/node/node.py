@@ -85,7 +85,14 @@ from peerdisco_common.addresses import Address, format_address, is_loopback
 from peerdisco_common.codec import encode
 from peerdisco_common.rest.tokens import TokenKind
 from peerdisco_common.urls import is_internal_tag
-from peerdisco_dht import PlannerConfig, Site, Storage, StorageConfig, StorageError, StorageNode
+from peerdisco_dht import (
+    PlannerConfig,
+    Storage,
+    StorageConfig,
+    StorageContext,
+    StorageError,
+    StorageNode,
+)
 from peerdisco_election import (
     Groups,
     Inspector,
@@ -333,7 +340,7 @@ class Node:
     def _make_storage(
         self, log: MetadataStore, index: MetadataStore, datagrams: Datagrams
     ) -> Storage:
-        site = Site(
+        site = StorageContext(
             me=self.identity.node_id,
             log=log,
             index=index,
@@ -593,7 +600,9 @@ class Node:
                 self.retention.run(),
                 self.scheduler.run(),
                 self.notifier.run(),
-                self.storage.forgetter.run(self.layout_group.change, self.layout_group.can_forget),
+                self.storage.tombstone_collector.run(
+                    self.layout_group.change, self.layout_group.can_forget
+                ),
             )
         ]
 

@@ -28,9 +28,9 @@ from peerdisco_dht import (
     AddNodes,
     FinishHandover,
     LayoutMachine,
-    Site,
     Storage,
     StorageConfig,
+    StorageContext,
     StorageNode,
 )
 from peerdisco_dht.blobs.service import PULL
@@ -356,7 +356,7 @@ class Node:
         self.rpc.movers = SimMovers(self.disk, MoverFaults(), self.rpc, movers)
         self.handling: deque[asyncio.Task[Any]] = deque(maxlen=200)
         self.known_dead: list[str] | None = None
-        site = Site(
+        context = StorageContext(
             me=self.id,
             log=self.log,
             index=self.index,
@@ -370,7 +370,7 @@ class Node:
             token_key=b"k" * 32,
         )
         self.storage = Storage(
-            site,
+            context,
             datagrams=None,
             owner_of=lambda key, value: key.removeprefix("alive/") if value == b"yes" else None,
         )

@@ -9,9 +9,9 @@ import pytest
 
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht import Unavailable
+from peerdisco_dht.context import Background
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.registers.batching import ITEMS_MAX, WAITING_MAX, Batcher
-from peerdisco_dht.site import Background
 
 pytestmark = pytest.mark.quick
 

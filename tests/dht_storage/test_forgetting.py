@@ -12,8 +12,8 @@ import pytest
 
 from peerdisco_common.codec import encode
 from peerdisco_dht import Conflict, NoSuchTag, RemoveNodes, StorageError, Unavailable
-from peerdisco_dht.collection import forgetter
-from peerdisco_dht.collection.forgetter import FAILURES, Forgetter
+from peerdisco_dht.collection import tombstone_collector
+from peerdisco_dht.collection.tombstone_collector import FAILURES, TombstoneCollector
 from peerdisco_dht.layout.layout import Forgetting
 from peerdisco_dht.registers import proposer, router
 from peerdisco_dht.registers.rows import NAMES, ROWS, AcceptorRows
@@ -38,7 +38,7 @@ def committer(cluster):
 
 async def forget(cluster, rounds=2):
     await asyncio.sleep(0.1)  # for the last replica
-    run, commit = cluster[0].storage.forgetter.forget, committer(cluster)
+    run, commit = cluster[0].storage.tombstone_collector.forget, committer(cluster)
     return sum([await run(commit) for _ in range(rounds)])
 
 
@@ -207,14 +207,14 @@ async def test_a_round_may_end_halfway(cluster, failing_call, is_created_again):
     old = await bury(cluster, "again")
     await forget(cluster, 1)
     handlers, calls = cluster[2].rpc.handlers, count(1)
-    erase = handlers[forgetter.ERASE.name]
+    erase = handlers[tombstone_collector.ERASE.name]
 
     async def failing(peer, body):
         if next(calls) == failing_call:
             raise OSError("the disk is full")
         return await erase(peer, body)
 
-    handlers[forgetter.ERASE.name] = failing
+    handlers[tombstone_collector.ERASE.name] = failing
     with pytest.raises(FAILURES):
         await forget(cluster, 1)
     tags = cluster[1].storage.tags
@@ -241,7 +241,9 @@ async def test_only_running_time_with_upgraded_nodes_counts(cluster):
     await bury(cluster, "dead")
     is_upgraded = False
     runs = [
-        asyncio.create_task(node.storage.forgetter.run(committer(cluster), lambda: is_upgraded))
+        asyncio.create_task(
+            node.storage.tombstone_collector.run(committer(cluster), lambda: is_upgraded)
+        )
         for node in cluster.nodes.values()
     ]
     await asyncio.sleep(500)
@@ -311,7 +313,7 @@ async def keep_forgetting(cluster, story, number, until):
     rng, loop = random.Random(f"{cluster.seed}/forgetter/{number}"), asyncio.get_running_loop()
     while loop.time() < until:
         with suppress(*FAILURES, asyncio.CancelledError):
-            forgotten = await any_node(cluster, rng).forgetter.forget(committer(cluster))
+            forgotten = await any_node(cluster, rng).tombstone_collector.forget(committer(cluster))
             story.forgotten += forgotten
         await asyncio.sleep(rng.expovariate(1.5))
 
@@ -419,15 +421,15 @@ def erases_where_it_can(patch):
     """A replica that has missed the delete does not keep the others from forgetting it."""
 
     async def erase(self, names, epoch):
-        for node in self._site.members.alive():
+        for node in self._context.members.alive():
             for name in names:
-                request = forgetter.AcceptorRequests((forgetter.Peek(name),))
-                [held] = (await self._call(node, forgetter.ACCEPT, request, epoch)).items
-                request = forgetter.Erase({name: held.accepted}, removes=True)
-                await self._call(node, forgetter.ERASE, request, epoch)
+                request = tombstone_collector.AcceptorRequests((tombstone_collector.Peek(name),))
+                [held] = (await self._call(node, tombstone_collector.ACCEPT, request, epoch)).items
+                request = tombstone_collector.Erase({name: held.accepted}, removes=True)
+                await self._call(node, tombstone_collector.ERASE, request, epoch)
         return len(names)
 
-    patch.setattr(Forgetter, "_erase", erase)
+    patch.setattr(TombstoneCollector, "_erase", erase)
 
 
 FOUND_BY = {

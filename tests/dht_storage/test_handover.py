@@ -49,10 +49,10 @@ async def handed_over(replicas, alive):
         quorum_sets=lambda partition: (NEW, OLD[partition]),
     )
     members = SimpleNamespace(alive=lambda: ["me", *alive])
-    site = SimpleNamespace(
+    context = SimpleNamespace(
         me="me", layouts=layouts, epochs=replicas, members=members, config=StorageConfig()
     )
-    handover = Handover(cast("Any", site), cast("Any", None))
+    handover = Handover(cast("Any", context), cast("Any", None))
     await handover._work()
     bits = int.from_bytes((await replicas.handlers[DONE]("x", NOTHING)).bits, "big")
     return {partition for partition in range(PARTITIONS) if bits >> partition & 1}

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from peerdisco_dht import Layout, Unavailable
+from peerdisco_dht.context import Background
 from peerdisco_dht.registers.messages import Operation
 from peerdisco_dht.registers.plain import PlainKind
 from peerdisco_dht.registers.proposer import Proposer
-from peerdisco_dht.site import Background
 from tests.dht_storage.conftest import in_cluster
 
 
@@ -108,7 +108,7 @@ async def test_a_read_ends_when_the_storage_stops(cluster, pieces):
 
 
 def _proposer(background):
-    site = SimpleNamespace(
+    context = SimpleNamespace(
         me="a",
         layouts=_Keeper(),
         background=background,
@@ -116,7 +116,7 @@ def _proposer(background):
         rng=random.Random(1),
     )
     return Proposer(
-        site,
+        context,
         _Silent(),
         _Rows(),
         lambda name: PlainKind(),

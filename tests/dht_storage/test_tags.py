@@ -242,10 +242,10 @@ async def test_a_glance_has_what_a_majority_has_of_existing_tags(cluster):
     await storage.tags.delete(names.pop())
     await asyncio.sleep(1)
     exact = {name: await storage.tags.contents(name) for name in names}
-    assert exact == await storage.tags.glance([*names, "t29", "never"])
+    assert exact == await storage.tags.read_unconfirmed([*names, "t29", "never"])
     await cluster.crash("n1")
     await cluster.crash("n2")
-    assert (await storage.tags.glance(names)).items() < exact.items()
+    assert (await storage.tags.read_unconfirmed(names)).items() < exact.items()
 
 
 @in_cluster(6)

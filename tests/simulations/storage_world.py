@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from peerdisco.spec.moves import MoversConfig
-from peerdisco_dht import Layout, Site, Storage, StorageConfig, StorageError, StorageNode
+from peerdisco_dht import Layout, Storage, StorageConfig, StorageContext, StorageError, StorageNode
 from peerdisco_dht.blobs.blob_store import SPOOL
 from peerdisco_dht.blobs.identity import ChunkList
 from peerdisco_dht.blobs.messages import Where
@@ -168,7 +168,7 @@ class Storages:
 
     async def _main(self, sim):
         rpc = Rpc(self, sim)
-        site = Site(
+        context = StorageContext(
             me=node_id(sim.name),
             log=open_store(sim, "log"),
             index=open_store(sim, "index"),
@@ -180,7 +180,7 @@ class Storages:
             config=self.config,
             wall_time=sim.wall_time,
         )
-        storage = Storage(site, datagrams=None)
+        storage = Storage(context, datagrams=None)
         storage.adopt(self.layout)
         self.rpcs[sim.name], self.storages[sim.name] = rpc, storage
         await storage.run()

@@ -36,8 +36,8 @@ from peerdisco_dht.blobs.messages import (
 )
 from peerdisco_dht.blobs.moving import BlobFile, Steps
 from peerdisco_dht.blobs.pins import Pins, merge, owners_that_end, release
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.ports import NodeId, Write, Writer
-from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
@@ -97,8 +97,8 @@ class Spool:
 class BlobStore:
     """All copies of blobs on this node. Each gets a lease when it is put, pinned or handed over."""
 
-    def __init__(self, site: Site, leases: Leases) -> None:
-        self._site = site
+    def __init__(self, context: StorageContext, leases: Leases) -> None:
+        self._context = context
         self._leases = leases
         self._locks = KeyedLocks()
         self._inline_files: dict[str, str] = {}
@@ -113,7 +113,7 @@ class BlobStore:
         """Remove the unfinished files of a crash; call before anything else."""
         for directory in (SPOOL, INLINE_FILES):
             try:
-                await self._site.disk.remove_tree(directory)
+                await self._context.disk.remove_tree(directory)
             except OSError as error:  # this only wastes space: file names are never reused
                 logger.warning(f"event=remove_failed {directory=} {error=}")
 
@@ -131,7 +131,7 @@ class BlobStore:
 
     def row(self, blob: str) -> BlobRow | None:
         """This node's row of a blob, also of a released blob; None if there is no row."""
-        data = self._site.index.get(ROWS + blob.encode())
+        data = self._context.index.get(ROWS + blob.encode())
         return self._row_of(blob, data) if data is not None else None
 
     def _row_of(self, blob: str, data: bytes) -> BlobRow:
@@ -169,25 +169,27 @@ class BlobStore:
     def count(self, after: str, limit: int) -> tuple[int, str]:
         """Count up to `limit` rows after an id; also return the last id, or "" at the end."""
         start = ROWS + after.encode() + b"\0"
-        rows = self._site.index.scan(start, ROWS + b"\xff", limit=limit)
+        rows = self._context.index.scan(start, ROWS + b"\xff", limit=limit)
         return len(rows), _id_in(rows[-1][0]) if len(rows) == limit else ""
 
     def scan(self, after: str, limit: int) -> list[tuple[str, BlobRow]]:
         start = ROWS + after.encode() + b"\0"
-        rows = self._site.index.scan(start, ROWS + b"\xff", limit=limit)
+        rows = self._context.index.scan(start, ROWS + b"\xff", limit=limit)
         named = [(_id_in(key), data) for key, data in rows]
         return [(blob, self._row_of(blob, data)) for blob, data in named if is_id(blob)]
 
     def owned_by(self, owner: str, after: str, limit: int) -> list[str]:
         """Ids of the blobs that an owner has pinned here, after an id and in their order."""
         first = _owned_key(owner, "")
-        rows = self._site.index.scan(first + after.encode() + b"\0", first + b"\xff", limit=limit)
+        rows = self._context.index.scan(
+            first + after.encode() + b"\0", first + b"\xff", limit=limit
+        )
         return [key[len(first) :].decode(errors="replace") for key, _ in rows]
 
     async def spool(self, *, cached: bool = True) -> Spool:
         """Create a file to receive a blob into; unless `cached`, it need not stay in memory."""
-        path = f"{SPOOL}/{self._site.unique()}"
-        return Spool(path, await self._site.disk.create(path, durable=True, cached=cached))
+        path = f"{SPOOL}/{self._context.unique()}"
+        return Spool(path, await self._context.disk.create(path, durable=True, cached=cached))
 
     async def discard(self, spool: Spool) -> None:
         """Remove a spool that did not become a blob."""
@@ -209,7 +211,7 @@ class BlobStore:
         """
         blob = chunks.id
         async with self._locks.hold(blob):
-            await self._site.disk.rename(path, file_path(blob))
+            await self._context.disk.rename(path, file_path(blob))
             hashes: Write = (CHUNKS + blob.encode(), chunks.hashes)
             lease = self._leases.of_copy(lease)
             new = BlobRow(chunks.size, Where.FILE, role, pins, lease, replicas=replicas)
@@ -355,23 +357,23 @@ class BlobStore:
         if row is None or row.where is Where.NOWHERE:
             return None
         if row.where is Where.INLINE:
-            return chunk_list_of(self._site.index.get(INLINE + blob.encode()) or b"")
-        return ChunkList(row.size, self._site.index.get(CHUNKS + blob.encode()) or b"")
+            return chunk_list_of(self._context.index.get(INLINE + blob.encode()) or b"")
+        return ChunkList(row.size, self._context.index.get(CHUNKS + blob.encode()) or b"")
 
     def is_bulk(self, size: int) -> bool:
         """Whether a blob of this size is left to movers."""
-        return size > INLINE_BYTES_MAX and size >= self._site.rpc.movers.bytes_min
+        return size > INLINE_BYTES_MAX and size >= self._context.rpc.movers.bytes_min
 
     def file_on(self, node: NodeId, chunks: ChunkList) -> BlobFile:
         """The file that a node has of a large blob."""
-        return BlobFile(self._site.rpc.movers, node, file_path(chunks.id), chunks)
+        return BlobFile(self._context.rpc.movers, node, file_path(chunks.id), chunks)
 
     async def unverified(self, blob: str, chunks: ChunkList, steps: Steps) -> range:
         """Let a mover verify a large local copy; return the chunks that are left to the caller."""
         is_bulk = self.is_bulk(chunks.size) and chunks.matches(blob)
-        if not is_bulk or await self._site.disk.size(file_path(blob)) != chunks.size:
+        if not is_bulk or await self._context.disk.size(file_path(blob)) != chunks.size:
             return range(chunks.count)
-        sizes = self.file_on(self._site.me, chunks).copy(0, chunks.size, None, steps)
+        sizes = self.file_on(self._context.me, chunks).copy(0, chunks.size, None, steps)
         verified = sum([size async for size in sizes])
         return range(-(-verified // CHUNK_BYTES), chunks.count)
 
@@ -406,9 +408,9 @@ class BlobStore:
             logger.error(f"event=corrupt_copy blob={blob}")
             path = f"{SET_ASIDE}/{blob}"
             if row.where is Where.INLINE:
-                await self._write(path, self._site.index.get(INLINE + blob.encode()) or b"")
-            elif await self._site.disk.size(file_path(blob)) is not None:
-                await self._site.disk.rename(file_path(blob), path)
+                await self._write(path, self._context.index.get(INLINE + blob.encode()) or b"")
+            elif await self._context.disk.size(file_path(blob)) is not None:
+                await self._context.disk.rename(file_path(blob), path)
             await self._forget(blob)
             self._suspects.pop(blob, None)
         return True
@@ -428,7 +430,7 @@ class BlobStore:
         if chunks.size <= INLINE_BYTES_MAX:  # saves large blobs a row lookup for each chunk
             row = self.row(blob)
             if row is not None and row.where is Where.INLINE:
-                return self._site.index.get(INLINE + blob.encode()) or b""
+                return self._context.index.get(INLINE + blob.encode()) or b""
         # One byte more, so that a file that is too long has a corrupt last chunk.
         return await self._read_file(blob, index, CHUNK_BYTES + (index == chunks.count - 1))
 
@@ -445,13 +447,13 @@ class BlobStore:
         known = self._inline_files.get(blob)
         if known is not None:
             return known
-        path = f"{INLINE_FILES}/{self._site.unique()}"
-        await self._write(path, self._site.index.get(INLINE + blob.encode()) or b"")
+        path = f"{INLINE_FILES}/{self._context.unique()}"
+        await self._write(path, self._context.index.get(INLINE + blob.encode()) or b"")
         self._inline_files[blob] = path
         return path
 
     async def _write(self, path: str, data: bytes) -> None:
-        writer = await self._site.disk.create(path)
+        writer = await self._context.disk.create(path)
         try:
             await writer.write([data])
         finally:
@@ -499,7 +501,7 @@ class BlobStore:
         """Replace or remove the row of a blob, and those of its owners."""
         before, after = (owners_that_end(row.pins) if row else [] for row in (old, new))
         added = [owner for owner in after if owner not in before]
-        await self._site.index.commit(
+        await self._context.index.commit(
             [
                 *others,
                 *((_owned_key(owner, blob), None) for owner in before if owner not in after),
@@ -514,7 +516,7 @@ class BlobStore:
     async def _read_file(self, blob: str, index: int, size: int) -> bytes:
         """Read a chunk from a blob's file; a missing file reads as empty, and so as corrupt."""
         try:
-            return await self._site.disk.read(file_path(blob), index * CHUNK_BYTES, size)
+            return await self._context.disk.read(file_path(blob), index * CHUNK_BYTES, size)
         except FileNotFoundError:
             return b""
 
@@ -531,7 +533,7 @@ class BlobStore:
         If that fails, the garbage collection or the next start tries again.
         """
         try:
-            await self._site.disk.remove(path)
+            await self._context.disk.remove(path)
         except OSError as error:
             logger.warning(f"event=remove_failed {path=} {error=}")
             return False

@@ -13,20 +13,20 @@ from contextlib import aclosing, asynccontextmanager
 
 from peerdisco_dht.blobs.acknowledgement import Durability
 from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy
-from peerdisco_dht.blobs.disowning import Disowner
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, check_id, chunk_list_of, partition_of_blob
 from peerdisco_dht.blobs.messages import Held, Ids, Release
 from peerdisco_dht.blobs.moving import Piece
+from peerdisco_dht.blobs.pin_releaser import PinReleaser
 from peerdisco_dht.blobs.pinning import Pinner
 from peerdisco_dht.blobs.putting import BlobInfo, PutOptions, Putter
 from peerdisco_dht.blobs.reading import BlobReader
 from peerdisco_dht.blobs.service import HAS, RELEASE
 from peerdisco_dht.blobs.verification import Verifier
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Limit, Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.pacing import Traffic
 from peerdisco_dht.ports import NodeId
-from peerdisco_dht.site import Site
 
 
 class Blobs:
@@ -37,23 +37,23 @@ class Blobs:
 
     def __init__(
         self,
-        site: Site,
+        context: StorageContext,
         blob_store: BlobStore,
         verifier: Verifier,
         putter: Putter,
         pinner: Pinner,
-        disowner: Disowner,
+        pin_releaser: PinReleaser,
         traffic: Traffic,
         admit: Callable[[], Awaitable[None]],
     ) -> None:
-        self._site = site
+        self._context = context
         self._blob_store = blob_store
         self._verifier = verifier
         self._putter = putter
         self._pinner = pinner
         self._traffic = traffic
         self._admit = admit
-        self._disowner = disowner
+        self._pin_releaser = pin_releaser
 
     async def put(
         self,
@@ -210,11 +210,13 @@ class Blobs:
         row, path = self._blob_store.row(check_id(blob)), await self._blob_store.path(blob)
         if row is None or path is None or not self._blob_store.has_good(blob):
             return None
-        return path if await self._site.disk.size(path) == row.size else await self.local_path(blob)
+        return (
+            path if await self._context.disk.size(path) == row.size else await self.local_path(blob)
+        )
 
     def replica_set(self, blob: str) -> tuple[NodeId, ...]:
         """The nodes where the blob belongs now; computed, no I/O."""
-        return self._site.layouts.replica_set(partition_of_blob(check_id(blob)))
+        return self._context.layouts.replica_set(partition_of_blob(check_id(blob)))
 
     async def holders(self, blob: str) -> list[NodeId]:
         """Nodes that have a copy, replicas first; asks all live nodes."""
@@ -244,11 +246,11 @@ class Blobs:
         check_id(blob)
         nodes = [
             *self.replica_set(blob),
-            *self._site.layouts.earlier_replicas(partition_of_blob(blob)),
+            *self._context.layouts.earlier_replicas(partition_of_blob(blob)),
         ]
         responses = await ask_all(
-            list(dict.fromkeys([*nodes, self._site.me])),
-            lambda node: self._site.call(node, RELEASE, Release(blob, owner)),
+            list(dict.fromkeys([*nodes, self._context.me])),
+            lambda node: self._context.call(node, RELEASE, Release(blob, owner)),
         )
         if all(isinstance(responses[node], Exception) for node in self.replica_set(blob)):
             raise Unavailable(f"no replica of {blob} is reachable")
@@ -259,7 +261,7 @@ class Blobs:
         Each node is waited for at most one call timeout. Claims that a node of a release before
         0.4.0 has recorded are not found.
         """
-        await self._disowner.disown(owners, others)
+        await self._pin_releaser.disown(owners, others)
 
     def local(self, *, after: str = "", limit: int = 1000) -> list[tuple[str, int]]:
         """Ids and sizes of the copies on this node after an id, in order of ids."""
@@ -269,28 +271,30 @@ class Blobs:
     def _reader(self, blob: str) -> BlobReader:
         sources = self._sources(blob)
         return BlobReader(
-            self._site, blob, self._blob_store, sources, lambda: self._find_holders(blob)
+            self._context, blob, self._blob_store, sources, lambda: self._find_holders(blob)
         )
 
     def _sources(self, blob: str) -> list[NodeId]:
         """Nodes to ask, best first: this one, live replicas, earlier ones, the other replicas."""
         partition = partition_of_blob(blob)
-        alive = self._site.members.alive()
-        replica_set = self._site.layouts.replica_set(partition)
+        alive = self._context.members.alive()
+        replica_set = self._context.layouts.replica_set(partition)
         candidates = [
-            *([self._site.me] if self._blob_store.holds(blob) else []),
+            *([self._context.me] if self._blob_store.holds(blob) else []),
             *(node for node in replica_set if node in alive),
-            *(node for node in self._site.layouts.earlier_replicas(partition) if node in alive),
+            *(node for node in self._context.layouts.earlier_replicas(partition) if node in alive),
             *replica_set,
         ]
         is_here = self._blob_store.holds(blob)
-        return [node for node in dict.fromkeys(candidates) if node != self._site.me or is_here]
+        return [node for node in dict.fromkeys(candidates) if node != self._context.me or is_here]
 
     async def _find_holders(self, blob: str) -> tuple[list[NodeId], bool]:
         """All nodes, alive or in the layout, that have a copy, and whether all responded."""
-        layout = [node.id for node in self._site.layouts.layout.nodes]
-        all_nodes = list(dict.fromkeys([*self._site.members.alive(), *layout]))
-        responses = await ask_all(all_nodes, lambda node: self._site.call(node, HAS, Ids((blob,))))
+        layout = [node.id for node in self._context.layouts.layout.nodes]
+        all_nodes = list(dict.fromkeys([*self._context.members.alive(), *layout]))
+        responses = await ask_all(
+            all_nodes, lambda node: self._context.call(node, HAS, Ids((blob,)))
+        )
         held = {node: each.held for node, each in responses.items() if isinstance(each, Held)}
         return [node for node, has in held.items() if any(has)], len(held) == len(responses)
 

@@ -23,11 +23,11 @@ from peerdisco_dht.blobs.messages import BATCH_MAX, Copy, PinRequest, Stored, St
 from peerdisco_dht.blobs.pins import pin
 from peerdisco_dht.blobs.verification import Verifier
 from peerdisco_dht.calls import Method, complete
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import BadName, NoSuchBlob, Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import NodeId
-from peerdisco_dht.site import Site
 
 PIN = Method("dht/blob/pin", PinRequest, StoredItems)
 EPOCH_CHANGES_MAX = 4
@@ -51,18 +51,18 @@ class Pinner:
 
     def __init__(
         self,
-        site: Site,
+        context: StorageContext,
         blob_store: BlobStore,
         verifier: Verifier,
         repair: Callable[[str], None],
     ) -> None:
-        self._site = site
+        self._context = context
         self._repair = repair
         self._blob_store = blob_store
         self._verifier = verifier
         self._recent: BoundedDict[tuple[str, str], float] = BoundedDict(RECENT_MAX)
-        self._recent_s = min(RECENT_S, site.config.lease_s / RECENT_SHARE)
-        site.epochs.serve(PIN, self._serve)
+        self._recent_s = min(RECENT_S, context.config.lease_s / RECENT_SHARE)
+        context.epochs.serve(PIN, self._serve)
 
     def note_put(self, blob: str, owner: str, began: float) -> None:
         """Record an acknowledged put that started at `began`: its blob needs no further pin."""
@@ -93,7 +93,7 @@ class Pinner:
         ]
         if not wanted:
             return
-        name = pin(owner, self._site.unique())
+        name = pin(owner, self._context.unique())
         for _ in range(EPOCH_CHANGES_MAX):
             try:
                 await self._pin(wanted, name, missing_ok=missing_ok)
@@ -104,7 +104,7 @@ class Pinner:
 
     async def _pin(self, blobs: Sequence[str], name: str, *, missing_ok: bool) -> None:
         replica_sets = {
-            blob: self._site.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
+            blob: self._context.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
         }
         if not all(replica_sets.values()):
             raise Unavailable("this node has not received the storage layout yet")
@@ -116,8 +116,8 @@ class Pinner:
         ]
         if not lacking:
             return
-        nodes = [node.id for node in self._site.layouts.layout.nodes]
-        all_nodes = tuple(dict.fromkeys([*self._site.members.alive(), *nodes]))
+        nodes = [node.id for node in self._context.layouts.layout.nodes]
+        all_nodes = tuple(dict.fromkeys([*self._context.members.alive(), *nodes]))
         asks = dict.fromkeys(lacking, all_nodes)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + REPLICATION_WAIT_S
@@ -132,7 +132,7 @@ class Pinner:
                 if copies >= enough or (not copies and missing_ok):
                     continue
                 # Repair gives a last copy a stand-in, if the layout survives the silent nodes.
-                placement = self._site.layouts.layout.placement
+                placement = self._context.layouts.layout.placement
                 is_mended = copies and len(silent) > 1 and placement.survives(silent)
                 if silent and (missing_ok or not is_mended):
                     raise Unavailable(
@@ -146,7 +146,7 @@ class Pinner:
                 return
             if loop.time() >= deadline:
                 raise Unavailable(f"only one replica of {scarce} is left; retry when it has others")
-            await asyncio.sleep(self._site.config.retry_s)
+            await asyncio.sleep(self._context.config.retry_s)
 
     async def _ask(
         self, nodes_by_blob: dict[str, tuple[NodeId, ...]], name: str, *, read: bool = False
@@ -182,8 +182,8 @@ class Pinner:
         for start in range(0, len(blobs), BATCH_MAX):
             some = blobs[start : start + BATCH_MAX]
             request = PinRequest(tuple(some), name, read)
-            timeout_s = self._site.config.call_timeout_s
-            stored = await self._site.epochs.call(node, PIN, request, timeout_s=timeout_s)
+            timeout_s = self._context.config.call_timeout_s
+            stored = await self._context.epochs.call(node, PIN, request, timeout_s=timeout_s)
             responses = zip(some, complete(node, stored.items, some), strict=True)
             held += [(blob, each.replicas) for blob, each in responses if each.copy is Copy.HELD]
         return held

@@ -37,10 +37,10 @@ from peerdisco_dht.blobs.messages import Copy, Keep, Role, Stored
 from peerdisco_dht.blobs.moving import FileWanted, Moved, Piece, hash_file
 from peerdisco_dht.blobs.pins import Pins, pin
 from peerdisco_dht.blobs.sending import Sender
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Limit, Unavailable
 from peerdisco_dht.layout.layout import NodeState
 from peerdisco_dht.ports import Members, NodeId
-from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
@@ -85,19 +85,19 @@ class Putter:
 
     def __init__(
         self,
-        site: Site,
+        context: StorageContext,
         blob_store: BlobStore,
         sender: Sender,
         members: Members,
         repair: Callable[[str], None],
     ) -> None:
-        self._site = site
+        self._context = context
         self._blob_store = blob_store
         self._sender = sender
         self._members = members
         self._repair = repair
         self._uploads = asyncio.Semaphore(UPLOADS_MAX)
-        self._writing = asyncio.Semaphore(site.config.transfers_max)
+        self._writing = asyncio.Semaphore(context.config.transfers_max)
 
     async def put(self, source: AsyncIterator[Piece], options: PutOptions) -> BlobInfo:
         self._check_layout()
@@ -122,7 +122,7 @@ class Putter:
 
     async def adopt(self, path: str, size: int, options: PutOptions) -> BlobInfo:
         self._check_layout()
-        disk = self._site.disk
+        disk = self._context.disk
         if size <= INLINE_BYTES_MAX:
             data = await disk.read(path, 0, size)
             _check_size(path, len(data), size)
@@ -134,7 +134,7 @@ class Putter:
         return await self._spread(chunks.id, chunks.size, *kept)
 
     async def _hash(self, path: str, size: int) -> ChunkList:
-        disk, movers = self._site.disk, self._site.rpc.movers
+        disk, movers = self._context.disk, self._context.rpc.movers
         if self._blob_store.is_bulk(size) and (chunks := await hash_file(movers, path, size)):
             _check_size(path, await disk.size(path) or 0, size)
             return chunks
@@ -146,7 +146,7 @@ class Putter:
         return chunker.chunk_list()
 
     def _check_layout(self) -> None:
-        if not self._site.layouts.layout.nodes:
+        if not self._context.layouts.layout.nodes:
             raise Unavailable("this node has not received the storage layout yet")
 
     async def _put_whole(self, data: bytes, options: PutOptions) -> BlobInfo:
@@ -188,10 +188,10 @@ class Putter:
         return pins, targets
 
     def _pins(self, options: PutOptions) -> Pins:
-        return Pins((pin(options.owner, self._site.unique()),))
+        return Pins((pin(options.owner, self._context.unique()),))
 
     def _role(self, targets: Targets) -> Role:
-        return Role.REPLICA if self._site.me in targets.now else Role.CACHE
+        return Role.REPLICA if self._context.me in targets.now else Role.CACHE
 
     async def _write(self, spool: Spool, chunker: Chunker, piece: Piece) -> None:
         match piece:
@@ -209,18 +209,18 @@ class Putter:
             raise Limit(f"blob too large: at most {BLOB_BYTES_MAX} bytes are allowed")
 
     def _targets(self, blob: str, options: PutOptions) -> Targets:
-        layout = self._site.layouts.layout
+        layout = self._context.layouts.layout
         nodes = [node.id for node in layout.nodes if node.state is NodeState.UP]
         durability = options.durability
-        if durability is Durability.LOCAL and self._site.is_ephemeral:
+        if durability is Durability.LOCAL and self._context.is_ephemeral:
             durability = Durability.QUORUM
         return choose_targets(
             blob,
-            self._site.me,
-            self._site.layouts.replica_set(partition_of_blob(blob)),
+            self._context.me,
+            self._context.layouts.replica_set(partition_of_blob(blob)),
             nodes,
             self._members.alive(),
-            self._site.layouts.zone,
+            self._context.layouts.zone,
             options.replicas or layout.replicas,
             durability,
             layout.failures_tolerated if options.vital else 0,
@@ -237,7 +237,7 @@ class Putter:
         results: _Results = asyncio.Queue()
         spares = deque(targets.spares)
         is_here = whole is None or size <= INLINE_BYTES_MAX
-        holders = [self._site.me] if is_here and self._site.me in targets.now else []
+        holders = [self._context.me] if is_here and self._context.me in targets.now else []
         asked = [node for node in targets.now if node not in holders]
         for node in asked:
             self._begin(node, blob, pins, results, whole)
@@ -249,11 +249,11 @@ class Putter:
         if any(node not in targets.now for node in targets.replica_set):
             self._repair(blob)
         reason = "no node with free space is alive"
-        while not targets.satisfied(holders, self._site.layouts.zone):
+        while not targets.satisfied(holders, self._context.layouts.zone):
             if len(holders) >= targets.copies:  # only a copy in another zone can still help
-                zones = dict.fromkeys(map(self._site.layouts.zone, holders))
+                zones = dict.fromkeys(map(self._context.layouts.zone, holders))
                 spares = deque(
-                    node for node in spares if self._site.layouts.zone(node) not in zones
+                    node for node in spares if self._context.layouts.zone(node) not in zones
                 )
             if not waiting and not spares:
                 if len(holders) >= targets.copies:
@@ -279,7 +279,7 @@ class Putter:
     async def _next(self, results: _Results, *, hurry: bool) -> tuple[NodeId, Stored | None]:
         """Wait for the next response; with `hurry`, return None after a call timeout."""
         try:
-            async with asyncio.timeout(self._site.config.call_timeout_s if hurry else None):
+            async with asyncio.timeout(self._context.config.call_timeout_s if hurry else None):
                 return await results.get()
         except TimeoutError:
             return "", None
@@ -294,7 +294,7 @@ class Putter:
                 results.put_nowait((node, Stored(Copy.FAILED, reason="the storage is stopping")))
 
         sending = self._send(node, blob, pins, results, whole)
-        self._site.background.start(sending).add_done_callback(ended)
+        self._context.background.start(sending).add_done_callback(ended)
 
     async def _send(
         self,

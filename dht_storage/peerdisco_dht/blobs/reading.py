@@ -21,9 +21,9 @@ from peerdisco_dht.blobs.identity import CHUNK_BYTES, ChunkList
 from peerdisco_dht.blobs.messages import Get, Header
 from peerdisco_dht.blobs.moving import BlobFile
 from peerdisco_dht.blobs.service import GET, LENGTH
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import NoSuchBlob, Unavailable
 from peerdisco_dht.ports import NodeId, Target
-from peerdisco_dht.site import Site
 
 AHEAD_CHUNKS = 2
 """Chunks that a pump reads ahead."""
@@ -70,13 +70,13 @@ class BlobReader:
 
     def __init__(
         self,
-        site: Site,
+        context: StorageContext,
         blob: str,
         blob_store: BlobStore,
         sources: list[NodeId],
         find_holders: FindHolders,
     ) -> None:
-        self._site = site
+        self._context = context
         self._blob = blob
         self._blob_store = blob_store
         self._sources = deque(sources)
@@ -163,7 +163,7 @@ class BlobReader:
             if not pending:
                 pending.append(self._start(self._sources.popleft(), ready))
             try:
-                async with asyncio.timeout(self._site.config.hedge_s if self._sources else None):
+                async with asyncio.timeout(self._context.config.hedge_s if self._sources else None):
                     pump = await ready.get()
             except TimeoutError:
                 pending.append(self._start(self._sources.popleft(), ready))
@@ -201,7 +201,7 @@ class BlobReader:
     def _start(self, node: NodeId, ready: asyncio.Queue[_Pump]) -> _Pump:
         pump = _Pump(node)
         self._tried[node] = self._tried.get(node, 0) + 1
-        pump.task = self._site.background.start(self._run_pump(pump, ready))
+        pump.task = self._context.background.start(self._run_pump(pump, ready))
         # A task that is cancelled before its first step runs no `finally`.
         pump.task.add_done_callback(lambda _: _ended(pump, ready))
         self._running.append(pump)
@@ -225,7 +225,7 @@ class BlobReader:
             await pump.queue.put(None)
 
     async def _read(self, pump: _Pump) -> AsyncGenerator[bytes, None]:
-        reading = self._local(pump) if pump.node == self._site.me else self._remote(pump)
+        reading = self._local(pump) if pump.node == self._context.me else self._remote(pump)
         async with aclosing(reading) as chunks:
             async for chunk in chunks:
                 yield chunk
@@ -242,10 +242,10 @@ class BlobReader:
 
     async def _remote(self, pump: _Pump) -> AsyncGenerator[bytes, None]:
         first = self._first
-        bulk_bytes = self._site.rpc.movers.bytes_min if self._moves else 0
+        bulk_bytes = self._context.rpc.movers.bytes_min if self._moves else 0
         body = encode(Get(self._blob, first, self._end, bulk_bytes))
-        timeout_s = self._site.config.transfer_timeout_s
-        async with self._site.rpc.fetch(pump.node, GET, body, timeout=timeout_s) as pieces:
+        timeout_s = self._context.config.transfer_timeout_s
+        async with self._context.rpc.fetch(pump.node, GET, body, timeout=timeout_s) as pieces:
             stream = _Stream(pieces)
             size = LENGTH.unpack(await stream.take(LENGTH.size))[0]
             if size > HEADER_BYTES_MAX:

@@ -19,9 +19,9 @@ from peerdisco_dht.blobs.messages import Copy, Hold, Holds, Keep, Offer, Permit,
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.blobs.service import HOLD, KEEP, PERMIT, PROGRESS, PULL, PUSH
 from peerdisco_dht.calls import complete
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.pacing import Throttle
 from peerdisco_dht.ports import NodeId
-from peerdisco_dht.site import Site
 
 UNOFFERED_BYTES_MAX = 4 << 20
 """A larger blob, and any that repair sends, is offered before it is sent: the peer may have it. A
@@ -31,13 +31,13 @@ smaller one is rarely there, and the offer would be a large part of its cost."""
 class Sender:
     """Sends copies, a bounded number of streams at a time."""
 
-    def __init__(self, site: Site, blob_store: BlobStore) -> None:
-        self._site = site
+    def __init__(self, context: StorageContext, blob_store: BlobStore) -> None:
+        self._context = context
         self._blob_store = blob_store
-        self._streams = asyncio.Semaphore(site.config.transfers_max)
+        self._streams = asyncio.Semaphore(context.config.transfers_max)
         self._paces: dict[tuple[NodeId, str], Callable[[int], Awaitable[None]]] = {}
         """The throttle of each blob that a peer pulls in the background."""
-        site.serve(PERMIT, self._permit)
+        context.serve(PERMIT, self._permit)
 
     async def send(
         self,
@@ -109,13 +109,13 @@ class Sender:
     async def send_small(self, peer: NodeId, keep: Keep) -> Stored:
         """Send a small blob in one call; a failure is returned as Copy.FAILED."""
         try:
-            return await self._site.call(peer, KEEP, keep)
+            return await self._context.call(peer, KEEP, keep)
         except (OSError, BadMessage) as error:
             return Stored(Copy.FAILED, reason=f"{peer}: {error}")
 
     async def hold(self, peer: NodeId, items: list[Hold]) -> Sequence[Stored]:
         """Merge pins into copies that a peer has; raises OSError or BadMessage."""
-        stored = await self._site.call(peer, HOLD, Holds(tuple(items)))
+        stored = await self._context.call(peer, HOLD, Holds(tuple(items)))
         return complete(peer, stored.items, items)
 
     async def _let_pull(
@@ -124,9 +124,11 @@ class Sender:
         if throttle is not None:
             offer = replace(offer, step_bytes=throttle.step_bytes)
             self._paces[peer, offer.id] = partial(throttle.take, hurry=hurry)
-        timeout_s = self._site.config.transfer_timeout_s
+        timeout_s = self._context.config.transfer_timeout_s
         try:
-            async with self._site.rpc.fetch(peer, PULL, encode(offer), timeout=timeout_s) as pieces:
+            async with self._context.rpc.fetch(
+                peer, PULL, encode(offer), timeout=timeout_s
+            ) as pieces:
                 return decode(b"".join([one async for one in pieces]).lstrip(PROGRESS), Stored)
         except ConnectionError as error:  # also the response of an earlier release
             return Stored(Copy.FAILED, reason=str(error))
@@ -140,12 +142,12 @@ class Sender:
         return request
 
     async def _push(self, peer: NodeId, offer: Offer, source: AsyncIterator[bytes]) -> Stored:
-        data = await self._site.rpc.push(
+        data = await self._context.rpc.push(
             peer,
             PUSH,
             encode(offer),
             source,
-            timeout=self._site.config.transfer_timeout_s,
+            timeout=self._context.config.transfer_timeout_s,
             size=offer.size,
         )
         return decode(data, Stored)

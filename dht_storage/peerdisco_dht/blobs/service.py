@@ -47,9 +47,9 @@ from peerdisco_dht.blobs.moving import UNPACED, Steps
 from peerdisco_dht.blobs.replica_sets import ReplicaSets
 from peerdisco_dht.blobs.verification import Verifier
 from peerdisco_dht.calls import Method
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.pacing import Throttle, Traffic
 from peerdisco_dht.ports import NodeId
-from peerdisco_dht.site import Site
 
 HAS = Method("dht/blob/has", Ids, Held)
 SIZES = Method("dht/blob/sizes", Ids, Sizes)
@@ -81,7 +81,7 @@ class BlobService:
 
     def __init__(
         self,
-        site: Site,
+        context: StorageContext,
         blob_store: BlobStore,
         verifier: Verifier,
         replica_sets: ReplicaSets,
@@ -89,7 +89,7 @@ class BlobService:
         traffic: Traffic,
         throttle: Throttle,
     ) -> None:
-        self._site = site
+        self._context = context
         self._blob_store = blob_store
         self._verifier = verifier
         self._replica_sets = replica_sets
@@ -97,17 +97,17 @@ class BlobService:
         self._traffic = traffic
         self._throttle = throttle
         # Separate limits for foreground and background streams; further senders wait.
-        self._receiving = asyncio.Semaphore(site.config.transfers_max)
-        self._rebuilding = asyncio.Semaphore(site.config.transfers_max)
+        self._receiving = asyncio.Semaphore(context.config.transfers_max)
+        self._rebuilding = asyncio.Semaphore(context.config.transfers_max)
         self._arriving: Counter[str] = Counter()
-        site.serve(HAS, self._has)
-        site.serve(SIZES, self._sizes)
-        site.serve(HOLD, self._hold)
-        site.serve(KEEP, self._keep)
-        site.serve(RELEASE, self._release)
-        site.rpc.serve_push(PUSH, self._push)
-        site.rpc.serve_fetch(PULL, self._pull)
-        site.rpc.serve_fetch(GET, self._get)
+        context.serve(HAS, self._has)
+        context.serve(SIZES, self._sizes)
+        context.serve(HOLD, self._hold)
+        context.serve(KEEP, self._keep)
+        context.serve(RELEASE, self._release)
+        context.rpc.serve_push(PUSH, self._push)
+        context.rpc.serve_fetch(PULL, self._pull)
+        context.rpc.serve_fetch(GET, self._get)
 
     async def _has(self, _peer: NodeId, request: Ids) -> Held:
         return Held(tuple(self._blob_store.holds(blob) for blob in request.ids[:BATCH_MAX]))
@@ -132,7 +132,9 @@ class BlobService:
             if not good:
                 return await self._full() or self._missing(item.id)
             replicas = (
-                item.replicas if self._replica_sets.defers(self._site.me, peer, item.id) else None
+                item.replicas
+                if self._replica_sets.defers(self._context.me, peer, item.id)
+                else None
             )
             stored = await self._blob_store.hold(item.id, item.pins, item.lease, replicas)
             if stored.copy is Copy.MISSING:
@@ -237,7 +239,7 @@ class BlobService:
         self, pieces: AsyncIterator[bytes], offer: Offer, chunks: ChunkList, spool: Spool
     ) -> AsyncGenerator[None, None]:
         chunker = Chunker()
-        while (piece := await _next(pieces, self._site.config.transfer_timeout_s)) is not None:
+        while (piece := await _next(pieces, self._context.config.transfer_timeout_s)) is not None:
             _check(chunker.size + len(piece) <= chunks.size, "received more bytes than announced")
             if offer.background:
                 await self._throttle.take(len(piece))
@@ -252,8 +254,8 @@ class BlobService:
         self, peer: NodeId, offer: Offer, chunks: ChunkList, spool: Spool
     ) -> AsyncGenerator[None, None]:
         async def pace(size: int) -> None:
-            timeout_s = self._site.config.transfer_timeout_s
-            await self._site.call(peer, PERMIT, Permit(offer.id, size), timeout_s=timeout_s)
+            timeout_s = self._context.config.transfer_timeout_s
+            await self._context.call(peer, PERMIT, Permit(offer.id, size), timeout_s=timeout_s)
             await self._throttle.take(size)
 
         _check(self._blob_store.is_bulk(chunks.size), "too small for this node's movers")

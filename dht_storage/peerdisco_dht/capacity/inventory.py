@@ -17,11 +17,11 @@ from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import BlobRow, Role, Where
 from peerdisco_dht.blobs.replica_sets import ReplicaSets
 from peerdisco_dht.calls import NOTHING, Method, Nothing
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.layout.layout import NodeState, StorageNode
 from peerdisco_dht.layout.movement import Size
 from peerdisco_dht.ports import NodeId
-from peerdisco_dht.site import Site
 
 PAGE_ROWS = 500
 
@@ -94,39 +94,41 @@ class Inventory:
 class InventoryCounter:
     """Counts this node's copies, and asks the others for theirs."""
 
-    def __init__(self, site: Site, blob_store: BlobStore, replica_sets: ReplicaSets) -> None:
-        self._site = site
+    def __init__(
+        self, context: StorageContext, blob_store: BlobStore, replica_sets: ReplicaSets
+    ) -> None:
+        self._context = context
         self._blob_store = blob_store
         self._replica_sets = replica_sets
-        site.serve(COUNT, self._serve)
+        context.serve(COUNT, self._serve)
 
     async def inventory(self) -> Inventory:
         """Collect the inventories of all live nodes."""
-        layout = [node.id for node in self._site.layouts.layout.nodes]
-        all_nodes = list(dict.fromkeys([*layout, *self._site.members.alive()]))
-        timeout_s = self._site.config.mark_timeout_s
-        alive = dict.fromkeys(self._site.members.alive())
+        layout = [node.id for node in self._context.layouts.layout.nodes]
+        all_nodes = list(dict.fromkeys([*layout, *self._context.members.alive()]))
+        timeout_s = self._context.config.mark_timeout_s
+        alive = dict.fromkeys(self._context.members.alive())
         responses = await ask_all(
             [node for node in all_nodes if node in alive],
-            lambda node: self._site.call(node, COUNT, NOTHING, timeout_s=timeout_s),
+            lambda node: self._context.call(node, COUNT, NOTHING, timeout_s=timeout_s),
         )
         holdings = {
             node: each
             for node, each in responses.items()
             if isinstance(each, NodeInventory)
-            and each.since in (None, self._site.layouts.layout.since)
+            and each.since in (None, self._context.layouts.layout.since)
         }
         return Inventory(holdings, tuple(node for node in layout if node not in holdings))
 
     async def count(self) -> NodeInventory:
         tally = _Tally()
-        after, since = "", self._site.layouts.layout.since
+        after, since = "", self._context.layouts.layout.since
         while rows := self._blob_store.scan(after, PAGE_ROWS):
             after = rows[-1][0]
             for blob, row in rows:
                 partition = partition_of_blob(blob)
                 nodes = self._replica_sets.nodes(blob, row.replicas)
-                tally.add(partition, row, is_replica=self._site.me in nodes)
+                tally.add(partition, row, is_replica=self._context.me in nodes)
             await asyncio.sleep(0)
         return tally.holding(since)
 

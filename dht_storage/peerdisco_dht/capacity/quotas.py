@@ -21,10 +21,10 @@ from itertools import islice
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.blobs.identity import digest_of
 from peerdisco_dht.capacity.usage import Usage, UsageQuery, Used
+from peerdisco_dht.context import Background
 from peerdisco_dht.errors import Limit, OverQuota, StorageError, Unavailable
 from peerdisco_dht.pacing import in_steps
 from peerdisco_dht.registers.registers import Registers
-from peerdisco_dht.site import Background
 from peerdisco_dht.tags.head import check_name
 
 logger = logging.getLogger(__name__)

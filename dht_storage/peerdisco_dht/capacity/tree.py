@@ -16,9 +16,9 @@ from dataclasses import dataclass, field
 import msgspec
 
 from peerdisco_dht.capacity.usage import BLOBS_MAX, Usage
+from peerdisco_dht.context import Background
 from peerdisco_dht.errors import Limit, StorageError, Unavailable
 from peerdisco_dht.pacing import STEP, in_steps
-from peerdisco_dht.site import Background
 from peerdisco_dht.tags.head import check_name
 
 SEPARATOR = ":"

@@ -17,11 +17,11 @@ from peerdisco_dht.blobs.identity import digest_of, partition_of_blob
 from peerdisco_dht.blobs.messages import BATCH_MAX, Ids
 from peerdisco_dht.blobs.service import SIZES
 from peerdisco_dht.calls import complete
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Limit, StorageError, Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.pacing import in_steps
 from peerdisco_dht.ports import NodeId
-from peerdisco_dht.site import Site
 from peerdisco_dht.tags.tags import Tags
 
 BLOBS_MAX = 2_000_000
@@ -86,8 +86,8 @@ class _UsageTally:
 class Usage:
     """Counts the usage of tags."""
 
-    def __init__(self, site: Site, tags: Tags) -> None:
-        self._site = site
+    def __init__(self, context: StorageContext, tags: Tags) -> None:
+        self._context = context
         self._tags = tags
 
     async def count(self, queries: Sequence[UsageQuery]) -> list[Used]:
@@ -113,7 +113,7 @@ class Usage:
 
         Raises Unavailable when a tag cannot be read.
         """
-        is_large = is_for_display and len(self._site.layouts.layout.nodes) >= MANY_NODES
+        is_large = is_for_display and len(self._context.layouts.layout.nodes) >= MANY_NODES
         page = await self._tags.list(prefix, after=after, limit=LARGE_PAGE if is_large else PAGE)
         if page.missing:
             raise Unavailable(
@@ -127,13 +127,13 @@ class Usage:
                 raise ConnectionError(f"tag {name}: {error}") from error
 
         tags: dict[str, tuple[str, Sequence[str]]] = {}
-        glanced = await self._tags.glance(page.names) if is_for_display else {}
+        unconfirmed = await self._tags.read_unconfirmed(page.names) if is_for_display else {}
         named = 0
         for start in range(0, len(page.names), TAGS_AT_A_TIME):
             some = page.names[start : start + TAGS_AT_A_TIME]
-            others = await ask_all([name for name in some if name not in glanced], read)
+            others = await ask_all([name for name in some if name not in unconfirmed], read)
             for name in some:
-                contents = glanced.get(name) or others[name]
+                contents = unconfirmed.get(name) or others[name]
                 if isinstance(contents, Exception):
                     raise Unavailable(str(contents))
                 if contents is not None:
@@ -146,14 +146,16 @@ class Usage:
     async def sizes(self, blobs: Sequence[str]) -> dict[str, int]:
         """Ask the live replicas in turn for the sizes of blobs; unknown ones are left out."""
         sizes: dict[str, int] = {}
-        alive = dict.fromkeys(self._site.members.alive())
-        for turn in range(self._site.layouts.layout.replicas):
+        alive = dict.fromkeys(self._context.members.alive())
+        for turn in range(self._context.layouts.layout.replicas):
             asks: dict[NodeId, list[str]] = {}
             async for blob in in_steps(blobs):
                 if blob in sizes:
                     continue
                 replica_set = [
-                    h for h in self._site.layouts.replica_set(partition_of_blob(blob)) if h in alive
+                    h
+                    for h in self._context.layouts.replica_set(partition_of_blob(blob))
+                    if h in alive
                 ]
                 if turn < len(replica_set):
                     asks.setdefault(replica_set[turn], []).append(blob)
@@ -167,7 +169,7 @@ class Usage:
         sizes: dict[str, int] = {}
         for start in range(0, len(blobs), BATCH_MAX):
             some = blobs[start : start + BATCH_MAX]
-            response = await self._site.call(node, SIZES, Ids(tuple(some)))
+            response = await self._context.call(node, SIZES, Ids(tuple(some)))
             found = zip(some, complete(node, response.sizes, some), strict=True)
             sizes |= {blob: size for blob, size in found if size >= 0}
         return sizes

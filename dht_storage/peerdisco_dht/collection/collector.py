@@ -35,6 +35,7 @@ from peerdisco_dht.collection.messages import (
 )
 from peerdisco_dht.collection.participant import BEGIN, SAMPLE_MAX, SWEEP
 from peerdisco_dht.collection.rules import TRASH_S_LOW
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Conflict, StorageError, Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.keys import PARTITIONS
@@ -43,7 +44,6 @@ from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers.listing import list_names
 from peerdisco_dht.registers.messages import NamesRequest
 from peerdisco_dht.registers.registers import Registers
-from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
@@ -76,7 +76,7 @@ class Collector:
 
     def __init__(
         self,
-        site: Site,
+        context: StorageContext,
         registers: Registers,
         is_low: Callable[[], Awaitable[bool]],
         objection: Callable[[], Awaitable[str]],
@@ -84,18 +84,18 @@ class Collector:
         self._objection = objection
         self._stands_in = False
         """Whether this node has refused a collector, and so has to start the collection itself."""
-        self._site = site
+        self._context = context
         self._registers = registers
         self._is_low = is_low
         self._progress = CollectionProgress()
         self._running = False
         self._began = -math.inf
         """The wall time at which the newest collection known to this node began."""
-        site.epochs.serve(STATUS, self._serve_status)
+        context.epochs.serve(STATUS, self._serve_status)
 
     async def run(self) -> None:
         """Start collections when due, if this is the layout's first live node, until cancelled."""
-        interval_s = self._site.config.collection_interval_s
+        interval_s = self._context.config.collection_interval_s
         usual_s = min(DUE_CHECK_MAX_S, interval_s / DUE_CHECKS_PER_INTERVAL)
         retries = Backoff(min(RETRY_S_MIN, usual_s), interval_s)
         pause_s = usual_s
@@ -126,7 +126,7 @@ class Collector:
         Raises Conflict when one runs here or an operator holds them, Unavailable without a quorum.
         """
         generation = await self._claim(dry_run=dry_run)
-        self._site.background.start(self._run(generation, dry_run=dry_run))
+        self._context.background.start(self._run(generation, dry_run=dry_run))
 
     async def collect(self, *, dry_run: bool = False) -> CollectionProgress:
         """Run a collection and return its outcome; raises Conflict or Unavailable if it cannot."""
@@ -147,11 +147,11 @@ class Collector:
     async def progress(self) -> CollectionProgress:
         """Progress of the newest collection, wherever it runs; empty when it is unknown."""
         collector = (await self.state()).collector
-        if collector in ("", self._site.me):
+        if collector in ("", self._context.me):
             return self._progress
         try:
-            timeout_s = self._site.config.call_timeout_s
-            return await self._site.epochs.call(collector, STATUS, NOTHING, timeout_s=timeout_s)
+            timeout_s = self._context.config.call_timeout_s
+            return await self._context.epochs.call(collector, STATUS, NOTHING, timeout_s=timeout_s)
         except (OSError, StaleEpoch, BadMessage):
             return CollectionProgress(failed=f"its collector {collector} does not respond")
 
@@ -162,9 +162,9 @@ class Collector:
 
     def is_first(self) -> bool:
         """Whether this is the first live node of the layout, which starts collections."""
-        alive = dict.fromkeys(self._site.members.alive())
-        nodes = [node.id for node in self._site.layouts.layout.nodes if node.id in alive]
-        return nodes[:1] == [self._site.me]
+        alive = dict.fromkeys(self._context.members.alive())
+        nodes = [node.id for node in self._context.layouts.layout.nodes if node.id in alive]
+        return nodes[:1] == [self._context.me]
 
     async def _due(self) -> bool:
         """Whether the newest collection failed, or began long enough ago.
@@ -172,7 +172,7 @@ class Collector:
         The first collection waits for a whole interval too. The interval is shorter while a node is
         low on space.
         """
-        interval_s = self._site.config.collection_interval_s
+        interval_s = self._context.config.collection_interval_s
         if self._has_elapsed(self._began, TRASH_S_LOW) and await self._is_low():
             interval_s = min(interval_s, TRASH_S_LOW)
         if not self._has_elapsed(self._began, interval_s):
@@ -180,7 +180,7 @@ class Collector:
             return False
         state = await self.state()
         if not state.began:
-            now = self._site.wall_time()
+            now = self._context.wall_time()
             await self._change(lambda state: msgspec.structs.replace(state, began=now))
             return False
         if self._has_failed(state):
@@ -194,7 +194,10 @@ class Collector:
             return bool(state.last.failed)
         if not state.collector or state.dry_run or self._running:
             return False
-        return state.collector == self._site.me or state.collector not in self._site.members.alive()
+        return (
+            state.collector == self._context.me
+            or state.collector not in self._context.members.alive()
+        )
 
     def _has_elapsed(self, began: float, interval_s: float) -> bool:
         """Whether the wall clock is at least `interval_s` away from `began`.
@@ -202,7 +205,7 @@ class Collector:
         A time that far in the future comes from a wrong clock, and must not be waited for; one that
         is slightly ahead comes from clock skew.
         """
-        return abs(self._site.wall_time() - began) >= interval_s
+        return abs(self._context.wall_time() - began) >= interval_s
 
     async def _claim(self, *, dry_run: bool) -> int:
         """Reserve a new generation number in the register, and return it."""
@@ -216,8 +219,8 @@ class Collector:
             return msgspec.structs.replace(
                 state,
                 generation=state.generation + 1,
-                began=state.began if dry_run else self._site.wall_time(),
-                collector=self._site.me,
+                began=state.began if dry_run else self._context.wall_time(),
+                collector=self._context.me,
                 dry_run=dry_run,
             )
 
@@ -262,7 +265,7 @@ class Collector:
         )
         if not dry_run:
             result = CollectionResult(
-                generation, self._site.wall_time(), progress.counts, progress.failed
+                generation, self._context.wall_time(), progress.counts, progress.failed
             )
             try:
                 await self._change(lambda state: msgspec.structs.replace(state, last=result))
@@ -271,12 +274,12 @@ class Collector:
 
     async def _begin(self, generation: int) -> tuple[tuple[NodeId, ...], Sequence[NodeId]]:
         """Open the generation on every live storage node; return the participants and markers."""
-        if self._site.layouts.layout.previous:
+        if self._context.layouts.layout.previous:
             raise Aborted(
                 "the storage layout is changing; garbage collection starts when this is complete"
             )
-        nodes = [candidate.id for candidate in self._site.layouts.layout.placement.candidates()]
-        alive = dict.fromkeys(self._site.members.alive())
+        nodes = [candidate.id for candidate in self._context.layouts.layout.placement.candidates()]
+        alive = dict.fromkeys(self._context.members.alive())
         asked = [node for node in nodes if node in alive]
         began, markers = [], []
         request = Begin(generation, knows_versions=True)
@@ -310,7 +313,7 @@ class Collector:
         first_size = PARTITIONS_AT_A_TIME
         if await self._has_few_registers():
             # Each marker asks all replicas and reports to all participants, so use only one.
-            marker = self._site.me if self._site.me in markers else markers[0]
+            marker = self._context.me if self._context.me in markers else markers[0]
             work, first_size = {marker: list(range(PARTITIONS))}, PARTITIONS
         await self._check(generation)
 
@@ -342,7 +345,7 @@ class Collector:
         """Assign each partition to a marker, if possible to the first among its replicas."""
         alike: dict[tuple[NodeId, ...], list[int]] = {}
         for partition in range(PARTITIONS):
-            alike.setdefault(self._site.layouts.register_set(partition), []).append(partition)
+            alike.setdefault(self._context.layouts.register_set(partition), []).append(partition)
         work: dict[NodeId, list[int]] = {}
         # Keeps partitions with equal replicas together.
         for replica_set in sorted(alike, key=sorted):
@@ -355,12 +358,14 @@ class Collector:
     async def _has_few_registers(self) -> bool:
         """Whether there are so few registers that dividing them costs more than reading them."""
         request = NamesRequest("", "", REGISTERS_OF_ONE)
-        page = await list_names(self._site.epochs, self._site.layouts, self._site.config, request)
+        page = await list_names(
+            self._context.epochs, self._context.layouts, self._context.config, request
+        )
         return page.next is None
 
     async def _call(self, node: NodeId, method: Method[Q, A], request: Q) -> A:
-        timeout_s = self._site.config.mark_timeout_s
-        return await self._site.epochs.call(node, method, request, timeout_s=timeout_s)
+        timeout_s = self._context.config.mark_timeout_s
+        return await self._context.epochs.call(node, method, request, timeout_s=timeout_s)
 
     async def _sweep(
         self, generation: int, participants: Sequence[NodeId], *, dry_run: bool

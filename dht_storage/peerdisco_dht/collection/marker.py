@@ -19,6 +19,7 @@ from peerdisco_dht.blobs.replica_sets import USUAL
 from peerdisco_dht.calls import Method, complete
 from peerdisco_dht.collection.messages import IDS_MAX, Marked, MarkPartitions, Marks
 from peerdisco_dht.collection.participant import MARKS
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import StorageError
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.keys import partition_of_key, partition_of_name
@@ -31,7 +32,6 @@ from peerdisco_dht.registers.acceptors import ACCEPT
 from peerdisco_dht.registers.handover import names_at_replicas
 from peerdisco_dht.registers.messages import AcceptorRequests, AcceptorResponse, Peek, RegisterValue
 from peerdisco_dht.registers.router import Router
-from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
@@ -84,19 +84,19 @@ class _Report:
 class Marker:
     """Reads registers for collections that other nodes run."""
 
-    def __init__(self, site: Site, router: Router, references: ReadReferences) -> None:
-        self._site = site
+    def __init__(self, context: StorageContext, router: Router, references: ReadReferences) -> None:
+        self._context = context
         self._router = router
         self._references = references
-        site.epochs.serve(MARK, self._mark)
+        context.epochs.serve(MARK, self._mark)
 
     async def _mark(self, _peer: NodeId, request: MarkPartitions) -> Marked:
-        since = self._site.layouts.layout.since
+        since = self._context.layouts.layout.since
         for _ in range(TRIES_MAX):
             try:
                 return await self._mark_all(request)
             except StaleEpoch:
-                if self._site.layouts.layout.since != since:
+                if self._context.layouts.layout.since != since:
                     break
             except (Incomplete, StorageError, BadMessage, OSError) as error:
                 logger.info(f"event=marking_failed generation={request.generation} {error=}")
@@ -120,13 +120,13 @@ class Marker:
     async def _names(self, partitions: Sequence[int]) -> list[tuple[str, QuorumSets]]:
         """List all registers of these partitions, each with its replica sets."""
         quorum_sets = {
-            partition: self._site.layouts.quorum_sets(partition) for partition in partitions
+            partition: self._context.layouts.quorum_sets(partition) for partition in partitions
         }
         acceptors = functools.cache(quorum.acceptors)
         responses = await names_at_replicas(
-            self._site.epochs,
+            self._context.epochs,
             {partition: acceptors(sets) for partition, sets in quorum_sets.items()},
-            self._site.config.call_timeout_s,
+            self._context.config.call_timeout_s,
         )
         _raise_stale(responses)
         named = {node: names for node, names in responses.items() if isinstance(names, list)}
@@ -146,8 +146,8 @@ class Marker:
         async def peek(node: NodeId) -> dict[str, AcceptorResponse]:
             names = asks[node]
             peeks = AcceptorRequests(tuple(Peek(name) for name in names))
-            timeout_s = self._site.config.call_timeout_s
-            held = await self._site.epochs.call(node, ACCEPT, peeks, timeout_s=timeout_s)
+            timeout_s = self._context.config.call_timeout_s
+            held = await self._context.epochs.call(node, ACCEPT, peeks, timeout_s=timeout_s)
             return dict(zip(names, complete(node, held.items, names), strict=True))
 
         responses = await ask_all(list(asks), peek)
@@ -174,7 +174,7 @@ class Marker:
     async def _note_blobs(self, blobs: Sequence[str], replicas: int, report: _Report) -> None:
         async for blob in in_steps(blobs):
             digest = digest_of(blob)
-            for replica in self._site.layouts.replica_set(partition_of_key(digest)):
+            for replica in self._context.layouts.replica_set(partition_of_key(digest)):
                 if replica not in report.participants:
                     continue
                 if replicas != USUAL:
@@ -192,8 +192,8 @@ class Marker:
                     await self._send(replica, Marks(report.generation, tuple(ids)))
 
     async def _send(self, participant: NodeId, marks: Marks) -> None:
-        timeout_s = self._site.config.call_timeout_s
-        ack = await self._site.epochs.call(participant, MARKS, marks, timeout_s=timeout_s)
+        timeout_s = self._context.config.call_timeout_s
+        ack = await self._context.epochs.call(participant, MARKS, marks, timeout_s=timeout_s)
         if ack.refused:
             raise Incomplete(f"{participant}: {ack.refused}")
 

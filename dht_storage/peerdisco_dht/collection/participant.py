@@ -27,10 +27,10 @@ from peerdisco_dht.capacity.space import DiskSpace, SpaceState
 from peerdisco_dht.collection import rules
 from peerdisco_dht.collection.messages import Ack, Begin, Marks, Sweep, Swept
 from peerdisco_dht.collection.rules import TRASH_S_LOW, Finding, Terms
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.keys import PARTITIONS
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.repair import Repair
-from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
@@ -72,7 +72,7 @@ class Participant:
 
     def __init__(
         self,
-        site: Site,
+        context: StorageContext,
         blob_store: BlobStore,
         leases: Leases,
         replica_sets: ReplicaSets,
@@ -81,7 +81,7 @@ class Participant:
         objection: Callable[[], Awaitable[str]],
     ) -> None:
         self._objection = objection
-        self._site = site
+        self._context = context
         self._blob_store = blob_store
         self._leases = leases
         self._replica_sets = replica_sets
@@ -91,11 +91,11 @@ class Participant:
         self._open: _OpenGeneration | None = None
         self._last: tuple[Terms, dict[str, Terms | None]] | None = None
         """The last generation with reports of all partitions, and its owners."""
-        row = site.index.get(GENERATION_ROW)
+        row = context.index.get(GENERATION_ROW)
         leases.generation = int(row) if row is not None else 0
-        site.epochs.serve(BEGIN, self._begin)
-        site.epochs.serve(MARKS, self._marks)
-        site.epochs.serve(SWEEP, self._sweep)
+        context.epochs.serve(BEGIN, self._begin)
+        context.epochs.serve(MARKS, self._marks)
+        context.epochs.serve(SWEEP, self._sweep)
 
     async def _begin(self, peer: NodeId, request: Begin) -> Ack:
         if not request.knows_versions and (reason := await self._objection()):
@@ -104,21 +104,21 @@ class Participant:
         newest = self._leases.generation
         if number <= newest:
             return Ack(f"generation {newest} has already started here")
-        if self._site.layouts.layout.previous:
+        if self._context.layouts.layout.previous:
             return Ack("the storage layout is changing")
         # The generation is raised before it is durable, and acknowledged only afterwards: copies
         # that are touched from here on get the new number even if the node restarts.
         self._leases.generation = number
         self._open = None
-        await self._site.index.commit([(GENERATION_ROW, b"%d" % number)])
+        await self._context.index.commit([(GENERATION_ROW, b"%d" % number)])
         await self._blob_store.settle()
         expected = await self._count()
         is_low = (await self._disk_space.measure()).state is not SpaceState.OK
         if number != self._leases.generation:
             return Ack("superseded by a newer generation")
-        trash_s = min(self._site.config.trash_s, TRASH_S_LOW if is_low else math.inf)
-        terms = Terms(number, self._leases.wall_time(), trash_s, self._site.config.released_s)
-        since = self._site.layouts.layout.since
+        trash_s = min(self._context.config.trash_s, TRASH_S_LOW if is_low else math.inf)
+        terms = Terms(number, self._leases.wall_time(), trash_s, self._context.config.released_s)
+        since = self._context.layouts.layout.since
         self._open = _OpenGeneration(terms, since, BloomFilter(expected, seed=number))
         logger.info(f"event=collection_begins generation={number} collector={peer} rows={expected}")
         return Ack(knows_versions=True)
@@ -213,10 +213,10 @@ class Participant:
 
     async def _set_replicas(self, blob: str, row: BlobRow, current: _OpenGeneration) -> BlobRow:
         """Record how many copies of a blob its tags want together, and notify repair."""
-        if self._site.me not in self._site.layouts.replica_set(partition_of_blob(blob)):
+        if self._context.me not in self._context.layouts.replica_set(partition_of_blob(blob)):
             return row
         digest = digest_of(blob)
-        usual = self._site.layouts.layout.replicas
+        usual = self._context.layouts.layout.replicas
         replicas = current.requested.get(digest)
         if digest in current.marks:
             replicas = max(usual, replicas or usual)
@@ -231,11 +231,12 @@ class Participant:
 
     def _judge(self, blob: str, row: BlobRow, current: _OpenGeneration, *, spare: bool) -> Finding:
         digest = digest_of(blob)
-        is_in_set = self._site.me in self._site.layouts.replica_set(partition_of_blob(blob))
+        is_in_set = self._context.me in self._context.layouts.replica_set(partition_of_blob(blob))
         return rules.judge(
             row,
             current.terms,
-            is_replica=is_in_set and self._site.me in self._replica_sets.nodes(blob, row.replicas),
+            is_replica=is_in_set
+            and self._context.me in self._replica_sets.nodes(blob, row.replicas),
             named=digest in current.marks or digest in current.requested,
             held=any(owner_of(each) in current.owners for each in row.pins.live)
             or (SHARED in row.pins.live and rules.may_be_held(row, current.owners.values())),
@@ -244,7 +245,7 @@ class Participant:
 
     def _current(self, generation: int) -> _OpenGeneration | None:
         """The open generation, if it is this one and the placement is the one it began under."""
-        layout = self._site.layouts.layout
+        layout = self._context.layouts.layout
         if self._open is not None and (self._open.since != layout.since or layout.previous):
             self._open = None
         if self._open is None or self._open.terms.number != generation:
@@ -261,9 +262,9 @@ class Participant:
 
     async def _remove_orphans(self) -> None:
         """Remove files without a row, which a crash between two steps can leave."""
-        for prefix in await self._site.disk.list(BLOBS):
+        for prefix in await self._context.disk.list(BLOBS):
             directory = f"{BLOBS}/{prefix}"
-            for number, name in enumerate(await self._site.disk.list(directory), 1):
+            for number, name in enumerate(await self._context.disk.list(directory), 1):
                 if number % PAGE_ROWS == 0:  # ten million copies are 40,000 in each directory
                     await asyncio.sleep(0)
                 if not self._blob_store.holds(name) and await self._blob_store.remove_orphan(

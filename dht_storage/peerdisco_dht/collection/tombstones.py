@@ -1,6 +1,6 @@
 """A node's part in forgetting dead registers: it marks, clears and removes its own rows.
 
-`forgetter.py` has the order of these steps, and the reasons. Each is taken in one epoch, and there
+`tombstone_collector.py` has the order of these steps. Each is taken in one epoch, and there
 is no await between reading a row and submitting its successor.
 """
 
@@ -14,12 +14,12 @@ from contextlib import suppress
 from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.calls import Method
 from peerdisco_dht.collection.messages import Erase, Erased, Rows, RowsDue, RowsMarked
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers import acceptor
 from peerdisco_dht.registers.messages import AcceptorRow, RegisterValue
 from peerdisco_dht.registers.rows import AcceptorRows
-from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
@@ -33,19 +33,22 @@ DUE_ENOUGH = 200
 
 
 class Tombstones:
-    """Serves a `Forgetter`. `is_dead` says whether a register's value means nothing any more."""
+    """Serves a `TombstoneCollector`. `is_dead` says whether a value is a tombstone."""
 
     def __init__(
-        self, site: Site, rows: AcceptorRows, is_dead: Callable[[str, RegisterValue], bool]
+        self,
+        context: StorageContext,
+        rows: AcceptorRows,
+        is_dead: Callable[[str, RegisterValue], bool],
     ) -> None:
-        self._site = site
+        self._context = context
         self._rows = rows
         self._is_dead = is_dead
         self._adopted = asyncio.Event()
-        site.layouts.subscribe(lambda _: self._adopted.set())
-        site.epochs.serve(MARK, self._mark)
-        site.epochs.serve(DUE, self._due)
-        site.epochs.serve(ERASE, self._erase)
+        context.layouts.subscribe(lambda _: self._adopted.set())
+        context.epochs.serve(MARK, self._mark)
+        context.epochs.serve(DUE, self._due)
+        context.epochs.serve(ERASE, self._erase)
 
     async def run(self) -> None:
         """Delete all rows when the others have forgotten without this node, until cancelled."""
@@ -55,13 +58,13 @@ class Tombstones:
                 await self._rows.wipe()
             except OSError as error:
                 logger.warning(f"event=outdated_registers_stay {error=}")
-                await asyncio.sleep(self._site.config.retry_s)
+                await asyncio.sleep(self._context.config.retry_s)
             else:
                 await self._adopted.wait()
 
     async def _mark(self, _peer: NodeId, request: Rows) -> RowsMarked:
         """Mark dead rows, and remove those of partitions that have moved away."""
-        layouts, after = self._site.layouts, request.after
+        layouts, after = self._context.layouts, request.after
         epoch, tombstones, version = layouts.epoch, 0, 0
         await layouts.save()  # a barrier: the rows of earlier epochs are committed
         for _ in range(SCANS_MAX):
@@ -70,7 +73,7 @@ class Tombstones:
             found, after = self._rows.scan(after)
             changed: dict[str, AcceptorRow] = {}
             for name, committed in found:
-                if self._site.me not in layouts.register_set(partition_of_name(name)):
+                if self._context.me not in layouts.register_set(partition_of_name(name)):
                     changed[name] = acceptor.BLANK
                 elif committed is not None and self._dead(name, committed) is not None:
                     row = self._rows.row(name)
@@ -93,7 +96,7 @@ class Tombstones:
         return None
 
     async def _due(self, _peer: NodeId, request: Rows) -> RowsDue:
-        before, after = self._site.layouts.layout.forgetting.before, request.after
+        before, after = self._context.layouts.layout.forgetting.before, request.after
         names: list[str] = []
         for _ in range(SCANS_MAX):
             found, after = self._rows.scan(after)
@@ -104,7 +107,7 @@ class Tombstones:
         return RowsDue(after, tuple(names))
 
     async def _erase(self, _peer: NodeId, request: Erase) -> Erased:
-        before = self._site.layouts.layout.forgetting.before
+        before = self._context.layouts.layout.forgetting.before
         changed: dict[str, AcceptorRow] = {}
         for name, accepted in request.ballots.items():
             with suppress(BadMessage):

@@ -126,7 +126,7 @@ class Placement(Message, frozen=True, array_like=True):
 
 
 class Forgetting(Message, frozen=True, array_like=True):
-    """How far dead registers may have been forgotten; see `collection/forgetter.py`.
+    """How far dead registers may have been forgotten; see `collection/tombstone_collector.py`.
 
     Attributes:
         epoch: The latest in which all storing nodes have marked their tombstones; 0 for none.

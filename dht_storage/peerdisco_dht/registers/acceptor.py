@@ -10,7 +10,7 @@ accepts such a proposal only when it has neither promised nor accepted anything.
 *all* acceptors accepted it, so of two that compete at most one is chosen, and every majority knows
 it.
 
-A dead register's row is marked, cleared and removed: `collection/forgetter.py` says when.
+A dead register's row is marked, cleared and removed: `collection/tombstone_collector.py` says when.
 """
 
 from __future__ import annotations

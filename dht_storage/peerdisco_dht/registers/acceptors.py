@@ -14,6 +14,7 @@ from contextlib import suppress
 from functools import partial
 
 from peerdisco_dht.calls import Method
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.layout.cache import QuorumSets
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import NodeId
@@ -27,7 +28,6 @@ from peerdisco_dht.registers.messages import (
     AcceptorResponses,
 )
 from peerdisco_dht.registers.rows import AcceptorRows
-from peerdisco_dht.site import Site
 
 ACCEPT = Method("dht/register/accept", AcceptorRequests, AcceptorResponses)
 CALLS_MAX = 2
@@ -49,12 +49,12 @@ _Collect = Callable[[NodeId, AcceptorResponse | None], bool]
 class Acceptors:
     """The acceptors of all registers, including this node's own `rows`."""
 
-    def __init__(self, site: Site, rows: AcceptorRows) -> None:
-        self._site = site
+    def __init__(self, context: StorageContext, rows: AcceptorRows) -> None:
+        self._context = context
         self._rows = rows
-        self._timeout_s = site.config.call_timeout_s
+        self._timeout_s = context.config.call_timeout_s
         self._batcher: Batcher[_EpochRequest, AcceptorResponse] = Batcher(
-            self._send, _size, site.background, CALLS_MAX
+            self._send, _size, context.background, CALLS_MAX
         )
 
     async def ask(self, sets: QuorumSets, ask: AcceptorRequest) -> dict[NodeId, AcceptorResponse]:
@@ -122,17 +122,17 @@ class Acceptors:
                 return True
             if not (hurry and quorum.reached(held, sets)):
                 return False
-            alive = self._site.members.alive()
+            alive = self._context.members.alive()
             return all(one in held or one not in alive for one in quorum.acceptors(sets))
 
         if first := self._majority(sets):
-            epoch = self._site.epochs.epoch
+            epoch = self._context.epochs.epoch
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._site.config.hedge_s):
+                async with asyncio.timeout(self._context.config.hedge_s):
                     await self._poll((first,), ask, collect)
             if is_enough():
                 return held
-            if epoch != self._site.epochs.epoch:
+            if epoch != self._context.epochs.epoch:
                 raise StaleEpoch
         rest = tuple(node for node in quorum.acceptors(sets) if node not in held)
         await self._poll((rest,), ask, collect)
@@ -142,7 +142,7 @@ class Acceptors:
         """The living acceptors to ask first, this node if possible; none if that saves little."""
         if len(sets) > 1 or len(sets[0]) < MAJORITY_FIRST_FROM:
             return ()
-        alive, me = self._site.members.alive(), self._site.me
+        alive, me = self._context.members.alive(), self._context.me
         living = sorted((node for node in sets[0] if node in alive), key=lambda node: node != me)
         return tuple(living[: len(sets[0]) // 2 + 1])
 
@@ -166,21 +166,21 @@ class Acceptors:
                 done.set_result(None)
 
         for node in all_nodes:
-            request = (self._site.epochs.epoch, ask)
+            request = (self._context.epochs.epoch, ask)
             self._batcher.ask(node, request).add_done_callback(partial(on_response, node))
         return done
 
     async def _send(
         self, node: NodeId, requests: Sequence[_EpochRequest]
     ) -> Sequence[AcceptorResponse]:
-        epoch = self._site.epochs.epoch
+        epoch = self._context.epochs.epoch
         if any(asked_in != epoch for asked_in, _ in requests):
             raise StaleEpoch
         asks = tuple(ask for _, ask in requests)
-        if node == self._site.me:
+        if node == self._context.me:
             async with asyncio.timeout(self._timeout_s):
                 return await self._rows.respond(asks)
-        held = await self._site.epochs.call(
+        held = await self._context.epochs.call(
             node, ACCEPT, AcceptorRequests(asks), timeout_s=self._timeout_s, epoch=epoch
         )
         return held.items

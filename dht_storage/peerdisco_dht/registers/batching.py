@@ -14,10 +14,10 @@ from typing import Generic, TypeVar
 
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.calls import complete
+from peerdisco_dht.context import Background
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import NodeId
-from peerdisco_dht.site import Background
 
 Q = TypeVar("Q")
 A = TypeVar("A")

@@ -19,6 +19,7 @@ from collections.abc import Container, Mapping, Sequence
 
 from peerdisco_common.codec import BadMessage, Message
 from peerdisco_dht.calls import NOTHING, Method, Nothing
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.keys import PARTITIONS, partition_of_name
@@ -31,7 +32,6 @@ from peerdisco_dht.registers.messages import Operation, PartitionsRequest
 from peerdisco_dht.registers.proposer import Proposer
 from peerdisco_dht.registers.service import PARTITIONS as LIST_PARTITIONS
 from peerdisco_dht.registers.value import READ
-from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
@@ -52,8 +52,8 @@ DONE = Method("dht/handover/done", Nothing, HandedOver)
 class Handover:
     """Moves this node's share of the registers to their new replica sets."""
 
-    def __init__(self, site: Site, proposer: Proposer) -> None:
-        self._site = site
+    def __init__(self, context: StorageContext, proposer: Proposer) -> None:
+        self._context = context
         self._proposer = proposer
         self._since = -1
         self._done: dict[int, None] = {}
@@ -63,8 +63,8 @@ class Handover:
         self._settled_with: list[NodeId] | None = None
         """The live nodes when this node finished its share; other live nodes may mean more work."""
         self._changed = asyncio.Event()
-        site.layouts.subscribe(self._on_layout)
-        site.epochs.serve(DONE, self._serve_done)
+        context.layouts.subscribe(self._on_layout)
+        context.epochs.serve(DONE, self._serve_done)
 
     async def run(self) -> None:
         """Hand over this node's partitions, for every layout, until cancelled."""
@@ -72,30 +72,32 @@ class Handover:
             self._changed.clear()
             left = await self._work()
             try:
-                async with asyncio.timeout(self._site.config.retry_s if left else None):
+                async with asyncio.timeout(self._context.config.retry_s if left else None):
                     await self._changed.wait()
             except TimeoutError:
                 continue
 
     async def finished(self) -> bool:
         """Whether all nodes together have handed over every partition of the placement."""
-        layout = self._site.layouts.layout
+        layout = self._context.layouts.layout
         if not layout.previous:
             return True
-        timeout_s = self._site.config.call_timeout_s
+        timeout_s = self._context.config.call_timeout_s
         responses = await ask_all(
-            self._site.members.alive(),
-            lambda node: self._site.epochs.call(node, DONE, NOTHING, timeout_s=timeout_s),
+            self._context.members.alive(),
+            lambda node: self._context.epochs.call(node, DONE, NOTHING, timeout_s=timeout_s),
         )
         union = 0
         for response in responses.values():
             if isinstance(response, HandedOver) and response.since == layout.since:
                 union |= int.from_bytes(response.bits, "big")
-        return all(union >> partition & 1 for partition in self._site.layouts.moving_partitions())
+        return all(
+            union >> partition & 1 for partition in self._context.layouts.moving_partitions()
+        )
 
     def left_s(self) -> float:
         """Estimate the seconds left for this node's share of the handover; -1 while unknown."""
-        if not self._site.layouts.layout.previous:
+        if not self._context.layouts.layout.previous:
             return 0.0
         if not self._done:
             return -1.0
@@ -104,10 +106,12 @@ class Handover:
 
     def awaited(self) -> tuple[NodeId, ...]:
         """Silent nodes without which some registers can be neither handed over nor used."""
-        moving = self._site.layouts.moving_partitions()
-        alive = self._site.members.alive()
+        moving = self._context.layouts.moving_partitions()
+        alive = self._context.members.alive()
         replica_sets = dict.fromkeys(
-            replica_set for each in moving for replica_set in self._site.layouts.quorum_sets(each)
+            replica_set
+            for each in moving
+            for replica_set in self._context.layouts.quorum_sets(each)
         )
         short = [
             replica_set for replica_set in replica_sets if not quorum.reached(alive, (replica_set,))
@@ -127,23 +131,25 @@ class Handover:
 
     async def _work(self) -> bool:
         """Hand over this node's partitions once; return whether the handover is still going on."""
-        layout = self._site.layouts.layout
+        layout = self._context.layouts.layout
         if layout.since != self._since:
             self._since, self._done, self._settled_with = layout.since, {}, None
             self._began = asyncio.get_running_loop().time()
-        moving, living = self._site.layouts.moving_partitions(), self._site.members.alive()
+        moving, living = self._context.layouts.moving_partitions(), self._context.members.alive()
         if living == self._settled_with:
             return bool(moving)
         alive = dict.fromkeys(living)
         # Thousands of partitions share a few replica sets: each is evaluated once.
         is_mine = functools.cache(lambda replica_set: self._is_mine(replica_set, alive))
         mine = [
-            p for p in moving if p not in self._done and is_mine(self._site.layouts.register_set(p))
+            p
+            for p in moving
+            if p not in self._done and is_mine(self._context.layouts.register_set(p))
         ]
         self._left = len(mine)
         for start in range(0, len(mine), PARTITIONS_AT_A_TIME):
             done = await self._hand_over(mine[start : start + PARTITIONS_AT_A_TIME])
-            if self._site.layouts.layout.since == self._since:
+            if self._context.layouts.layout.since == self._since:
                 self._done.update(dict.fromkeys(done))
                 self._left -= len(done)
         if all(partition in self._done for partition in mine):
@@ -152,19 +158,21 @@ class Handover:
 
     def _is_mine(self, replica_set: tuple[NodeId, ...], alive: Container[NodeId]) -> bool:
         """Whether this node is the first live new replica; at worst two nodes believe so."""
-        return self._site.me == next((node for node in replica_set if node in alive), None)
+        return self._context.me == next((node for node in replica_set if node in alive), None)
 
     async def _hand_over(self, partitions: Sequence[int]) -> list[int]:
         """Hand over partitions; returns those that are complete, the others must be repeated."""
-        since = self._site.layouts.layout.since
-        old = {partition: self._site.layouts.quorum_sets(partition)[1:] for partition in partitions}
+        since = self._context.layouts.layout.since
+        old = {
+            partition: self._context.layouts.quorum_sets(partition)[1:] for partition in partitions
+        }
         ask = functools.cache(self._nodes_to_ask)
         responses = await names_at_replicas(
-            self._site.epochs,
+            self._context.epochs,
             {partition: ask(sets) for partition, sets in old.items()},
-            self._site.config.call_timeout_s,
+            self._context.config.call_timeout_s,
         )
-        if self._site.layouts.layout.since != since:
+        if self._context.layouts.layout.since != since:
             return []
         named = {node: names for node, names in responses.items() if isinstance(names, list)}
 
@@ -185,7 +193,7 @@ class Handover:
 
         A call to a dead node would last until its timeout.
         """
-        asked, alive = quorum.acceptors(old), dict.fromkeys(self._site.members.alive())
+        asked, alive = quorum.acceptors(old), dict.fromkeys(self._context.members.alive())
         living = tuple(node for node in asked if node in alive)
         return living if quorum.reached(living, old) else asked
 

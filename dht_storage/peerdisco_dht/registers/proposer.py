@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from peerdisco_common.codec import BadMessage
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.layout.cache import QuorumSets
@@ -38,7 +39,6 @@ from peerdisco_dht.registers.messages import (
 )
 from peerdisco_dht.registers.rows import AcceptorRows, row_key
 from peerdisco_dht.registers.value import DecodedValue, Kind, close_value, open_value, perform
-from peerdisco_dht.site import Site
 
 BATCH_MAX = 256
 """Operations that share a round."""
@@ -92,16 +92,16 @@ class Proposer:
 
     def __init__(
         self,
-        site: Site,
+        context: StorageContext,
         acceptors: Acceptors,
         rows: AcceptorRows,
         kind_of: KindOf,
         observe: Observe,
     ) -> None:
-        self._site = site
+        self._context = context
         self._acceptors = acceptors
         self._rows = rows
-        self._session = site.unique()
+        self._session = context.unique()
         self._kind_of = kind_of
         self._observe = observe
         self._queues: dict[str, _Queue] = {}
@@ -159,7 +159,7 @@ class Proposer:
         queue.waiting.append((tuple(operations), future))
         queue.operations += len(operations)
         if idle:
-            task = self._site.background.start(self._drain(name, queue))
+            task = self._context.background.start(self._drain(name, queue))
             self._queues[name] = queue
             # A task that is cancelled before its first step runs no `finally`.
             task.add_done_callback(lambda _: self._abandon(name, queue, ()))
@@ -200,7 +200,7 @@ class Proposer:
         proposed = False
         floor = 0
         for attempt in range(ROUNDS_MAX):
-            sets = self._site.layouts.quorum_sets(partition)
+            sets = self._context.layouts.quorum_sets(partition)
             try:
                 promise = self._promises.take(name)
                 if promise is None and attempt == 0 and self._seems_new(name, sets):
@@ -208,7 +208,7 @@ class Proposer:
                 elif promise is None or not self._holds(promise, partition):
                     floor, promise = await self._prepare(name, kind, sets, floor)
                 if promise is not None and self._holds(promise, partition):
-                    forgetting = self._site.layouts.layout.forgetting
+                    forgetting = self._context.layouts.layout.forgetting
                     opened, responses = _perform_all(promise.opened, operations, kind, forgetting)
                     proposed = True
                     floor = promise.ballot.round + 1
@@ -221,14 +221,14 @@ class Proposer:
                 continue
             except _TooFewReachable:
                 pause_s = min(SILENCE_BACKOFF_S * (attempt + 1), SILENCE_BACKOFF_S_MAX)
-                await asyncio.sleep(self._site.rng.uniform(0.5, 1) * pause_s)
+                await asyncio.sleep(self._context.rng.uniform(0.5, 1) * pause_s)
             else:
-                await asyncio.sleep(self._site.rng.uniform(0, BACKOFF_S * (attempt + 1)))
+                await asyncio.sleep(self._context.rng.uniform(0, BACKOFF_S * (attempt + 1)))
         raise Unavailable(f"no quorum for {name} among {sets}", unknown=proposed)
 
     def _holds(self, promise: Promise, partition: int) -> bool:
         """Whether a promise is of the present acceptors, and they cannot have forgotten it."""
-        layouts = self._site.layouts
+        layouts = self._context.layouts
         is_recent = promise.epoch > layouts.layout.forgetting.epoch
         return is_recent and promise.sets == layouts.quorum_sets(partition)
 
@@ -236,7 +236,7 @@ class Proposer:
         """Whether a proposal in round 0 is likely to be accepted. A wrong guess costs a round."""
         return (
             len(sets) == 1
-            and self._site.me in sets[0]
+            and self._context.me in sets[0]
             and asyncio.get_running_loop().time() >= self._no_unanimity_until
             and self._rows.is_blank(name)
         )
@@ -250,14 +250,14 @@ class Proposer:
         epoch.
         """
         self._firsts += 1
-        proposer = f"~{self._site.layouts.epoch:016d}/{self._session}/{self._firsts}"
-        return Promise(sets, Ballot(0, proposer), NEVER_WRITTEN, epoch=self._site.layouts.epoch)
+        proposer = f"~{self._context.layouts.epoch:016d}/{self._session}/{self._firsts}"
+        return Promise(sets, Ballot(0, proposer), NEVER_WRITTEN, epoch=self._context.layouts.epoch)
 
     async def _prepare(
         self, name: str, kind: Kind, sets: QuorumSets, floor: int
     ) -> tuple[int, Promise | None]:
         """Run phase one above round `floor`; return the highest round seen and any promise."""
-        ballot, epoch = Ballot(floor + 1, self._site.me), self._site.layouts.epoch
+        ballot, epoch = Ballot(floor + 1, self._context.me), self._context.layouts.epoch
         responses = await self._acceptors.ask(sets, Prepare(name, ballot))
         highest = max([floor + 1, *(held.promised.round for held in responses.values())])
         granted = {node: held for node, held in responses.items() if held.granted}
@@ -277,7 +277,7 @@ class Proposer:
 
     async def _accept(self, name: str, kind: Kind, promise: Promise, opened: DecodedValue) -> bool:
         """Run phase two; return whether the value was chosen, and keep the next promise."""
-        upcoming = Ballot(promise.ballot.round + 1, self._site.me)
+        upcoming = Ballot(promise.ballot.round + 1, self._context.me)
         value = close_value(opened, kind)
         hidden = opened.content is not None and kind.is_hidden(opened.content)
         listed = opened.content is not None and not hidden

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from peerdisco_common.codec import BadMessage, decode
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.layout.cache import QuorumSets
@@ -35,7 +36,6 @@ from peerdisco_dht.registers.messages import (
 from peerdisco_dht.registers.proposer import TIMEOUT_SHARE, Proposer, is_late
 from peerdisco_dht.registers.service import SUBMIT
 from peerdisco_dht.registers.value import READ
-from peerdisco_dht.site import Site
 
 CALLS_MAX = 4
 """Calls to one proposer at the same time; further operations share the next ones."""
@@ -49,23 +49,23 @@ AWAY = "this node was away for long, and a change through it may be outdated; re
 class Router:
     """Reaches registers from any node: writes through a proposer, reads from the acceptors."""
 
-    def __init__(self, site: Site, proposer: Proposer, acceptors: Acceptors) -> None:
-        self._site = site
+    def __init__(self, context: StorageContext, proposer: Proposer, acceptors: Acceptors) -> None:
+        self._context = context
         self._proposer = proposer
         self._acceptors = acceptors
         self._batcher: Batcher[Submit, SubmitResponse] = Batcher(
-            self._send, _size, site.background, CALLS_MAX
+            self._send, _size, context.background, CALLS_MAX
         )
-        self._session = site.unique()
+        self._session = context.unique()
         self._sequence = 0
-        self._epoch = site.layouts.epoch
+        self._epoch = context.layouts.epoch
         self._backlog_until = 0.0
-        site.layouts.subscribe(self._on_layout)
+        context.layouts.subscribe(self._on_layout)
 
     def _on_layout(self, layout: Layout) -> None:
         """Distrust requests that may have waited in the sockets while this node stood still."""
         if 0 < self._epoch <= layout.forgetting.before:
-            backlog_s = BACKLOG_TIMEOUTS * self._site.config.operation_timeout_s
+            backlog_s = BACKLOG_TIMEOUTS * self._context.config.operation_timeout_s
             self._backlog_until = asyncio.get_running_loop().time() + backlog_s
         self._epoch = layout.epoch
 
@@ -94,7 +94,7 @@ class Router:
         operation = replace(operation, epoch=self._epoch)
         response = await self._submit(name, operation, timeout_s, is_sole=is_sole)
         is_forgotten = response.result is Result.FORGOTTEN
-        if is_forgotten and is_late(operation, self._site.layouts.layout.forgetting):
+        if is_forgotten and is_late(operation, self._context.layouts.layout.forgetting):
             raise Unavailable(f"{name}: {AWAY}", unknown=True)
         return response
 
@@ -104,19 +104,19 @@ class Router:
         request = Submit(name, (operation,))
         failures: list[str] = []
         try:
-            async with asyncio.timeout(timeout_s or self._site.config.operation_timeout_s):
+            async with asyncio.timeout(timeout_s or self._context.config.operation_timeout_s):
                 while True:
-                    epoch = self._site.layouts.epoch
+                    epoch = self._context.layouts.epoch
                     order = self._order(name)
                     if is_sole:
-                        order.sort(key=self._site.me.__ne__)
+                        order.sort(key=self._context.me.__ne__)
                     for node in order:
                         responses = await self._try(node, request, failures)
                         if responses is not None:
                             return responses[0]
-                        if self._site.layouts.epoch != epoch:
+                        if self._context.layouts.epoch != epoch:
                             break
-                    await asyncio.sleep(self._site.rng.uniform(0, PAUSE_S))
+                    await asyncio.sleep(self._context.rng.uniform(0, PAUSE_S))
         except TimeoutError:
             reason = failures[-1] if failures else "no response in time"
             raise Unavailable(f"{name}: {reason}", unknown=True) from None
@@ -127,14 +127,14 @@ class Router:
         """Submit to one proposer; return its responses, or add the reason to `failures`."""
         try:
             # A direct call saves a fifth of the CPU time of a batched one.
-            if node == self._site.me:
-                async with asyncio.timeout(TIMEOUT_SHARE * self._site.config.call_timeout_s):
+            if node == self._context.me:
+                async with asyncio.timeout(TIMEOUT_SHARE * self._context.config.call_timeout_s):
                     return await self._proposer.submit(request.name, request.operations)
             responses = await self._batcher.ask(node, request)
         except StaleEpoch:
             return None
         except (OSError, BadMessage, Unavailable) as error:
-            if not self._site.background.is_running:
+            if not self._context.background.is_running:
                 raise Unavailable("the storage is not running", unknown=True) from error
             failures.append(f"{node}: {str(error) or 'timed out'}")
         else:
@@ -145,15 +145,15 @@ class Router:
         return None
 
     async def _send(self, node: NodeId, requests: Sequence[Submit]) -> Sequence[SubmitResponse]:
-        submits, timeout_s = Submits(tuple(requests)), self._site.config.call_timeout_s
-        return (await self._site.epochs.call(node, SUBMIT, submits, timeout_s=timeout_s)).items
+        submits, timeout_s = Submits(tuple(requests)), self._context.config.call_timeout_s
+        return (await self._context.epochs.call(node, SUBMIT, submits, timeout_s=timeout_s)).items
 
     def _order(self, name: str) -> list[NodeId]:
         """Replicas to try: those that seem alive, or all when none does."""
-        replica_set = self._site.layouts.register_set(partition_of_name(name))
+        replica_set = self._context.layouts.register_set(partition_of_name(name))
         if not replica_set:
             raise Unavailable("this node has not received the storage layout yet")
-        alive = self._site.members.alive()
+        alive = self._context.members.alive()
         return [node for node in replica_set if node in alive] or list(replica_set)
 
     async def read(self, name: str) -> RegisterValue:
@@ -172,7 +172,7 @@ class Router:
             if (chosen := quorum.settled(held, sets)) is not None:
                 return _value(name, chosen.value)
             if not quorum.reached(held, sets):
-                timeout_s = self._site.config.call_timeout_s
+                timeout_s = self._context.config.call_timeout_s
         response = await self.submit(name, Operation(READ), timeout_s)
         return _value(name, response.output)
 
@@ -193,7 +193,7 @@ class Router:
 
     def _sets(self, name: str) -> QuorumSets:
         """A register's quorum sets; raises Unavailable while this node has no layout."""
-        sets = self._site.layouts.quorum_sets(partition_of_name(name))
+        sets = self._context.layouts.quorum_sets(partition_of_name(name))
         if not sets[0]:
             raise Unavailable("this node has not received the storage layout yet")
         return sets

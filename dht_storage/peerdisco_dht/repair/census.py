@@ -11,10 +11,10 @@ from peerdisco_common.codec import BadMessage
 from peerdisco_dht.blobs.messages import BATCH_MAX, CheckRequest
 from peerdisco_dht.blobs.replica_sets import ReplicaSets, replicas_of
 from peerdisco_dht.calls import complete
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.missing import CHECK
-from peerdisco_dht.site import Site
 
 RESPONSE_TIMEOUT_S = 2.0
 
@@ -34,15 +34,15 @@ class Copies:
 
 
 async def count_copies(
-    site: Site, blobs: Sequence[str], attributes: Mapping[str, str], enough: int = 0
+    context: StorageContext, blobs: Sequence[str], attributes: Mapping[str, str], enough: int = 0
 ) -> Copies:
     """Count the copies of at most BATCH_MAX different blobs of a tag with these attributes.
 
     Further copies of a blob that has `enough`, by default all that it should, may be missed.
     """
     assert len(blobs) <= BATCH_MAX
-    sets, replicas = ReplicaSets(site.layouts), replicas_of(attributes)
-    wanted, alive = sets.count(replicas), set(site.members.alive())
+    sets, replicas = ReplicaSets(context.layouts), replicas_of(attributes)
+    wanted, alive = sets.count(replicas), set(context.members.alive())
     homes = {blob: sets.nodes(blob, replicas) for blob in blobs}
     found = dict.fromkeys(blobs, 0)
     silent: set[NodeId] = set()
@@ -51,7 +51,7 @@ async def count_copies(
         node, some = task
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
-                response = await site.call(node, CHECK, CheckRequest(some, report_only=True))
+                response = await context.call(node, CHECK, CheckRequest(some, report_only=True))
             for blob, has in zip(some, complete(node, response.held, some), strict=True):
                 found[blob] += has
         except (OSError, StaleEpoch, BadMessage):
@@ -62,7 +62,7 @@ async def count_copies(
         lacking = [blob for blob in blobs if found[blob] < (enough or wanted)]
         tasks = [
             (node.id, some)
-            for node in site.layouts.layout.nodes
+            for node in context.layouts.layout.nodes
             if node.id in alive and node.id not in silent
             if (some := tuple(blob for blob in lacking if (node.id in homes[blob]) is is_home))
         ]

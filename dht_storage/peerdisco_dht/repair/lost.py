@@ -16,11 +16,11 @@ from peerdisco_common.background import set_within
 from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.blobs.messages import BATCH_MAX
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers.registers import Registers
 from peerdisco_dht.repair.census import count_copies
-from peerdisco_dht.site import Site
 from peerdisco_dht.tags.tags import Tags
 
 logger = logging.getLogger(__name__)
@@ -49,10 +49,14 @@ class LostBlobs:
     """
 
     def __init__(
-        self, site: Site, tags: Tags, registers: Registers, is_first: Callable[[], bool]
+        self,
+        context: StorageContext,
+        tags: Tags,
+        registers: Registers,
+        is_first: Callable[[], bool],
     ) -> None:
         self.found: dict[str, str] = {}
-        self._site = site
+        self._context = context
         self._tags = tags
         self._registers = registers
         self._is_first = is_first
@@ -72,12 +76,12 @@ class LostBlobs:
                     logger.debug(f"event=findings_unavailable {error=}")
 
     async def _watch_members(self) -> None:
-        layouts = self._site.layouts
+        layouts = self._context.layouts
         before: list[NodeId] = []
         while True:
             given_up = layouts.layout.lost
             await asyncio.sleep(INTERVAL_S)
-            down = layouts.down(self._site.members.alive()) if self._is_first() else []
+            down = layouts.down(self._context.members.alive()) if self._is_first() else []
             is_news = len(down) > 1 and down != before
             if is_news and layouts.layout.placement.survives(down):  # else tags are unreadable
                 self._due.set()
@@ -144,7 +148,7 @@ class LostBlobs:
         lost: list[str] = []
         for start in range(0, len(blobs), BATCH_MAX):
             some = blobs[start : start + BATCH_MAX]
-            copies = await count_copies(self._site, some, {}, enough=1)
+            copies = await count_copies(self._context, some, {}, enough=1)
             lost += [blob for blob, count in zip(some, copies.found, strict=True) if not count]
             if lost and copies.silent:
                 raise ConnectionError("a node that seems alive does not respond")

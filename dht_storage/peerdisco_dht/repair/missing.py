@@ -19,10 +19,10 @@ from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import BATCH_MAX, CheckRequest, Held
 from peerdisco_dht.calls import Method
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.coverage import ScarceBlobs
-from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
@@ -39,8 +39,8 @@ class MissingCopies:
         news: Set when it has become known how many other nodes have the lost copies.
     """
 
-    def __init__(self, site: Site, blob_store: BlobStore) -> None:
-        self._site = site
+    def __init__(self, context: StorageContext, blob_store: BlobStore) -> None:
+        self._context = context
         self._blob_store = blob_store
         self._lost: dict[str, tuple[float, float]] = {}
         """For each lost copy, when to ask for it next, and how long to wait after that."""
@@ -58,7 +58,7 @@ class MissingCopies:
             due = [blob for blob, (at, _) in self._lost.items() if at <= now][:BATCH_MAX]
             if due:
                 await self._find_copies(due)
-                await asyncio.sleep(self._site.config.retry_s)
+                await asyncio.sleep(self._context.config.retry_s)
                 continue
             first = min((at for at, _ in self._lost.values()), default=None)
             with contextlib.suppress(TimeoutError):
@@ -74,7 +74,7 @@ class MissingCopies:
     async def replicated_elsewhere(self, blobs: Sequence[str]) -> set[str]:
         """Ask which of at most BATCH_MAX blobs are held by a replica other than this node."""
         replica_sets = {
-            blob: self._site.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
+            blob: self._context.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
         }
         return set(await self.replicas_among(replica_sets))
 
@@ -87,24 +87,24 @@ class MissingCopies:
 
     def _on_lost(self, blob: str) -> None:
         if len(self._lost) < LOST_MAX:
-            self._lost[blob] = (0.0, self._site.config.retry_s)
+            self._lost[blob] = (0.0, self._context.config.retry_s)
             self._note(blob, 1)
             self._due.set()
 
     async def _find_copies(self, blobs: Sequence[str]) -> None:
         """Ask other nodes to send the lost blobs; unresolved ones are tried again later."""
         replica_sets = {
-            blob: self._site.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
+            blob: self._context.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
         }
         lost = [
             b
             for b in blobs
-            if self._site.me in replica_sets[b] and not self._blob_store.has_good(b)
+            if self._context.me in replica_sets[b] and not self._blob_store.has_good(b)
         ]
         held, silent = await self._ask({blob: replica_sets[blob] for blob in lost})
         rest = [blob for blob in lost if blob not in held]
-        layout = [node.id for node in self._site.layouts.layout.nodes]
-        all_nodes = dict.fromkeys([*self._site.members.alive(), *layout])
+        layout = [node.id for node in self._context.layouts.layout.nodes]
+        all_nodes = dict.fromkeys([*self._context.members.alive(), *layout])
         others = {b: [node for node in all_nodes if node not in replica_sets[b]] for b in rest}
         held_elsewhere, silent_elsewhere = await self._ask(others)
         nowhere = [blob for blob in rest if blob not in held_elsewhere]
@@ -116,14 +116,14 @@ class MissingCopies:
             holders = held.get(blob) or held_elsewhere.get(blob, [])
             is_unsure = blob in nowhere and (blob in silent or blob in silent_elsewhere)
             if is_unsure or (holders and self._note(blob, len(holders))):
-                longer_s = min(2 * pause_s, self._site.config.repair_interval_s)
+                longer_s = min(2 * pause_s, self._context.config.repair_interval_s)
                 self._lost[blob] = (now + pause_s, longer_s)
         self.news.set()
 
     def _note(self, blob: str, copies: int) -> bool:
         """Record how many other nodes have a lost blob; return whether that is too few."""
-        replica_set = self._site.layouts.replica_set(partition_of_blob(blob))
-        self._rarest.note(blob, copies, len(replica_set), self._site.layouts.failures_tolerated)
+        replica_set = self._context.layouts.replica_set(partition_of_blob(blob))
+        self._rarest.note(blob, copies, len(replica_set), self._context.layouts.failures_tolerated)
         return self._rarest.copies(blob) is not None
 
     async def _ask(
@@ -133,11 +133,13 @@ class MissingCopies:
         asks: dict[NodeId, list[str]] = {}
         for blob, nodes in nodes_by_blob.items():
             for node in nodes:
-                if node != self._site.me:
+                if node != self._context.me:
                     asks.setdefault(node, []).append(blob)
         responses = await ask_all(
             list(asks),
-            lambda node: self._site.call(node, CHECK, CheckRequest(tuple(asks[node]), report_only)),
+            lambda node: self._context.call(
+                node, CHECK, CheckRequest(tuple(asks[node]), report_only)
+            ),
         )
         held: dict[str, list[NodeId]] = {}
         silent: list[str] = []

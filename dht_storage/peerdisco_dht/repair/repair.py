@@ -54,6 +54,7 @@ from peerdisco_dht.blobs.messages import (
 )
 from peerdisco_dht.blobs.replica_sets import ReplicaSets
 from peerdisco_dht.blobs.sending import Sender
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.layout.layout import Layout, NodeState
 from peerdisco_dht.pacing import Throttle
@@ -61,7 +62,6 @@ from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.backlog import Backlog, RepairProgress, Transfer
 from peerdisco_dht.repair.coverage import Coverage
 from peerdisco_dht.repair.missing import CHECK, MissingCopies
-from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
@@ -87,13 +87,13 @@ class Repair:
 
     def __init__(
         self,
-        site: Site,
+        context: StorageContext,
         blob_store: BlobStore,
         sender: Sender,
         throttle: Throttle,
         replica_sets: ReplicaSets,
     ) -> None:
-        self._site = site
+        self._context = context
         self._blob_store = blob_store
         self._sender = sender
         self._throttle = throttle
@@ -109,17 +109,17 @@ class Repair:
         self._scan_due = asyncio.Event()
         self._coverage = Coverage()
         self._overflowed = False
-        self._since = site.layouts.layout.since
-        self.missing = MissingCopies(site, blob_store)
-        self._excess = ExcessCopies(site, blob_store, sender, replica_sets, self._try_again)
+        self._since = context.layouts.layout.since
+        self.missing = MissingCopies(context, blob_store)
+        self._excess = ExcessCopies(context, blob_store, sender, replica_sets, self._try_again)
         self._new: list[str] = []
         """Copies that were written here, and are not yet confirmed with the other replicas."""
         self._survives_several = asyncio.Event()
         """Set while the layout promises to survive more than the loss of one node."""
-        self._on_layout(site.layouts.layout)
+        self._on_layout(context.layouts.layout)
         blob_store.on_stored(self._on_stored)
-        site.layouts.subscribe(self._on_layout)
-        site.serve(CHECK, self._serve_check)
+        context.layouts.subscribe(self._on_layout)
+        context.serve(CHECK, self._serve_check)
 
     def check_soon(self, blob: str) -> None:
         self._try_again(blob)
@@ -146,7 +146,7 @@ class Repair:
             group.create_task(self._follow_members())
             group.create_task(self.missing.run())
             group.create_task(self._excess.run())
-            for _ in range(self._site.config.repair_concurrency):
+            for _ in range(self._context.config.repair_concurrency):
                 group.create_task(self._send_transfers())
 
     def _on_layout(self, layout: Layout) -> None:
@@ -192,17 +192,17 @@ class Repair:
             await self._scan(caches=not moved)
             took_s = asyncio.get_running_loop().time() - began
             rest_s = min(SCAN_PAUSE * took_s, SCAN_PAUSE_S_MAX)
-            longest_s = max(self._site.config.repair_interval_s, rest_s)
-            pause_s = min(longest_s, 2 * pause_s + self._site.config.retry_s)
+            longest_s = max(self._context.config.repair_interval_s, rest_s)
+            pause_s = min(longest_s, 2 * pause_s + self._context.config.retry_s)
             if not self._overflowed:
                 pause_s = longest_s
             await set_within(self._scan_due, pause_s)
-            await asyncio.sleep(self._site.config.retry_s)
+            await asyncio.sleep(self._context.config.retry_s)
 
     async def _check_reported(self) -> None:
         """Check single blobs, with backoff while their replicas do not respond."""
-        retry_s = self._site.config.retry_s
-        longest_s = self._site.config.repair_interval_s
+        retry_s = self._context.config.retry_s
+        longest_s = self._context.config.repair_interval_s
         backoff = Backoff(min(2 * retry_s, longest_s), longest_s)
         while True:
             self._news.clear()
@@ -225,10 +225,10 @@ class Repair:
     async def _confirm_new(self) -> None:
         """Ask the other replicas of new copies whether they have theirs, and check the rest."""
         while await self._survives_several.wait():
-            await asyncio.sleep(self._site.config.retry_s)
+            await asyncio.sleep(self._context.config.retry_s)
             new, self._new = self._new, []
             for rows in self._batches(new):
-                alive = set(self._site.members.alive())
+                alive = set(self._context.members.alive())
                 others = {b: self._others(b, row) for b, row in rows if row.role is Role.REPLICA}
                 held = await self.missing.replicas_among(
                     {blob: nodes for blob, nodes in others.items() if alive.issuperset(nodes)}
@@ -241,8 +241,8 @@ class Repair:
         """Count scarce blobs again when nodes die or return; scan all when several are down."""
         before: list[NodeId] = []
         while await self._survives_several.wait():
-            await asyncio.sleep(self._site.config.retry_s)
-            down = self._site.layouts.down(self._site.members.alive())
+            await asyncio.sleep(self._context.config.retry_s)
+            down = self._context.layouts.down(self._context.members.alive())
             if down != before:
                 before = down
                 if len(down) > 1:
@@ -252,11 +252,11 @@ class Repair:
 
     async def _wait_for_news(self, seconds: float) -> bool:
         """Wait up to `seconds` for a reported blob; True if live nodes or placement changed."""
-        loop, alive = asyncio.get_running_loop(), self._site.members.alive()
+        loop, alive = asyncio.get_running_loop(), self._context.members.alive()
         until, since = loop.time() + seconds, self._since
         while not self._news.is_set() and loop.time() < until:
-            await set_within(self._news, min(self._site.config.retry_s, until - loop.time()))
-            if self._site.members.alive() != alive or self._since != since:
+            await set_within(self._news, min(self._context.config.retry_s, until - loop.time()))
+            if self._context.members.alive() != alive or self._since != since:
                 return True
         return False
 
@@ -267,7 +267,7 @@ class Repair:
         """
         after = ""
         self._coverage.scan_begins(
-            asyncio.get_running_loop().time(), self._site.layouts.layout.since
+            asyncio.get_running_loop().time(), self._context.layouts.layout.since
         )
         while rows := self._blob_store.scan(after, BATCH_MAX):
             after = rows[-1][0]
@@ -309,9 +309,9 @@ class Repair:
             is_safe = not self._coverage.is_at_risk(blob)
             if scanning and holding and row.role is Role.CACHE and is_safe:
                 continue
-            if blob in stranded and not holders and self._site.me in self._nodes(blob, row):
+            if blob in stranded and not holders and self._context.me in self._nodes(blob, row):
                 self._spill(blob, row, holders, 1, asked)
-            sender = self._site.me if take_over else self._sender_of(blob, row, holding)
+            sender = self._context.me if take_over else self._sender_of(blob, row, holding)
             try:
                 if await self._act(blob, row, state, holders, sender, asked):
                     others.setdefault(sender, []).append(blob)
@@ -321,14 +321,14 @@ class Repair:
         # Tell the chosen senders: one that received its own copy a moment ago may not know.
         await ask_all(
             list(others),
-            lambda node: self._site.call(node, CHECK, CheckRequest(tuple(others[node]))),
+            lambda node: self._context.call(node, CHECK, CheckRequest(tuple(others[node]))),
         )
 
     def _note(self, blob: str, row: BlobRow, holders: Sequence[NodeId]) -> None:
         """Record which other nodes have a blob."""
-        layouts, nodes = self._site.layouts, self._nodes(blob, row)
+        layouts, nodes = self._context.layouts, self._nodes(blob, row)
         self._coverage.note(blob, 1 + len(holders), len(nodes), layouts.failures_tolerated)
-        zones = {*map(layouts.zone, (self._site.me, *holders))}
+        zones = {*map(layouts.zone, (self._context.me, *holders))}
         wanted = len({*map(layouts.zone, nodes)}) if self._survives_several.is_set() else 1
         self._coverage.note_zones(blob, len(zones), wanted)
 
@@ -337,8 +337,8 @@ class Repair:
 
         There are none if more nodes are down than the layout survives: the network may be split.
         """
-        layouts = self._site.layouts
-        down = set(layouts.down(self._site.members.alive()))
+        layouts = self._context.layouts
+        down = set(layouts.down(self._context.members.alive()))
         if len(down) < 2 or not layouts.layout.placement.survives(down):
             return {}
         sets = ((blob, self._nodes(blob, row)) for blob, row in rows.items())
@@ -369,7 +369,7 @@ class Repair:
         lacking = [replica for replica, arriving in missing.items() if not arriving]
         full = [h for h, s in state.items() if s and s.copy is Copy.FULL]
         copies = 1 + len(holding)
-        if lacking and sender == self._site.me:
+        if lacking and sender == self._context.me:
             self._add(Transfer(copies, row.size, blob, replica, asked=asked) for replica in lacking)
         elif lacking:
             self._leave_to_others(blob)
@@ -380,11 +380,11 @@ class Repair:
             len(holding) >= len(state)
             # Only a leaving node may rely on stand-ins: they would all rely on each other.
             and (not full or self._excess.leaves)
-            and self._site.me not in self._nodes(blob, row)
+            and self._context.me not in self._nodes(blob, row)
         ):
             self._excess.add(blob, row, holding[0])
         elif full:
-            if sender == self._site.me:
+            if sender == self._context.me:
                 self._spill(blob, row, holding, len(full), asked)
             if self._excess.leaves or self._must_recount(blob):
                 self._try_again(blob)
@@ -405,8 +405,8 @@ class Repair:
 
     async def _adopted(self, blob: str, state: Mapping[NodeId, Stored | None]) -> bool:
         """Outside the replica set, adopt a replica's number of copies; True if that changed it."""
-        replica_set = self._site.layouts.replica_set(partition_of_blob(blob))
-        if self._site.me in replica_set:
+        replica_set = self._context.layouts.replica_set(partition_of_blob(blob))
+        if self._context.me in replica_set:
             return False
         reported = [s.replicas for h in replica_set if (s := state.get(h)) and s.copy is Copy.HELD]
         if not reported or not await self._blob_store.set_replicas(blob, reported[0]):
@@ -417,7 +417,7 @@ class Repair:
     async def _is_garbage(self, blob: str, row: BlobRow, reported: Iterable[Stored | None]) -> bool:
         """Delete an extra copy if the replicas have trashed theirs; True if it was deleted."""
         held = [s.trashed for s in reported if s and s.copy is Copy.HELD]
-        if self._site.me in self._nodes(blob, row) or not held or not all(held):
+        if self._context.me in self._nodes(blob, row) or not held or not all(held):
             return False
 
         def judgement(_: str, now: BlobRow) -> tuple[Verdict, BlobRow]:
@@ -430,7 +430,7 @@ class Repair:
         self, blob: str, row: BlobRow, holding: Sequence[NodeId], full: int, asked: float
     ) -> None:
         """Queue copies for stand-ins, until each full replica has one in its place."""
-        having = (self._site.me, *holding)
+        having = (self._context.me, *holding)
         stand_ins = self._stand_ins(blob, row)
         free = [node for node in stand_ins if node not in having]
         lacking = max(0, full - (len(stand_ins) - len(free)))
@@ -441,7 +441,7 @@ class Repair:
 
     def _stand_ins(self, blob: str, row: BlobRow) -> list[NodeId]:
         """Live nodes that could replace a full replica of the blob, in the order that puts use."""
-        nodes, alive = self._nodes(blob, row), self._site.members.alive()
+        nodes, alive = self._nodes(blob, row), self._context.members.alive()
         return [
             each for each in self._replica_sets.others(blob) if each in alive and each not in nodes
         ]
@@ -471,7 +471,7 @@ class Repair:
         return self._replica_sets.nodes(blob, row.replicas)
 
     def _others(self, blob: str, row: BlobRow) -> list[NodeId]:
-        return [node for node in self._nodes(blob, row) if node != self._site.me]
+        return [node for node in self._nodes(blob, row) if node != self._context.me]
 
     def _sender_of(self, blob: str, row: BlobRow, holding: Sequence[NodeId]) -> NodeId:
         """The node that should send: one of the replicas that have the blob, or else this node.
@@ -479,8 +479,8 @@ class Repair:
         By hash, so that the copies of one partition come from all its replicas.
         """
         nodes = self._nodes(blob, row)
-        able = [replica for replica in nodes if replica == self._site.me or replica in holding]
-        return min(able, key=lambda replica: rank(blob, replica), default=self._site.me)
+        able = [replica for replica in nodes if replica == self._context.me or replica in holding]
+        return min(able, key=lambda replica: rank(blob, replica), default=self._context.me)
 
     async def _ask_replicas(self, rows: dict[str, BlobRow]) -> dict[NodeId, dict[str, Stored]]:
         """Ask the live replicas to hold blobs; return their responses, by replica and blob."""
@@ -489,7 +489,7 @@ class Repair:
             hold = Hold(blob, row.pins, row.lease, row.replicas)
             for replica in self._others(blob, row):
                 asks.setdefault(replica, []).append(hold)
-        alive = self._site.members.alive()
+        alive = self._context.members.alive()
         responses = await ask_all(
             [replica for replica in asks if replica in alive],
             lambda replica: self._sender.hold(replica, asks[replica]),
@@ -534,11 +534,11 @@ class Repair:
             elif row := self._blob_store.row(transfer.blob):
                 nodes = self._nodes(transfer.blob, row)
                 self._coverage.sent(
-                    transfer.blob, len(nodes), self._site.layouts.failures_tolerated
+                    transfer.blob, len(nodes), self._context.layouts.failures_tolerated
                 )
                 if self._must_recount(transfer.blob):
                     self._try_again(transfer.blob)
-                if not transfer.stand_in and self._site.me not in nodes:
+                if not transfer.stand_in and self._context.me not in nodes:
                     # Once all replicas have it, this node's copy may be unnecessary.
                     self.check_soon(transfer.blob)
 
@@ -547,7 +547,9 @@ class Repair:
         row = self._blob_store.row(transfer.blob)
         if row is None:
             return
-        stand_ins = [node for node in self._stand_ins(transfer.blob, row) if node != self._site.me]
+        stand_ins = [
+            node for node in self._stand_ins(transfer.blob, row) if node != self._context.me
+        ]
         if transfer.node in stand_ins:
             stand_ins = stand_ins[stand_ins.index(transfer.node) + 1 :]
         # A node that replaces another replica already cannot replace this one as well.
@@ -559,7 +561,7 @@ class Repair:
 
         The other nodes send blobs in the order of their ids, so this node begins at the end.
         """
-        now, delay_s = asyncio.get_running_loop().time(), 2 * self._site.config.retry_s
+        now, delay_s = asyncio.get_running_loop().time(), 2 * self._context.config.retry_s
         chosen: list[tuple[str, BlobRow]] = []
         while self._left_to_others and len(chosen) < TAKEN_OVER:
             blob, since = self._left_to_others.popitem()
@@ -571,7 +573,7 @@ class Repair:
         if chosen:
             await self._check(chosen, take_over=True)
         elif self._left_to_others:
-            await set_within(self._filled, self._site.config.retry_s)
+            await set_within(self._filled, self._context.config.retry_s)
         else:
             await self._filled.wait()
 
@@ -609,27 +611,27 @@ class ExcessCopies:
 
     def __init__(
         self,
-        site: Site,
+        context: StorageContext,
         blob_store: BlobStore,
         sender: Sender,
         replica_sets: ReplicaSets,
         again: Callable[[str], None],
     ) -> None:
-        self._site = site
+        self._context = context
         self._blob_store = blob_store
         self._sender = sender
         self._replica_sets = replica_sets
         self._again = again
         self._waiting: dict[NodeId, dict[str, BlobRow]] = {}
         self._filled = asyncio.Event()
-        self._since = site.layouts.layout.since
+        self._since = context.layouts.layout.since
         self._settled_at = math.inf
-        site.layouts.subscribe(self._on_layout)
+        context.layouts.subscribe(self._on_layout)
 
     @property
     def leaves(self) -> bool:
         """Whether this node is leaving the layout."""
-        entry = self._site.layouts.layout.node(self._site.me)
+        entry = self._context.layouts.layout.node(self._context.me)
         return entry is not None and entry.state is not NodeState.UP
 
     def add(self, blob: str, row: BlobRow, replica: NodeId) -> None:
@@ -666,13 +668,13 @@ class ExcessCopies:
             read = await self._read(replica, some)
             for blob, row in some:
                 # Meanwhile the copy may have been pinned, or this node may need it after all.
-                needed = self._site.me in self._replica_sets.nodes(blob, row.replicas)
+                needed = self._context.me in self._replica_sets.nodes(blob, row.replicas)
                 if blob in read and not needed and self._blob_store.row(blob) == row:
                     await self._remove(blob)
                 else:
                     self._again(blob)
             if not read:
-                await asyncio.sleep(self._site.config.retry_s)
+                await asyncio.sleep(self._context.config.retry_s)
 
     async def _read(self, replica: NodeId, copies: Sequence[tuple[str, BlobRow]]) -> list[str]:
         """Ask a replica to verify its copies of these blobs; return the ids of the good ones."""

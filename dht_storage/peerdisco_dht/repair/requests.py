@@ -19,10 +19,10 @@ from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import BATCH_MAX, ReplicaRequest
 from peerdisco_dht.blobs.replica_sets import USUAL, ReplicaSets, replicas_of
 from peerdisco_dht.calls import NOTHING, Method, Nothing
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.ports import NodeId
-from peerdisco_dht.site import Site
 from peerdisco_dht.tags.head import Segment, TagHead, segments
 
 logger = logging.getLogger(__name__)
@@ -42,20 +42,20 @@ class ReplicaRequests:
 
     def __init__(
         self,
-        site: Site,
+        context: StorageContext,
         blob_store: BlobStore,
         replica_sets: ReplicaSets,
         named: Callable[[TagHead], Awaitable[Sequence[str]]],
         repair: Callable[[str], None],
     ) -> None:
-        self._site = site
+        self._context = context
         self._blob_store = blob_store
         self._replica_sets = replica_sets
         self._named = named
         self._repair = repair
         self._sent: OrderedDict[tuple[str, int], None] = OrderedDict()
         self._newest: dict[str, TagHead] = {}
-        site.serve(REQUEST, self._serve)
+        context.serve(REQUEST, self._serve)
 
     def observe(self, register: str, head: TagHead) -> None:
         """Request more copies in the background if a tag's new head sets their number."""
@@ -66,7 +66,7 @@ class ReplicaRequests:
         if busy:
             return
         try:
-            self._site.background.start(self._notify(register))
+            self._context.background.start(self._notify(register))
         except Unavailable:
             del self._newest[register]
 
@@ -97,13 +97,13 @@ class ReplicaRequests:
     async def _notify_replicas(self, blobs: Sequence[str], replicas: int) -> None:
         asks: dict[NodeId, list[str]] = {}
         for blob in blobs:
-            for replica in self._site.layouts.replica_set(partition_of_blob(blob)):
+            for replica in self._context.layouts.replica_set(partition_of_blob(blob)):
                 asks.setdefault(replica, []).append(blob)
 
         async def notify(node: NodeId) -> None:
             for start in range(0, len(asks[node]), BATCH_MAX):
                 some = tuple(asks[node][start : start + BATCH_MAX])
-                await self._site.call(node, REQUEST, ReplicaRequest(some, replicas))
+                await self._context.call(node, REQUEST, ReplicaRequest(some, replicas))
 
         responses = await ask_all(list(asks), notify)
         if any(isinstance(response, Exception) for response in responses.values()):

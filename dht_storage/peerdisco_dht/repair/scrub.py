@@ -22,8 +22,8 @@ from peerdisco_dht.blobs.blob_store import SET_ASIDE, BlobStore
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, ChunkList, is_id
 from peerdisco_dht.blobs.messages import Where
 from peerdisco_dht.blobs.moving import Steps
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.pacing import Throttle
-from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
@@ -75,11 +75,11 @@ class ScrubState(Message, frozen=True, array_like=True):
 class Scrub:
     """Scrubs the copies of this node, at the rate of `throttle`."""
 
-    def __init__(self, site: Site, blob_store: BlobStore, throttle: Throttle) -> None:
-        self._site = site
+    def __init__(self, context: StorageContext, blob_store: BlobStore, throttle: Throttle) -> None:
+        self._context = context
         self._blob_store = blob_store
         self._throttle = throttle
-        self._period_s = site.config.scrub_period_s
+        self._period_s = context.config.scrub_period_s
         self._asked = asyncio.Event()
         self.state = self._load()
 
@@ -109,13 +109,13 @@ class Scrub:
         """Whether a pass must begin; a wall clock that was set back makes one begin early."""
         last = self.state.last
         since = last.began if last is not None else self.state.since
-        return self._asked.is_set() or not 0.0 <= self._site.wall_time() - since < self._period_s
+        return self._asked.is_set() or not 0.0 <= self._context.wall_time() - since < self._period_s
 
     async def _pass(self) -> None:
         """Verify all copies after the saved position, and finish the pass."""
         loop = asyncio.get_running_loop()
         if self.state.running is None:
-            self._change(running=ScrubPass(self._site.wall_time()), after="")
+            self._change(running=ScrubPass(self._context.wall_time()), after="")
         saved_at = loop.time()
         while rows := self._blob_store.scan(self.state.after, PAGE_ROWS):
             for blob, row in rows:
@@ -129,7 +129,7 @@ class Scrub:
         await self._tidy()
         done = self.state.running
         assert done is not None
-        done = msgspec.structs.replace(done, finished=self._site.wall_time())
+        done = msgspec.structs.replace(done, finished=self._context.wall_time())
         self._change(running=None, last=done, after="")
         await self._save()
         logger.info(
@@ -169,12 +169,12 @@ class Scrub:
     async def _tidy(self) -> None:
         """Delete copies that were set aside and have been replaced."""
         aside = 0
-        for blob in await self._site.disk.list(SET_ASIDE):
+        for blob in await self._context.disk.list(SET_ASIDE):
             if not (is_id(blob) and self._blob_store.holds(blob)):
                 aside += 1
                 continue
             try:
-                await self._site.disk.remove(f"{SET_ASIDE}/{blob}")
+                await self._context.disk.remove(f"{SET_ASIDE}/{blob}")
             except OSError as error:  # the next pass tries again
                 logger.warning(f"event=remove_failed blob={blob} {error=}")
         self._change(aside=aside)
@@ -199,14 +199,16 @@ class Scrub:
         self.state = msgspec.structs.replace(self.state, **changes)
 
     def _load(self) -> ScrubState:
-        row = self._site.index.get(ROW)
+        row = self._context.index.get(ROW)
         try:
             return (
-                decode(row, ScrubState) if row is not None else ScrubState(self._site.wall_time())
+                decode(row, ScrubState)
+                if row is not None
+                else ScrubState(self._context.wall_time())
             )
         except BadMessage as error:
             logger.warning(f"event=scrub_state_unreadable error={error}")
-            return ScrubState(self._site.wall_time())
+            return ScrubState(self._context.wall_time())
 
     async def _save(self) -> None:
-        await self._site.index.commit([(ROW, encode(self.state))])
+        await self._context.index.commit([(ROW, encode(self.state))])

@@ -14,10 +14,10 @@ from collections.abc import Container, Sequence
 from itertools import chain
 
 from peerdisco_common.codec import BadMessage, decode, encode
+from peerdisco_dht.context import Background
 from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.registers.messages import Operation
 from peerdisco_dht.registers.router import Router
-from peerdisco_dht.site import Background
 from peerdisco_dht.tags.head import (
     SEGMENT_CHARACTERS_MAX,
     SEGMENT_ENTRIES_MAX,

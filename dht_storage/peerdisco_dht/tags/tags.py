@@ -22,6 +22,7 @@ from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht.blobs.identity import is_id
 from peerdisco_dht.blobs.pins import TAG_OWNER
 from peerdisco_dht.blobs.replica_sets import USUAL, check_replicas, check_setting
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import (
     Conflict,
     Denied,
@@ -34,7 +35,6 @@ from peerdisco_dht.errors import (
 )
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.pacing import in_steps
-from peerdisco_dht.registers.glancing import glance
 from peerdisco_dht.registers.listing import list_names
 from peerdisco_dht.registers.messages import (
     NamesRequest,
@@ -44,7 +44,7 @@ from peerdisco_dht.registers.messages import (
     Result,
 )
 from peerdisco_dht.registers.router import Router
-from peerdisco_dht.site import Site
+from peerdisco_dht.registers.unconfirmed import read_unconfirmed
 from peerdisco_dht.tags.deltas import RANGES_MAX, subtract
 from peerdisco_dht.tags.head import (
     CONFLICT,
@@ -201,9 +201,9 @@ class Tags:
     """
 
     def __init__(
-        self, site: Site, router: Router, segments: SegmentStore, pinner: UrlPinner
+        self, context: StorageContext, router: Router, segments: SegmentStore, pinner: UrlPinner
     ) -> None:
-        self._site = site
+        self._context = context
         self._router = router
         self._segments = segments
         self._pinner = pinner
@@ -243,8 +243,10 @@ class Tags:
         claim = self._claim(caller)
         entries = [tuple(entry) for entry in urls]
         await self._pinner.pin_urls(entries, owner, missing_ok=missing_ok)
-        usual = self._site.layouts.layout.replicas
-        base = Append((), self._site.wall_time(), if_version, claim, replicas=replicas, usual=usual)
+        usual = self._context.layouts.layout.replicas
+        base = Append(
+            (), self._context.wall_time(), if_version, claim, replicas=replicas, usual=usual
+        )
         base = msgspec.structs.replace(base, is_internal=is_internal, source=source)
         if unique:
             return await self._append_unique(name, entries, base, op_id)
@@ -278,13 +280,13 @@ class Tags:
         entries = [tuple(entry) for entry in urls]
         items = await self._items(entries)
         comparison = None
-        if if_version != 0 and not self._site.is_internal_tag(name):
+        if if_version != 0 and not self._context.is_internal_tag(name):
             version, head = await self._head(name, stale_ok=False)
             if head is not None and if_version in (None, version) and may_write(head, claim.token):
                 comparison = await self._compare(head, version, entries)
         if as_append is None:
             as_append = bool(if_version)
-        now = self._site.wall_time()
+        now = self._context.wall_time()
         action = Replace(items, now, if_version, claim, source, comparison, as_append)
         return await self._write(name, action, op_id)
 
@@ -297,7 +299,7 @@ class Tags:
         changed. This is for tags that the system manages, so no earlier version is kept.
         """
         items, claim = await self._items(urls), self._claim(caller)
-        action = Replace(items, self._site.wall_time(), version, claim, is_internal=True)
+        action = Replace(items, self._context.wall_time(), version, claim, is_internal=True)
         return await self._write(check_name(name), action, None)
 
     async def record(self, name: str, urls: Sequence[Sequence[str]], *, owner: str) -> TagInfo:
@@ -321,8 +323,8 @@ class Tags:
         `now` there is no quarantine, and that of a tag that was deleted before ends. Raises
         Conflict when the tag does not have version `if_version`.
         """
-        now = now or not self._site.config.quarantine_s
-        action = DeleteTag(self._claim(caller), if_version, self._site.wall_time(), now)
+        now = now or not self._context.config.quarantine_s
+        action = DeleteTag(self._claim(caller), if_version, self._context.wall_time(), now)
         await self._write(check_name(name), action, op_id)
 
     async def undelete(
@@ -333,7 +335,7 @@ class Tags:
         Raises NoSuchTag when it is not, or no longer, in quarantine, and Conflict when there is a
         tag of that name.
         """
-        action = Undelete(self._site.wall_time(), self._claim(caller))
+        action = Undelete(self._context.wall_time(), self._claim(caller))
         return await self._write(check_name(name), action, op_id)
 
     async def set_attribute(
@@ -349,7 +351,7 @@ class Tags:
         check_name(name)
         check_attribute(key, value)
         check_setting(key, value)
-        action = SetAttribute(key, value, self._site.wall_time(), self._claim(caller))
+        action = SetAttribute(key, value, self._context.wall_time(), self._claim(caller))
         return await self._write(name, action, op_id)
 
     async def delete_attribute(
@@ -357,7 +359,7 @@ class Tags:
     ) -> TagInfo:
         """Remove an attribute; a missing one is no error. Raises NoSuchTag."""
         check_name(name)
-        action = SetAttribute(key, None, self._site.wall_time(), self._claim(caller))
+        action = SetAttribute(key, None, self._context.wall_time(), self._claim(caller))
         return await self._write(name, action, op_id)
 
     async def set_token(
@@ -372,7 +374,7 @@ class Tags:
         """Set one of the two tokens of a tag, or remove it with None. Raises NoSuchTag."""
         check_name(name)
         check_caller(Caller(token))
-        action = SetToken(kind, self._kept(token), self._site.wall_time(), self._claim(caller))
+        action = SetToken(kind, self._kept(token), self._context.wall_time(), self._claim(caller))
         return await self._write(name, action, op_id)
 
     async def token(self, name: str, kind: TokenKind, *, caller: Caller = ANONYMOUS) -> str | None:
@@ -389,7 +391,7 @@ class Tags:
                 raise _may_not_write(name)
         if secret is None:
             return None
-        token = reveal(secret, caller.token, self._site.token_key)
+        token = reveal(secret, caller.token, self._context.token_key)
         if token is None:
             raise Conflict(
                 f"the {kind.value} token of tag {name!r} cannot be read: it was set by an older "
@@ -442,7 +444,11 @@ class Tags:
             check_name(prefix)
         request = NamesRequest(PREFIX + prefix, PREFIX + after if after else "", max(1, limit))
         page = await list_names(
-            self._site.epochs, self._site.layouts, self._site.config, request, hidden=deleted
+            self._context.epochs,
+            self._context.layouts,
+            self._context.config,
+            request,
+            hidden=deleted,
         )
         names = tuple(name.removeprefix(PREFIX) for name in page.names)
         following = page.next.removeprefix(PREFIX) if page.next is not None else None
@@ -473,10 +479,10 @@ class Tags:
         _, head = await self._head(name, stale_ok=False)
         return (head.owner, await self.named(head)) if head is not None else None
 
-    async def glance(self, names: Sequence[str]) -> dict[str, tuple[str, Sequence[str]]]:
+    async def read_unconfirmed(self, names: Sequence[str]) -> dict[str, tuple[str, Sequence[str]]]:
         """Read the owners and blob ids of many tags cheaply, for display; some may be left out."""
         found: dict[str, tuple[str, Sequence[str]]] = {}
-        values = await glance(self._site, [PREFIX + name for name in names])
+        values = await read_unconfirmed(self._context, [PREFIX + name for name in names])
         work = 0
         for register, data in values.items():
             with suppress(BadMessage, Unavailable):
@@ -518,7 +524,7 @@ class Tags:
             version, head = await self._head(name, stale_ok=False)
             if not (version or attempt):
                 # Only a guess at the proposer's first version, which is 0 in earlier releases.
-                version = self._site.layouts.layout.forgetting.version
+                version = self._context.layouts.layout.forgetting.version
             current = await self._expand(head.items) if head is not None else ()
             known = dict.fromkeys(map(entry_name, current))
             fresh = [entry for key, entry in reversed(new.items()) if key not in known]
@@ -531,7 +537,7 @@ class Tags:
             except Conflict:
                 if base.if_version is not None:
                     raise
-                await asyncio.sleep(self._site.rng.uniform(0, RACE_PAUSE_S))
+                await asyncio.sleep(self._context.rng.uniform(0, RACE_PAUSE_S))
         raise Unavailable(f"too many concurrent changes of tag {name}; retry")
 
     async def _compare(self, head: TagHead, version: int, entries: Sequence[Urls]) -> Comparison:
@@ -547,7 +553,7 @@ class Tags:
         return Comparison(version, len(removed), present == tuple(entries), delta)
 
     async def _write(self, name: str, action: Message, op_id: OpId | None) -> TagInfo:
-        encoded, at = encode(action), int(self._site.wall_time())
+        encoded, at = encode(action), int(self._context.wall_time())
         operation = Operation(encoded, *op_id, at) if op_id else self._router.numbered(encoded, at)
         response = await self._router.submit(PREFIX + name, operation)
         _raise_refusal(name, response)
@@ -560,7 +566,7 @@ class Tags:
     def _kept(self, token: str | None) -> Secret | None:
         if token is None:
             return None
-        return keep(token, self._site.entropy(SALT_BYTES), self._site.token_key)
+        return keep(token, self._context.entropy(SALT_BYTES), self._context.token_key)
 
     async def _readable(self, name: str, caller: Caller, *, stale_ok: bool) -> tuple[int, TagHead]:
         read = self._router.read_stale if stale_ok else self._router.read

@@ -12,10 +12,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_dht.context import Background
 from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.registers.messages import Operation
 from peerdisco_dht.registers.router import Router
-from peerdisco_dht.site import Background
 from peerdisco_dht.tags.compaction import READ_S
 from peerdisco_dht.tags.head import KeptVersion, LogPage, TagHead, VersionLog
 from peerdisco_dht.tags.tags import SEGMENT_BYTES_MAX, SegmentStore

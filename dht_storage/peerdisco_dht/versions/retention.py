@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from peerdisco_common.codec import encode
 from peerdisco_dht.blobs.replica_sets import replicas_of
 from peerdisco_dht.capacity.usage import TAGS_AT_A_TIME, Usage
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.pacing import in_steps
 from peerdisco_dht.registers.messages import Operation
 from peerdisco_dht.registers.router import Router
-from peerdisco_dht.site import Site
 from peerdisco_dht.tags.head import KeptVersion, TagHead, VersionLog, open_content, segments
 from peerdisco_dht.tags.tags import PREFIX, Tags
 from peerdisco_dht.versions.pages import Pages
@@ -48,14 +48,14 @@ class Retention:
 
     def __init__(
         self,
-        site: Site,
+        context: StorageContext,
         router: Router,
         tags: Tags,
         pages: Pages,
         usage: Usage,
         is_low: Callable[[], Awaitable[bool]],
     ) -> None:
-        self._site = site
+        self._context = context
         self._router = router
         self._tags = tags
         self._pages = pages
@@ -110,7 +110,7 @@ class Retention:
             page = await self._tags.list(after=after, deleted=deleted)
             if page.missing:
                 raise Unavailable(f"partition {page.missing[0]} does not respond")
-            names = [name for name in page.names if not self._site.is_internal_tag(name)]
+            names = [name for name in page.names if not self._context.is_internal_tag(name)]
             for start in range(0, len(names), TAGS_AT_A_TIME):
                 answers = await ask_all(names[start : start + TAGS_AT_A_TIME], self._needs_blobs)
                 for name, answer in answers.items():
@@ -134,7 +134,7 @@ class Retention:
 
     async def _expired_before(self, log: VersionLog) -> int:
         """Return the number below which all versions have expired; 0 if the oldest has not."""
-        cutoff = self._site.wall_time() - self._site.config.quarantine_s
+        cutoff = self._context.wall_time() - self._context.config.quarantine_s
         before = 0
         versions: Sequence[KeptVersion] = log.recent
         for page in reversed(log.pages):
@@ -178,7 +178,7 @@ class Retention:
 
     async def _budget(self, tag_bytes: int, generation: int) -> float:
         """Return how many bytes the replaced versions of a tag of this size may use."""
-        config = self._site.config
+        config = self._context.config
         if self._was_low[0] != generation:
             self._was_low = generation, await self._is_low()
         allowance = 0 if self._was_low[1] else config.versions_bytes

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from peerdisco_dht.blobs.pins import TAG_OWNER
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import (
     Conflict,
     Denied,
@@ -16,7 +17,6 @@ from peerdisco_dht.errors import (
     OverQuota,
 )
 from peerdisco_dht.registers.router import Router
-from peerdisco_dht.site import Site
 from peerdisco_dht.tags.deltas import Rewinder
 from peerdisco_dht.tags.head import (
     Comparison,
@@ -69,9 +69,14 @@ class VersionedTags(Tags):
     """The tags of the cluster with their earlier versions. These methods accept deleted tags."""
 
     def __init__(
-        self, site: Site, router: Router, segments: SegmentStore, pinner: UrlPinner, pages: Pages
+        self,
+        context: StorageContext,
+        router: Router,
+        segments: SegmentStore,
+        pinner: UrlPinner,
+        pages: Pages,
     ) -> None:
-        super().__init__(site, router, segments, pinner)
+        super().__init__(context, router, segments, pinner)
         self._pages = pages
 
     async def versions(
@@ -135,7 +140,7 @@ class VersionedTags(Tags):
                     with suppress(Conflict):
                         action = await self._plan_revert(name, version, None, caller, admit)
                         return await self._write(name, action, op_id)
-                    await asyncio.sleep(self._site.rng.uniform(0, RACE_PAUSE_S))
+                    await asyncio.sleep(self._context.rng.uniform(0, RACE_PAUSE_S))
             action = await self._plan_revert(name, version, if_version, caller, admit)
         except (Conflict, Denied, NoSuchTag, NoSuchVersion, OverQuota):
             # This may be the retry of a revert that was applied. The register answers a retry
@@ -179,7 +184,7 @@ class VersionedTags(Tags):
         comparison = await self._compare(head, current, entries)
         items = await self._items(entries)
         claim = self._claim(caller)
-        return Revert(items, self._site.wall_time(), claim, version, comparison, _origin(path))
+        return Revert(items, self._context.wall_time(), claim, version, comparison, _origin(path))
 
     async def _before_last_change(self, name: str, head: TagHead, current: int) -> int:
         """Return the version that a revert restores by default."""
@@ -250,7 +255,7 @@ class VersionedTags(Tags):
         return rewinder.entries
 
     def _not_kept(self, name: str, version: int) -> NoSuchVersion:
-        reason = self._site.why_unversioned(name) or (
+        reason = self._context.why_unversioned(name) or (
             "it has expired, was dropped, exceeded the space budget, or dates from a release "
             "before 0.6.0"
         )

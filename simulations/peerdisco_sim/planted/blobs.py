@@ -52,8 +52,8 @@ def early_acknowledgement() -> None:
     ) -> BlobInfo:
         results: _Results = asyncio.Queue()
         for node in targets.now:
-            if node != self._site.me or small is not None:
-                self._site.background.start(self._send(node, blob, pins, results, small))
+            if node != self._context.me or small is not None:
+                self._context.background.start(self._send(node, blob, pins, results, small))
         return BlobInfo(blob, size, len(targets.now))
 
     put(Putter, "_spread", spread)

@@ -28,7 +28,7 @@ def stale_read() -> None:
     """A tag is read from one replica instead of a majority."""
 
     async def read(self: router.Router, name: str) -> RegisterValue:
-        sets = self._site.layouts.quorum_sets(partition_of_name(name))
+        sets = self._context.layouts.quorum_sets(partition_of_name(name))
         try:
             held = await self._acceptors.peek(sets, Peek(name))
         except StaleEpoch as error:

@@ -59,7 +59,7 @@ class Trust:
             self._stored_at[name, blob] = self._world.now
 
         node.storage._blob_store.on_stored(stored)
-        config = node.storage._repair._site.config
+        config = node.storage._repair._context.config
         self._window_s = 2 * (config.retry_s + config.call_timeout_s) + REPORT_S
 
     def begin(self) -> None:

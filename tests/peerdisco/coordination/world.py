@@ -29,9 +29,9 @@ from peerdisco_dht import (
     AddNodes,
     LayoutMachine,
     NoSuchTag,
-    Site,
     Storage,
     StorageConfig,
+    StorageContext,
     StorageError,
     StorageNode,
 )
@@ -389,7 +389,7 @@ class Node:
         log, entropy = open_store(machine, "log"), machine.stream("entropy").randbytes
         self.peers = LossyPeers(self)
         self.groups = RecordedGroups(self, log)
-        site = Site(
+        site = StorageContext(
             me=self.name,
             log=log,
             index=open_store(machine, "index"),

@@ -23,7 +23,7 @@ from peerdisco.spec.moves import MoversConfig
 from peerdisco.worker.service import Service
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import blob_id
-from peerdisco_dht import AddNodes, LayoutMachine, Site, Storage, StorageNode
+from peerdisco_dht import AddNodes, LayoutMachine, Storage, StorageContext, StorageNode
 from peerdisco_sim.world.machine import sim_machine
 from peerdisco_sim.world.node import SimNode
 from tests.peerdisco.coordination.world import STORAGE_NODE, ClientLoop, Trusting
@@ -107,8 +107,10 @@ class Runners:
         if self.mover_crashes:
             rpc.movers.faults.crash = self.mover_crashes
         members = SimpleNamespace(alive=lambda: sorted(self.addresses))
-        site = Site(name, *stores, machine.disk, rpc, members, machine.rng("dht"), machine.entropy)
-        storage = Storage(site, datagrams=None, owner_of=lambda *_: None)
+        context = StorageContext(
+            name, *stores, machine.disk, rpc, members, machine.rng("dht"), machine.entropy
+        )
+        storage = Storage(context, datagrams=None, owner_of=lambda *_: None)
         storage.adopt(self.layouts.layout)
         node = SimpleNamespace(id=name, rpc=rpc, blobs=storage.blobs, stack=AsyncExitStack())
         node.disk, node.processes = machine.disk, machine.processes

@@ -25,7 +25,7 @@ TASKS_MAX = 20_000
 
 
 @dataclass(frozen=True)
-class Site:
+class StorageContext:
     """The shared state of one node's storage; there is one for each start of the node.
 
     Attributes:

@@ -1,4 +1,4 @@
-"""`Disowner`: releases all pins of owners that have ended, on all nodes.
+"""`PinReleaser`: releases all pins of owners that have ended, on all nodes.
 
 No list of an owner's blobs is complete: a put may succeed after its caller has given up, and copies
 lie outside of replica sets. So each node looks in its own store. One that misses the request is
@@ -18,10 +18,10 @@ from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.messages import BATCH_MAX, Disown
 from peerdisco_dht.calls import NOTHING, Method, Nothing
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.ports import NodeId
-from peerdisco_dht.site import Site
 
 DISOWN = Method("dht/blob/disown", Disown, Nothing)
 ENDED_MAX = 1000
@@ -35,7 +35,7 @@ RETRIES_MAX = 120
 """Retries for a node that missed a request. Releases before 0.4.0 miss every request."""
 
 
-class Disowner:
+class PinReleaser:
     """Asks all nodes to release the pins of owners, and does so for this node's copies.
 
     Args:
@@ -43,8 +43,10 @@ class Disowner:
             owner's pin deletes its copy.
     """
 
-    def __init__(self, site: Site, blob_store: BlobStore, repair: Callable[[str], None]) -> None:
-        self._site = site
+    def __init__(
+        self, context: StorageContext, blob_store: BlobStore, repair: Callable[[str], None]
+    ) -> None:
+        self._context = context
         self._blob_store = blob_store
         self._repair = repair
         self._ended: BoundedDict[str, bool] = BoundedDict(ENDED_MAX)
@@ -52,22 +54,22 @@ class Disowner:
         self._missed: dict[NodeId, BoundedDict[str, None]] = {}
         self._retries: dict[NodeId, int] = {}
         blob_store.on_claimed(self._claimed)
-        site.serve(DISOWN, self._serve)
+        context.serve(DISOWN, self._serve)
 
     async def disown(self, owners: Sequence[str], others: Sequence[NodeId] = ()) -> None:
         """Release all pins of these owners on all members; silent ones are asked again later.
 
         `others` are nodes that have only caches. They are asked once, since their caches expire.
         """
-        site, request = self._site, Disown(tuple(owners))
-        alive = list(dict.fromkeys([site.me, *site.members.alive()]))
+        context, request = self._context, Disown(tuple(owners))
+        alive = list(dict.fromkeys([context.me, *context.members.alive()]))
         asked = list(dict.fromkeys([*alive, *others]))
-        responses = await ask_all(asked, lambda node: site.call(node, DISOWN, request))
-        for node in dict.fromkeys([*alive, *(one.id for one in site.layouts.layout.nodes)]):
+        responses = await ask_all(asked, lambda node: context.call(node, DISOWN, request))
+        for node in dict.fromkeys([*alive, *(one.id for one in context.layouts.layout.nodes)]):
             if isinstance(responses.get(node), Nothing):
                 continue
             if node not in self._missed:
-                site.background.start(self._ask_again(node))
+                context.background.start(self._ask_again(node))
                 self._missed[node] = BoundedDict(ENDED_MAX)
             self._retries[node] = RETRIES_MAX
             for owner in owners:
@@ -80,13 +82,13 @@ class Disowner:
             missed.clear()
 
     async def _ask_again(self, node: NodeId) -> None:
-        site, missed = self._site, self._missed[node]
+        context, missed = self._context, self._missed[node]
         while missed and self._retries[node]:
             self._retries[node] -= 1
             await asyncio.sleep(RETRY_S)
             request = Disown(tuple(missed))
-            nodes = [node] if node == site.me or node in site.members.alive() else []
-            responses = await ask_all(nodes, partial(site.call, method=DISOWN, request=request))
+            nodes = [node] if node == context.me or node in context.members.alive() else []
+            responses = await ask_all(nodes, partial(context.call, method=DISOWN, request=request))
             for owner in request.owners if isinstance(responses.get(node), Nothing) else ():
                 missed.pop(owner, None)
         del self._missed[node], self._retries[node]
@@ -97,7 +99,7 @@ class Disowner:
             self._ended.setdefault(owner, False)
         with suppress(Unavailable):
             releasing = each(request.owners, self._release, OWNERS_AT_A_TIME)
-            await asyncio.wait([self._site.background.start(releasing)])
+            await asyncio.wait([self._context.background.start(releasing)])
         return NOTHING
 
     def _claimed(self, owner: str) -> None:
@@ -109,7 +111,7 @@ class Disowner:
 
         if self._ended.get(owner) is False:
             with suppress(Unavailable):
-                self._site.background.start(release_later())
+                self._context.background.start(release_later())
                 self._ended[owner] = True
 
     async def _release(self, owner: str) -> None:

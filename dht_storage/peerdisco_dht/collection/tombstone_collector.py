@@ -1,4 +1,4 @@
-"""`Forgetter`: removes the rows of dead registers, the tombstones, from all nodes.
+"""`TombstoneCollector`: removes the rows of dead registers, the tombstones, from all nodes.
 
 A tombstone overrules older values, on replicas that missed it and in messages that are late. It
 goes only when neither can exist. A round needs every storing node, and has these steps:
@@ -29,6 +29,7 @@ from peerdisco_dht.calls import A, Method, Q, complete
 from peerdisco_dht.collection.collector import Collector
 from peerdisco_dht.collection.messages import Erase, Rows
 from peerdisco_dht.collection.tombstones import DUE, ERASE, MARK
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.layout.epochs import StaleEpoch
@@ -46,7 +47,6 @@ from peerdisco_dht.registers.messages import (
 )
 from peerdisco_dht.registers.router import Router
 from peerdisco_dht.registers.value import READ
-from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
@@ -61,18 +61,18 @@ ADOPTION_CHECKS_MAX = 100
 FAILURES = (OSError, StaleEpoch, BadMessage, StorageError)
 
 
-class Forgetter:
+class TombstoneCollector:
     """Runs the rounds, on the node that starts garbage collections."""
 
-    def __init__(self, site: Site, router: Router, collector: Collector) -> None:
-        self._site = site
+    def __init__(self, context: StorageContext, router: Router, collector: Collector) -> None:
+        self._context = context
         self._router = router
         self._collector = collector
 
     async def run(self, commit: Commit, is_upgraded: Callable[[], bool]) -> None:
         """Run a round when this node has seen none for `tombstone_s`, until cancelled."""
-        loop, layouts = asyncio.get_running_loop(), self._site.layouts
-        pause_s = self._site.config.tombstone_s
+        loop, layouts = asyncio.get_running_loop(), self._context.layouts
+        pause_s = self._context.config.tombstone_s
         seen, since = layouts.layout.forgetting, loop.time()
         while True:
             await asyncio.sleep(min(CHECK_S_MAX, pause_s / CHECKS_PER_ROUND))
@@ -88,10 +88,10 @@ class Forgetter:
 
     async def forget(self, commit: Commit) -> int:
         """Run a round; return how many registers it has forgotten. Raises one of FAILURES."""
-        layout = self._site.layouts.layout
+        layout = self._context.layouts.layout
         storing = [one.id for one in layout.placement.candidates()]
         nodes = list(dict.fromkeys([*storing, *layout.voters]))  # voters must know the command
-        alive = dict.fromkeys(self._site.members.alive())
+        alive = dict.fromkeys(self._context.members.alive())
         if layout.previous or not all(node in alive for node in nodes):
             raise Unavailable("the storage layout is changing, or one of its nodes is down")
         if (await self._collector.state()).held:
@@ -131,14 +131,14 @@ class Forgetter:
 
     async def _adopted(self, epoch: int) -> int:
         for _ in range(ADOPTION_CHECKS_MAX):
-            if self._site.layouts.epoch >= epoch:
+            if self._context.layouts.epoch >= epoch:
                 return epoch
-            await asyncio.sleep(self._site.config.operation_timeout_s / ADOPTION_CHECKS_MAX)
+            await asyncio.sleep(self._context.config.operation_timeout_s / ADOPTION_CHECKS_MAX)
         raise Unavailable("the new storage layout has not arrived")
 
     async def _erase(self, names: Sequence[str], epoch: int) -> int:
         """Forget those of the registers that are due on all replicas; return their number."""
-        before = self._site.layouts.layout.forgetting.before
+        before = self._context.layouts.layout.forgetting.before
 
         async def peek(node: NodeId, some: Sequence[str]) -> dict[str, AcceptorResponse]:
             peeks = AcceptorRequests(tuple(map(Peek, some)))
@@ -181,11 +181,11 @@ class Forgetter:
         ask: Callable[[NodeId, Sequence[str]], Awaitable[Mapping[str, T]]],
     ) -> dict[str, list[T]]:
         """Ask each node once about all of the names that it has; return what all have said."""
-        if self._site.layouts.epoch != epoch:
+        if self._context.layouts.epoch != epoch:
             raise StaleEpoch
         asks: dict[NodeId, list[str]] = {}
         for name in names:
-            for node in self._site.layouts.register_set(partition_of_name(name)):
+            for node in self._context.layouts.register_set(partition_of_name(name)):
                 asks.setdefault(node, []).append(name)
         said: dict[str, list[T]] = {name: [] for name in names}
 
@@ -197,5 +197,7 @@ class Forgetter:
         return said
 
     async def _call(self, node: NodeId, method: Method[Q, A], request: Q, epoch: int) -> A:
-        timeout_s = self._site.config.operation_timeout_s
-        return await self._site.epochs.call(node, method, request, timeout_s=timeout_s, epoch=epoch)
+        timeout_s = self._context.config.operation_timeout_s
+        return await self._context.epochs.call(
+            node, method, request, timeout_s=timeout_s, epoch=epoch
+        )

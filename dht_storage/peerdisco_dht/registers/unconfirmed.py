@@ -12,26 +12,26 @@ from contextlib import suppress
 from peerdisco_common.background import each
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.calls import complete
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.pacing import in_steps
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers.acceptors import ACCEPT
 from peerdisco_dht.registers.messages import AcceptorRequests, Peek
-from peerdisco_dht.site import Site
 
 PEEKS_PER_CALL = 64
 BYTES_MAX = 32 << 20
 """No further call is made once the responses have this total size."""
 
 
-async def glance(site: Site, names: Sequence[str]) -> dict[str, bytes]:
+async def read_unconfirmed(context: StorageContext, names: Sequence[str]) -> dict[str, bytes]:
     """Read the encoded values of many registers; those left out must be read one by one."""
-    alive, epoch = dict.fromkeys(site.members.alive()), site.epochs.epoch
+    alive, epoch = dict.fromkeys(context.members.alive()), context.epochs.epoch
     asks: dict[NodeId, list[Peek]] = {}
     lacking: dict[str, int] = {}
     async for name in in_steps(names):
-        replicas, *earlier = site.layouts.quorum_sets(partition_of_name(name))
+        replicas, *earlier = context.layouts.quorum_sets(partition_of_name(name))
         if not earlier:
             lacking[name], peek = len(replicas) // 2 + 1, Peek(name)
             for node in [one for one in replicas if one in alive][: lacking[name]]:
@@ -46,8 +46,8 @@ async def glance(site: Site, names: Sequence[str]) -> dict[str, bytes]:
                 if received_bytes > BYTES_MAX:
                     return
                 peeks = tuple(asks[node][start : start + PEEKS_PER_CALL])
-                timeout_s = site.config.call_timeout_s
-                found = await site.epochs.call(
+                timeout_s = context.config.call_timeout_s
+                found = await context.epochs.call(
                     node, ACCEPT, AcceptorRequests(peeks), timeout_s=timeout_s, epoch=epoch
                 )
                 for peek, held in zip(peeks, complete(node, found.items, peeks), strict=True):
