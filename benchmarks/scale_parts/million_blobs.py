@@ -211,7 +211,9 @@ async def name_all(storage: Storage, ids: Iterable[str]) -> None:
         stored = await storage.blobs.put_bytes(encode(SegmentContent(some)))
         segments.append(Segment(stored.id, len(some)))
     router = storage.tags._router  # noqa: SLF001 - `replace` would ask for each blob
-    await router.submit(PREFIX + "all", router.numbered(encode(Replace(tuple(segments), 1.0))))
+    await router.submit(
+        PREFIX + "all", router.make_operation(encode(Replace(tuple(segments), 1.0)))
+    )
 
 
 @contextmanager

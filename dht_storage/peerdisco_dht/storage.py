@@ -180,7 +180,7 @@ class Storage:
         proposer = Proposer(context, acceptors, self._rows, self._kind_of, self._observe)
         serve_registers(context, self._rows, proposer)
         self._handover = Handover(context, proposer)
-        self.on_forgetting(proposer.forget)
+        self.on_forgetting(proposer.drop_promises)
         return Router(context, proposer, acceptors)
 
     def _make_collector(self, context: StorageContext, router: Router) -> Collector:
@@ -297,15 +297,15 @@ class Storage:
         """
         if since is not None and since != self.layout.since:
             return False
-        return await self._handover.finished()
+        return await self._handover.is_finished()
 
     def handover_s(self) -> float:
         """How long this node's share of the handover still takes; -1 while that is unknown."""
-        return self._handover.left_s()
+        return self._handover.estimate_remaining_s()
 
     def awaited(self) -> tuple[NodeId, ...]:
         """Silent nodes that the handover waits for; if they never return, see `GiveUp`."""
-        return self._handover.awaited()
+        return self._handover.find_blocking_nodes()
 
     def _kind_of(self, name: str) -> Kind:
         if name.startswith(PLAIN_PREFIX):

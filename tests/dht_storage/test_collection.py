@@ -22,7 +22,7 @@ from peerdisco_dht.collection import collector, participant
 from peerdisco_dht.collection.collector import DUE_CHECK_MAX_S
 from peerdisco_dht.collection.marker import MARK
 from peerdisco_dht.collection.participant import BEGIN, SWEEP
-from peerdisco_dht.collection.rules import Terms, judge
+from peerdisco_dht.collection.rules import Generation, decide
 from peerdisco_dht.layout.epochs import EpochResponse, Status
 from peerdisco_dht.registers.acceptors import ACCEPT
 from peerdisco_dht.registers.service import SUBMIT
@@ -33,7 +33,7 @@ LEASE_S = 100.0
 TRASH_S = 50.0
 COLLECTED = replace(CONFIG, lease_s=LEASE_S, trash_s=TRASH_S, collection_interval_s=1e9)
 ROW = BlobRow(7, Where.FILE, Role.REPLICA, Pins(("o/1",)), lease=10.0, touched=2)
-TERMS = Terms(number=5, began=100.0, trash_s=30.0, released_s=1000.0)
+GENERATION = Generation(number=5, began=100.0, trash_s=30.0, released_s=1000.0)
 
 
 def with_calendar(cluster):
@@ -67,7 +67,7 @@ def test_what_no_tag_names_goes_when_its_lease_and_its_time_in_the_trash_are_ove
     monkeypatch,
     read_by_one,
 ):
-    monkeypatch.setattr(collector, "REGISTERS_OF_ONE", read_by_one)
+    monkeypatch.setattr(collector, "SINGLE_MARKER_REGISTERS_MAX", read_by_one)
 
     async def story(cluster):
         with_calendar(cluster)
@@ -663,7 +663,7 @@ def test_a_corrupt_key_ends_no_collection(world, monkeypatch):
         ),
         (msgspec.structs.replace(ROW, where=Where.NOWHERE), True, False, False, Verdict.KEEP),
         (
-            msgspec.structs.replace(ROW, where=Where.NOWHERE, lease=99.0 - TERMS.released_s),
+            msgspec.structs.replace(ROW, where=Where.NOWHERE, lease=99.0 - GENERATION.released_s),
             True,
             False,
             False,
@@ -672,11 +672,18 @@ def test_a_corrupt_key_ends_no_collection(world, monkeypatch):
     ],
 )
 def test_the_rules_of_a_verdict(row, is_replica, named, held, verdict):
-    finding = judge(row, TERMS, is_replica=is_replica, named=named, held=held, spare=True)
-    assert finding.verdict is verdict
-    assert finding.reason
+    decision = decide(
+        row,
+        GENERATION,
+        is_replica=is_replica,
+        is_referenced=named,
+        is_pinned=held,
+        is_replicated=True,
+    )
+    assert decision.verdict is verdict
+    assert decision.reason
     if verdict is Verdict.TRASH:
-        assert finding.trashed == Trashed(5, 100.0)
+        assert decision.trashed == Trashed(5, 100.0)
 
 
 @given(st.integers(0, 400), st.integers(1, 10_000))

@@ -21,7 +21,7 @@ from peerdisco_dht.blobs import pinning
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.messages import Copy, Stored, Trashed, Verdict
 from peerdisco_dht.collection import collector, marker, participant, rules
-from peerdisco_dht.collection.rules import Finding
+from peerdisco_dht.collection.rules import Decision
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.tags.tags import Tags
 from tests.dht_storage.conftest import CONFIG
@@ -199,7 +199,7 @@ def storm(world, seed, known=None):
 
 @pytest.mark.parametrize("seed", [3, pytest.param(0, marks=pytest.mark.slow)])
 def test_no_storm_loses_a_named_blob(world, monkeypatch, seed):
-    monkeypatch.setattr(collector, "REGISTERS_OF_ONE", seed % 2 * 1000)
+    monkeypatch.setattr(collector, "SINGLE_MARKER_REGISTERS_MAX", seed % 2 * 1000)
     known = Story()
     assert storm(world, seed, known) == []
     assert known.collections >= 3
@@ -223,15 +223,15 @@ def says_yes_without_renewing_the_lease(patch):
 
 def removes_at_once_although_a_partition_is_missing(patch):
     """Either alone is harmless: a later generation must miss the same partition to do harm."""
-    real = rules.judge
+    real = rules.decide
 
-    def judge(row, terms, **seen):
-        finding = real(row, terms, **seen)
-        at_once = finding.verdict is Verdict.TRASH
-        return Finding(Verdict.REMOVE, "") if at_once else finding
+    def decide(row, generation, **seen):
+        decision = real(row, generation, **seen)
+        at_once = decision.verdict is Verdict.TRASH
+        return Decision(Verdict.REMOVE, "") if at_once else decision
 
-    patch.setattr(rules, "judge", judge)
-    patch.setattr(participant._OpenGeneration, "complete", True)
+    patch.setattr(rules, "decide", decide)
+    patch.setattr(participant._OpenGeneration, "is_complete", True)
     patch.setattr(collector, "_abort_on_failure", lambda outcomes: None)
 
 
@@ -243,38 +243,38 @@ def takes_the_word_of_one_home(patch):
         marker,
         "quorum",
         SimpleNamespace(
-            settled=settled,
-            reached=lambda granted, sets: bool(granted),
-            acceptors=quorum.acceptors,
+            find_chosen=settled,
+            is_reached=lambda granted, sets: bool(granted),
+            list_acceptors=quorum.list_acceptors,
         ),
     )
 
 
 def ignores_leases_and_touches(patch):
-    def judge(row, terms, *, is_replica, named, **seen):
-        if named or not is_replica:
-            return Finding(Verdict.KEEP, "named")
+    def decide(row, generation, *, is_replica, is_referenced, **seen):
+        if is_referenced or not is_replica:
+            return Decision(Verdict.KEEP, "named")
         if row.trashed is None:
-            return Finding(Verdict.TRASH, "", Trashed(terms.number, terms.began))
-        return Finding(Verdict.REMOVE, "")
+            return Decision(Verdict.TRASH, "", Trashed(generation.number, generation.began))
+        return Decision(Verdict.REMOVE, "")
 
-    patch.setattr(rules, "judge", judge)
+    patch.setattr(rules, "decide", decide)
 
 
 def leaves_the_named_in_the_trash(patch):
     """A copy that was trashed is deleted, whatever the next generation finds."""
-    real = rules.judge
+    real = rules.decide
 
-    def judge(row, terms, **seen):
-        if row.trashed is not None and row.trashed.generation < terms.number:
-            return Finding(Verdict.REMOVE, "")
-        return real(row, terms, **seen)
+    def decide(row, generation, **seen):
+        if row.trashed is not None and row.trashed.generation < generation.number:
+            return Decision(Verdict.REMOVE, "")
+        return real(row, generation, **seen)
 
     async def held(self, blob, pin):
         return Stored(Copy.HELD if self.holds(blob) else Copy.MISSING)
 
     patch.setattr(BlobStore, "pin", held)
-    patch.setattr(rules, "judge", judge)
+    patch.setattr(rules, "decide", decide)
 
 
 def forgets_what_appends_named(patch):

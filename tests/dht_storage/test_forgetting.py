@@ -38,7 +38,7 @@ def committer(cluster):
 
 async def forget(cluster, rounds=2):
     await asyncio.sleep(0.1)  # for the last replica
-    run, commit = cluster[0].storage.tombstone_collector.forget, committer(cluster)
+    run, commit = cluster[0].storage.tombstone_collector.collect, committer(cluster)
     return sum([await run(commit) for _ in range(rounds)])
 
 
@@ -313,7 +313,7 @@ async def keep_forgetting(cluster, story, number, until):
     rng, loop = random.Random(f"{cluster.seed}/forgetter/{number}"), asyncio.get_running_loop()
     while loop.time() < until:
         with suppress(*FAILURES, asyncio.CancelledError):
-            forgotten = await any_node(cluster, rng).tombstone_collector.forget(committer(cluster))
+            forgotten = await any_node(cluster, rng).tombstone_collector.collect(committer(cluster))
             story.forgotten += forgotten
         await asyncio.sleep(rng.expovariate(1.5))
 

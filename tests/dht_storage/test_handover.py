@@ -53,7 +53,7 @@ async def handed_over(replicas, alive):
         me="me", layouts=layouts, epochs=replicas, members=members, config=StorageConfig()
     )
     handover = Handover(cast("Any", context), cast("Any", None))
-    await handover._work()
+    await handover._move_own_partitions()
     bits = int.from_bytes((await replicas.handlers[DONE]("x", NOTHING)).bits, "big")
     return {partition for partition in range(PARTITIONS) if bits >> partition & 1}
 

@@ -26,7 +26,7 @@ from peerdisco_dht import (
 )
 from peerdisco_dht.layout.cache import remaining_of
 from peerdisco_dht.layout.layout import PREVIOUS_MAX, change
-from peerdisco_dht.registers.quorum import acceptors, reached
+from peerdisco_dht.registers.quorum import is_reached, list_acceptors
 
 pytestmark = pytest.mark.quick
 
@@ -118,10 +118,10 @@ def test_however_many_handovers_wait_nodes_can_be_given_up():
 def test_all_that_are_left_of_a_lost_majority_must_answer():
     replica_set = ("a", "b", "c", "d", "e")
     assert remaining_of(replica_set, ("c", "d")) == (("a", "b", "", "", "e"),)
-    assert acceptors(remaining_of(replica_set, ("c", "d"))) == ("a", "b", "e")
+    assert list_acceptors(remaining_of(replica_set, ("c", "d"))) == ("a", "b", "e")
     needed = remaining_of(replica_set, ("c", "d", "e"))
-    assert reached(["a", "b"], needed)
-    assert not reached(["a", "c", "d", "e"], needed), "also when one of the others is back"
+    assert is_reached(["a", "b"], needed)
+    assert not is_reached(["a", "c", "d", "e"], needed), "also when one of the others is back"
     assert remaining_of(replica_set, replica_set) == ()
 
 

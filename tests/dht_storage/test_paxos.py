@@ -27,7 +27,7 @@ from peerdisco_dht.registers.messages import (
     Result,
 )
 from peerdisco_dht.registers.plain import CompareAndSet, Create, Delete, PlainKind
-from peerdisco_dht.registers.proposer import PROMISES_BYTES_MAX, PROMISES_MAX, Promise, Promises
+from peerdisco_dht.registers.proposer import PROMISES_BYTES_MAX, PROMISES_MAX, Promise, PromiseCache
 from peerdisco_dht.registers.rows import AcceptorRows, row_key
 from peerdisco_dht.registers.value import (
     IDLE_S,
@@ -36,8 +36,8 @@ from peerdisco_dht.registers.value import (
     SESSIONS_KEPT,
     SESSIONS_MAX,
     DecodedValue,
-    close_value,
-    open_value,
+    decode_value,
+    encode_value,
     perform,
 )
 
@@ -108,13 +108,13 @@ async def test_a_peek_tells_what_a_crash_would_leave(failing):
 
 def test_a_joint_quorum_needs_a_majority_of_every_set():
     sets = (("c", "d", "e"), ("a", "b", "c"))
-    assert quorum.acceptors(sets) == ("c", "d", "e", "a", "b")
-    assert quorum.reached(["c", "d", "a"], sets)
-    assert not quorum.reached(["c", "d", "e"], sets)
-    assert quorum.hopeless(["a", "b"], sets)
-    assert not quorum.hopeless(["a", "d"], sets)
-    assert not quorum.reached(["a"], ((),))
-    assert not quorum.reached(["a"], (("a", "b"),))
+    assert quorum.list_acceptors(sets) == ("c", "d", "e", "a", "b")
+    assert quorum.is_reached(["c", "d", "a"], sets)
+    assert not quorum.is_reached(["c", "d", "e"], sets)
+    assert quorum.is_impossible(["a", "b"], sets)
+    assert not quorum.is_impossible(["a", "d"], sets)
+    assert not quorum.is_reached(["a"], ((),))
+    assert not quorum.is_reached(["a"], (("a", "b"),))
 
 
 def test_a_read_is_settled_only_when_majorities_agree():
@@ -123,11 +123,11 @@ def test_a_read_is_settled_only_when_majorities_agree():
         AcceptorResponse(True, accepted=Ballot(1, "x")),
         AcceptorResponse(True, accepted=Ballot(2, "x")),
     )
-    assert quorum.settled({"a": old, "b": old}, sets) == old
-    assert quorum.settled({"a": old, "b": new}, sets) is None
-    assert quorum.settled({"a": old, "b": new, "c": new}, sets) == new
-    assert quorum.settled({"a": AcceptorResponse(True)}, sets) is None
-    assert quorum.settled(
+    assert quorum.find_chosen({"a": old, "b": old}, sets) == old
+    assert quorum.find_chosen({"a": old, "b": new}, sets) is None
+    assert quorum.find_chosen({"a": old, "b": new, "c": new}, sets) == new
+    assert quorum.find_chosen({"a": AcceptorResponse(True)}, sets) is None
+    assert quorum.find_chosen(
         {"a": AcceptorResponse(True), "b": AcceptorResponse(True)}, sets
     ) == AcceptorResponse(True)
 
@@ -142,7 +142,7 @@ def test_a_repeated_operation_gets_its_first_answer():
     again, repeated = perform(opened, write(0, 5), KIND)
     assert (first.result, first.version) == (Result.APPLIED, 1)
     assert (repeated.result, repeated.version) == (Result.APPLIED, 1)
-    assert again == opened == open_value(close_value(opened, KIND), KIND)
+    assert again == opened == decode_value(encode_value(opened, KIND), KIND)
 
 
 def test_a_late_duplicate_of_a_refused_operation_is_refused_for_the_same_reason():
@@ -150,7 +150,7 @@ def test_a_late_duplicate_of_a_refused_operation_is_refused_for_the_same_reason(
     opened, _ = perform(EMPTY, write(0, 1, "t"), KIND)
     opened, first = perform(opened, write(0, 1), KIND)
     opened, _ = perform(opened, Operation(encode(Delete()), "t", 2), KIND)
-    opened = open_value(close_value(opened, KIND), KIND)
+    opened = decode_value(encode_value(opened, KIND), KIND)
     again, repeated = perform(opened, write(0, 1), KIND)
     assert (again, repeated) == (opened, first)
     assert (first.result, first.output) == (Result.REFUSED, b"the current version is 1")
@@ -271,11 +271,11 @@ def test_round_0_is_for_acceptors_without_the_register():
 def test_round_0_counts_only_when_all_acceptors_accepted():
     sets = (("a", "b", "c"),)
     first = AcceptorResponse(True, accepted=Ballot(0, "a/1"))
-    assert quorum.unanimous(["a", "b", "c"], sets)
-    assert not quorum.unanimous(["a", "b"], sets)
-    assert quorum.settled({"a": first, "b": first}, sets) is None
-    assert quorum.settled({"a": first, "b": AcceptorResponse(True)}, sets) is None
-    assert quorum.settled({"a": first, "b": first, "c": first}, sets) == first
+    assert quorum.is_unanimous(["a", "b", "c"], sets)
+    assert not quorum.is_unanimous(["a", "b"], sets)
+    assert quorum.find_chosen({"a": first, "b": first}, sets) is None
+    assert quorum.find_chosen({"a": first, "b": AcceptorResponse(True)}, sets) is None
+    assert quorum.find_chosen({"a": first, "b": first, "c": first}, sets) == first
 
 
 @given(seed=st.integers(0, 10**6), moves=st.booleans())
@@ -312,8 +312,8 @@ def test_two_values_are_never_chosen_one_after_the_other_without_the_first(seed,
         for first in firsts:
             first.arrive(rows, rng, chosen)
         peeked = {n: AcceptorResponse(True, accepted=rows[n].accepted, value=rows[n].value)
-                  for n in quorum.acceptors(sets) if rng.random() < 0.8}  # fmt: skip
-        settled = quorum.settled(peeked, sets)
+                  for n in quorum.list_acceptors(sets) if rng.random() < 0.8}  # fmt: skip
+        settled = quorum.find_chosen(peeked, sets)
         if settled is not None:
             assert len(settled.value) >= max(map(len, chosen), default=0)
             read.append(settled.value)
@@ -326,7 +326,7 @@ class First:
 
     def __init__(self, sets, ballot, item, rng):
         self.request = propose(ballot, item, Ballot(1, "x"))
-        self.waiting = list(quorum.acceptors(sets))
+        self.waiting = list(quorum.list_acceptors(sets))
         rng.shuffle(self.waiting)
         self.sets = sets
         self.granted: list[str] = []
@@ -338,7 +338,7 @@ class First:
             rows[name], held = accept(rows[name], self.request)
             if held.granted:
                 self.granted.append(name)
-            if quorum.unanimous(self.granted, self.sets):
+            if quorum.is_unanimous(self.granted, self.sets):
                 chosen.append(self.request.value)
 
 
@@ -356,22 +356,22 @@ def attempt(
     ballots[proposer] += 1
     ballot = Ballot(ballots[proposer], proposer)
     promises: dict[str, AcceptorResponse] = {}
-    for name in quorum.acceptors(sets):
+    for name in quorum.list_acceptors(sets):
         if rng.random() < arrives:
             rows[name], held = prepare(rows[name], Prepare("r/x", ballot))
             ballots[proposer] = max(ballots[proposer], held.promised.round)
             if held.granted and rng.random() < arrives:
                 promises[name] = held
-    if not quorum.reached(promises, sets):
+    if not quorum.is_reached(promises, sets):
         return False
-    value = quorum.newest(promises).value + item
+    value = quorum.find_newest(promises).value + item
     accepted = []
-    for name in quorum.acceptors(sets):
+    for name in quorum.list_acceptors(sets):
         if rng.random() < arrives:
             rows[name], held = accept(rows[name], propose(ballot, value))
             if held.granted:
                 accepted.append(name)
-    if not quorum.reached(accepted, sets):
+    if not quorum.is_reached(accepted, sets):
         return False
     chosen.append(value)
     return True
@@ -388,7 +388,7 @@ def test_names_that_no_register_can_have_are_malformed(name):
     [(100, PROMISES_MAX), (1 << 20, PROMISES_BYTES_MAX >> 20), (PROMISES_BYTES_MAX + 1, 1)],
 )
 def test_a_coordinator_remembers_the_newest_values_as_far_as_they_fit(size, kept):
-    promises = Promises()
+    promises = PromiseCache()
     for round_ in range(2):
         for number in range(PROMISES_MAX + 10):
             promises.keep(f"r/{number}", Promise((), Ballot(round_, "a"), EMPTY, size))

@@ -14,8 +14,8 @@ from peerdisco_dht.registers.value import (
     DecodedValue,
     NoChange,
     Refuse,
-    close_value,
-    open_value,
+    decode_value,
+    encode_value,
 )
 from peerdisco_dht.tags.head import (
     Append,
@@ -92,9 +92,9 @@ def test_a_quarantine_ends_when_two_generations_ask_for_it():
 def test_nodes_that_know_no_quarantine_see_no_tag():
     """They look at the second field only, and took a deleted tag for a living one."""
     opened = DecodedValue(4, deleted(TagHead(attributes={"a": "v"})), ())
-    data = close_value(opened, KIND)
+    data = encode_value(opened, KIND)
     assert cbor2.loads(data)[:2] == [4, None]
-    assert open_value(data, KIND) == opened
+    assert decode_value(data, KIND) == opened
 
 
 @in_cluster()

@@ -504,7 +504,7 @@ async def test_registers_of_some_partitions_are_listed_page_by_page(cluster):
         told: list[str] = []
         wanted, after, pages = tuple(chosen), b"", 0
         while pages == 0 or after:
-            page = await rows.partitions(PartitionsRequest(wanted, after))
+            page = await rows.list_partitions(PartitionsRequest(wanted, after))
             told, after, pages = [*told, *page.names], page.after, pages + 1
         expected = sorted(row_key(n) for n in names if partition_of_name(n) in wanted)
         assert expected == [row_key(name) for name in told]
@@ -524,7 +524,7 @@ async def test_others_have_their_turn_while_registers_are_listed(cluster, monkey
 
     monkeypatch.setattr(store, "scan", counted)
     request = PartitionsRequest(tuple(range(0, 4096, 16)))
-    await cluster[0].storage._rows.partitions(request)
+    await cluster[0].storage._rows.list_partitions(request)
     assert max(at_once) == SCAN_ROWS
 
 
@@ -642,10 +642,10 @@ async def test_a_corrupt_row_is_not_returned_and_hides_no_other(cluster):
     corrupt, whole = await cluster[0].storage._rows.respond([Peek("r/x"), Peek("r/y")])
     assert b"first" in whole.value
     sets = (("a", "b", "c"),)
-    assert quorum.settled({"a": corrupt, "b": AcceptorResponse(granted=True)}, sets) is None, (
+    assert quorum.find_chosen({"a": corrupt, "b": AcceptorResponse(granted=True)}, sets) is None, (
         "not absent"
     )
-    assert quorum.settled({"a": corrupt}, (("a",),)) is None
+    assert quorum.find_chosen({"a": corrupt}, (("a",),)) is None
     with pytest.raises(Unavailable):
         await cluster[0].storage.registers._router.read_stale("r/x")
 

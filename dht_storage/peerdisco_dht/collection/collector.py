@@ -1,14 +1,15 @@
-"""Running a garbage collection: one generation over the whole cluster, from any node.
+"""`Collector`: coordinates garbage collection runs over the whole cluster.
 
-A register assigns the generation numbers and remembers whether an operator has put collections on
-hold. The collector opens the generation on every storage node, lets all partitions be marked (by
-their replicas, or by one node while there are few registers), and then lets every node sweep its
-own copies. Any failure ends the generation early: it marks nothing for deletion, or less than it
-could. The first live node of the layout starts one when it is due.
+`rules.py` explains the phases, and when a blob may be deleted. Any node can coordinate a run, which
+is called a generation, and the first live node of the layout starts one when it is due. A register
+assigns the generation numbers, and records whether an operator has put collection on hold.
 
-Releases before 0.6.0 do not mark the earlier versions of tags. So a collector chooses other nodes
-as markers, and these refuse a collector of such a release while any version needs a blob. Apart
-from that, safety does not depend on the collector: see `participant.py` and `rules.py`.
+Safety does not depend on the collector. Each node checks for itself that it has received all marks
+(`participant.py`), so a collector that fails, or two that overlap, only leave garbage behind.
+
+There is one exception. Releases before 0.6.0 do not mark the earlier versions of tags. A collector
+therefore chooses newer nodes as markers, and a newer node refuses a collector of an older release
+while any earlier version needs a blob.
 """
 
 from __future__ import annotations
@@ -43,35 +44,37 @@ from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers.listing import list_names
 from peerdisco_dht.registers.messages import NamesRequest
-from peerdisco_dht.registers.registers import Registers
+from peerdisco_dht.registers.registers import Registers, Versioned
 
 logger = logging.getLogger(__name__)
 
 REGISTER = "ddfs/collection"
 STATUS = Method("dht/collection/status", Nothing, CollectionProgress)
 PARTITIONS_AT_A_TIME = 128
-"""Partitions that a node reads in one step; the number doubles while they hold few registers."""
+"""How many partitions a node marks in one call. This doubles while they hold few registers."""
 PARTITIONS_AT_A_TIME_MAX = 1024
 FEW_REGISTERS = 1000
-REGISTERS_OF_ONE = 100
-"""Up to this number, one node reads all registers in one step."""
+SINGLE_MARKER_REGISTERS_MAX = 100
+"""If the cluster has at most this many registers, one node reads them all in a single call."""
 CHANGES_MAX = 20
 """Maximum number of conflicts on the register before a change fails."""
 DUE_CHECKS_PER_INTERVAL = 6
 DUE_CHECK_MAX_S = 600.0
 RETRY_S_MIN = 60.0
-"""The pause before a failed collection is retried; it doubles, up to the usual interval."""
+"""The first pause before a failed collection is retried. It doubles, up to the usual interval."""
 
 
 class Aborted(Exception):
-    """A collection ended early; nothing was wrongly marked for deletion."""
+    """A garbage collection run stopped early. No data is at risk, but some garbage may remain."""
 
 
 class Collector:
-    """Starts, watches and holds garbage collections.
+    """Schedules and coordinates the cluster's garbage collection, and reports its progress.
 
     Args:
-        objection: Returns why nodes that know no versions of tags must not mark; empty if they may.
+        is_low: Returns True if some node is low on disk space, which makes runs more frequent.
+        objection: Returns the reason why releases before 0.6.0 must not run the mark phase, or an
+            empty string if they may.
     """
 
     def __init__(
@@ -82,19 +85,22 @@ class Collector:
         objection: Callable[[], Awaitable[str]],
     ) -> None:
         self._objection = objection
-        self._stands_in = False
+        self._must_take_over = False
         """Whether this node has refused a collector, and so has to start the collection itself."""
         self._context = context
         self._registers = registers
         self._is_low = is_low
         self._progress = CollectionProgress()
         self._running = False
-        self._began = -math.inf
+        self._last_began = -math.inf
         """The wall time at which the newest collection known to this node began."""
         context.epochs.serve(STATUS, self._serve_status)
 
     async def run(self) -> None:
-        """Start collections when due, if this is the layout's first live node, until cancelled."""
+        """Start a garbage collection whenever one is due, until cancelled.
+
+        Every node runs this loop, but normally only the first live storage node starts collections.
+        """
         interval_s = self._context.config.collection_interval_s
         usual_s = min(DUE_CHECK_MAX_S, interval_s / DUE_CHECKS_PER_INTERVAL)
         retries = Backoff(min(RETRY_S_MIN, usual_s), interval_s)
@@ -102,10 +108,10 @@ class Collector:
         while True:
             await asyncio.sleep(pause_s)
             pause_s = usual_s
-            if self.is_first() or self._stands_in:
+            if self.is_first() or self._must_take_over:
                 try:
-                    if not await self._due():
-                        self._stands_in = False
+                    if not await self._is_due():
+                        self._must_take_over = False
                         continue
                     if (await self.collect()).failed:
                         pause_s = retries.next()
@@ -115,37 +121,49 @@ class Collector:
                     logger.info(f"event=collection_delayed {error=}")
 
     async def object_to_earlier_release(self) -> str:
-        """Return why this node refuses a collector that knows no versions; empty if it does not."""
+        """Return the reason to refuse a collection from a release before 0.6.0, or "" to allow it.
+
+        After a refusal, this node starts the collection itself.
+        """
         reason = await self._objection()
-        self._stands_in = bool(reason)
+        self._must_take_over = bool(reason)
         return reason
 
     async def start(self, *, dry_run: bool = False) -> None:
-        """Start a collection in the background.
+        """Start a garbage collection in the background. A dry run only reports what it would do.
 
-        Raises Conflict when one runs here or an operator holds them, Unavailable without a quorum.
+        Raises:
+            Conflict: A collection is already running on this node, or collection is on hold.
+            Unavailable: The register that numbers the collections has no quorum.
         """
-        generation = await self._claim(dry_run=dry_run)
+        generation = await self._claim_generation(dry_run=dry_run)
         self._context.background.start(self._run(generation, dry_run=dry_run))
 
     async def collect(self, *, dry_run: bool = False) -> CollectionProgress:
-        """Run a collection and return its outcome; raises Conflict or Unavailable if it cannot."""
-        await self._run(await self._claim(dry_run=dry_run), dry_run=dry_run)
+        """Run a garbage collection to its end, and return its final progress report.
+
+        A failure during the run is reported in the result. Raises Conflict or Unavailable if the
+        run cannot start.
+        """
+        await self._run(await self._claim_generation(dry_run=dry_run), dry_run=dry_run)
         return self._progress
 
     async def hold(self, *, held: bool) -> CollectionState:
-        """Forbid collections, or allow them again. A running one stops before its next step."""
-        return await self._change(lambda state: msgspec.structs.replace(state, held=held))
+        """Suspend or resume garbage collection in the whole cluster, and return the new state.
+
+        A collection that is running stops before its next step.
+        """
+        return await self._update_state(lambda state: msgspec.structs.replace(state, held=held))
 
     async def state(self) -> CollectionState:
-        """Read the agreed state of collections from its register."""
-        versioned = await self._registers.read(REGISTER)
-        return (
-            decode(versioned.value, CollectionState) if versioned is not None else CollectionState()
-        )
+        """Read the cluster-wide state of garbage collection, including the last run's result."""
+        return _decode_state(await self._registers.read(REGISTER))
 
     async def progress(self) -> CollectionProgress:
-        """Progress of the newest collection, wherever it runs; empty when it is unknown."""
+        """Fetch the progress of the latest garbage collection from the node that coordinates it.
+
+        If that node does not respond, the result says so in its `failed` field.
+        """
         collector = (await self.state()).collector
         if collector in ("", self._context.me):
             return self._progress
@@ -158,38 +176,38 @@ class Collector:
     async def _serve_status(self, _peer: NodeId, _request: Nothing) -> CollectionProgress:
         return self._progress
 
-    # -- scheduling
+    # Deciding when to run.
 
     def is_first(self) -> bool:
-        """Whether this is the first live node of the layout, which starts collections."""
+        """Return True if this is the first live storage node, which starts periodic maintenance."""
         alive = dict.fromkeys(self._context.members.alive())
         nodes = [node.id for node in self._context.layouts.layout.nodes if node.id in alive]
         return nodes[:1] == [self._context.me]
 
-    async def _due(self) -> bool:
-        """Whether the newest collection failed, or began long enough ago.
+    async def _is_due(self) -> bool:
+        """Return True if the latest collection failed, or began at least one interval ago.
 
-        The first collection waits for a whole interval too. The interval is shorter while a node is
-        low on space.
+        The interval is shorter while a node is low on space.
         """
         interval_s = self._context.config.collection_interval_s
-        if self._has_elapsed(self._began, TRASH_S_LOW) and await self._is_low():
+        if self._has_elapsed(self._last_began, TRASH_S_LOW) and await self._is_low():
             interval_s = min(interval_s, TRASH_S_LOW)
-        if not self._has_elapsed(self._began, interval_s):
+        if not self._has_elapsed(self._last_began, interval_s):
             # No need to read the register: a newer collection would only postpone the next.
             return False
         state = await self.state()
         if not state.began:
+            # A new cluster waits for a whole interval before its first collection.
             now = self._context.wall_time()
-            await self._change(lambda state: msgspec.structs.replace(state, began=now))
+            await self._update_state(lambda state: msgspec.structs.replace(state, began=now))
             return False
         if self._has_failed(state):
             return not state.held
-        self._began = state.began
+        self._last_began = state.began
         return not state.held and self._has_elapsed(state.began, interval_s)
 
     def _has_failed(self, state: CollectionState) -> bool:
-        """Whether the newest collection failed, or can no longer finish."""
+        """Return True if the latest collection failed, or its coordinator has died or restarted."""
         if state.last is not None and state.last.finished >= state.began:
             return bool(state.last.failed)
         if not state.collector or state.dry_run or self._running:
@@ -200,20 +218,20 @@ class Collector:
         )
 
     def _has_elapsed(self, began: float, interval_s: float) -> bool:
-        """Whether the wall clock is at least `interval_s` away from `began`.
+        """Return True if the wall clock differs from `began` by at least `interval_s` seconds.
 
-        A time that far in the future comes from a wrong clock, and must not be waited for; one that
-        is slightly ahead comes from clock skew.
+        A start time that far in the future comes from a wrong clock. Waiting for it could suspend
+        garbage collection for years.
         """
         return abs(self._context.wall_time() - began) >= interval_s
 
-    async def _claim(self, *, dry_run: bool) -> int:
+    async def _claim_generation(self, *, dry_run: bool) -> int:
         """Reserve a new generation number in the register, and return it."""
         if self._running:
             raise Conflict("garbage collection is already running on this node")
         self._running = True
 
-        def claimed(state: CollectionState) -> CollectionState:
+        def claim(state: CollectionState) -> CollectionState:
             if state.held:
                 raise Conflict("garbage collection is on hold")
             return msgspec.structs.replace(
@@ -225,39 +243,36 @@ class Collector:
             )
 
         try:
-            return (await self._change(claimed)).generation
+            return (await self._update_state(claim)).generation
         except BaseException:
             self._running = False
             raise
 
-    async def _change(
+    async def _update_state(
         self, change: Callable[[CollectionState], CollectionState]
     ) -> CollectionState:
+        """Apply `change` to the replicated state with compare-and-set, and return the new state."""
         for _ in range(CHANGES_MAX):
             versioned = await self._registers.read(REGISTER)
-            state = change(
-                decode(versioned.value, CollectionState)
-                if versioned is not None
-                else CollectionState()
-            )
+            state = change(_decode_state(versioned))
             version = versioned.version if versioned is not None else 0
             if await self._registers.compare_and_set(REGISTER, version, encode(state)):
                 return state
         raise Unavailable("too many concurrent changes of the garbage collection's state; retry")
 
-    # -- running
+    # The phases of a run.
 
     async def _run(self, generation: int, *, dry_run: bool) -> None:
-        self._progress = CollectionProgress(generation, "begin", dry_run)
+        self._progress = CollectionProgress(generation=generation, phase="begin", dry_run=dry_run)
         try:
             participants, markers = await self._begin(generation)
             await self._mark(generation, participants, markers, dry_run=dry_run)
             await self._sweep(generation, participants, dry_run=dry_run)
         except (Aborted, StorageError) as error:
-            self._note(failed=str(error))
+            self._update_progress(failed=str(error))
         finally:
             self._running = False
-            self._note(phase="done")
+            self._update_progress(phase="done")
         progress = self._progress
         logger.info(
             f"event=collection_ended generation={generation} {dry_run=} "
@@ -265,15 +280,21 @@ class Collector:
         )
         if not dry_run:
             result = CollectionResult(
-                generation, self._context.wall_time(), progress.counts, progress.failed
+                generation=generation,
+                finished=self._context.wall_time(),
+                counts=progress.counts,
+                failed=progress.failed,
             )
             try:
-                await self._change(lambda state: msgspec.structs.replace(state, last=result))
+                await self._update_state(lambda state: msgspec.structs.replace(state, last=result))
             except Unavailable as error:
                 logger.info(f"event=collection_unrecorded {error=}")
 
     async def _begin(self, generation: int) -> tuple[tuple[NodeId, ...], Sequence[NodeId]]:
-        """Open the generation on every live storage node; return the participants and markers."""
+        """Announce a new garbage collection run to every live storage node.
+
+        Returns the nodes that take part, and those among them that may run the mark phase.
+        """
         if self._context.layouts.layout.previous:
             raise Aborted(
                 "the storage layout is changing; garbage collection starts when this is complete"
@@ -281,24 +302,26 @@ class Collector:
         nodes = [candidate.id for candidate in self._context.layouts.layout.placement.candidates()]
         alive = dict.fromkeys(self._context.members.alive())
         asked = [node for node in nodes if node in alive]
-        began, markers = [], []
+        participants = []
+        markers = []
         request = Begin(generation, knows_versions=True)
         responses = await ask_all(asked, lambda node: self._call(node, BEGIN, request))
         for node, response in responses.items():
             if isinstance(response, Exception):
+                # The node will not be swept, so it only keeps its garbage until the next run.
                 logger.info(f"event=collection_without node={node} reason={response!r}")
                 continue
             if response.refused:
                 raise Aborted(f"{node}: {response.refused}")
-            began.append(node)
+            participants.append(node)
             if response.knows_versions:
                 markers.append(node)
-        if not began:
+        if not participants:
             raise Aborted("no node takes part in the garbage collection")
         if not markers and (reason := await self._objection()):
             raise Aborted(reason)
-        self._note(phase="mark", participants=len(began))
-        return tuple(began), markers or began
+        self._update_progress(phase="mark", participants=len(participants))
+        return tuple(participants), markers or participants
 
     async def _mark(
         self,
@@ -308,28 +331,37 @@ class Collector:
         *,
         dry_run: bool,
     ) -> None:
-        """Let all partitions report what their registers name."""
-        work = self._divide(participants, markers)
+        """Have the markers read every register, and report the referenced blobs to their nodes."""
+        assignments = self._assign_partitions(participants, markers)
         first_size = PARTITIONS_AT_A_TIME
         if await self._has_few_registers():
             # Each marker asks all replicas and reports to all participants, so use only one.
             marker = self._context.me if self._context.me in markers else markers[0]
-            work, first_size = {marker: list(range(PARTITIONS))}, PARTITIONS
-        await self._check(generation)
+            assignments = {marker: list(range(PARTITIONS))}
+            first_size = PARTITIONS
+        await self._raise_if_stopped(generation)
 
-        async def drive(marker: NodeId) -> str:
-            left, size = work[marker], first_size
-            while left:
-                if left is not work[marker] and (reason := await self._abort_reason(generation)):
+        async def mark_on(marker: NodeId) -> str:
+            partitions = assignments[marker]
+            size = first_size
+            start = 0
+            while start < len(partitions):
+                if start and (reason := await self._find_reason_to_stop(generation)):
                     return reason
-                some, left = tuple(left[:size]), left[size:]
-                request = MarkPartitions(generation, some, participants, dry_run)
+                batch = tuple(partitions[start : start + size])
+                start += size
+                request = MarkPartitions(
+                    generation=generation,
+                    partitions=batch,
+                    participants=participants,
+                    dry_run=dry_run,
+                )
                 marked = await self._call(marker, MARK, request)
                 if marked.failed:
                     return f"{marker}: {marked.failed}"
                 progress = self._progress
-                self._note(
-                    partitions=progress.partitions + len(some),
+                self._update_progress(
+                    partitions=progress.partitions + len(batch),
                     registers=progress.registers + marked.registers,
                     references=progress.references + marked.references,
                 )
@@ -337,27 +369,31 @@ class Collector:
                 size = min(2 * size, PARTITIONS_AT_A_TIME_MAX) if is_quick else PARTITIONS_AT_A_TIME
             return ""
 
-        _abort_on_failure(await ask_all(list(work), drive))
+        _abort_on_failure(await ask_all(list(assignments), mark_on))
 
-    def _divide(
+    def _assign_partitions(
         self, participants: Sequence[NodeId], markers: Sequence[NodeId]
     ) -> dict[NodeId, list[int]]:
-        """Assign each partition to a marker, if possible to the first among its replicas."""
-        alike: dict[tuple[NodeId, ...], list[int]] = {}
+        """Return the partitions that each marker should read, preferring those that it stores."""
+        partitions_by_set: dict[tuple[NodeId, ...], list[int]] = {}
         for partition in range(PARTITIONS):
-            alike.setdefault(self._context.layouts.register_set(partition), []).append(partition)
-        work: dict[NodeId, list[int]] = {}
-        # Keeps partitions with equal replicas together.
-        for replica_set in sorted(alike, key=sorted):
+            partitions_by_set.setdefault(self._context.layouts.register_set(partition), []).append(
+                partition
+            )
+        assignments: dict[NodeId, list[int]] = {}
+        # Partitions with the same replicas stay together, so that a batch involves few nodes.
+        for replica_set in sorted(partitions_by_set, key=sorted):
             if not any(node in participants for node in replica_set):
-                raise Aborted(f"no replica of partition {alike[replica_set][0]} takes part")
+                raise Aborted(
+                    f"no replica of partition {partitions_by_set[replica_set][0]} takes part"
+                )
             marker = next((node for node in replica_set if node in markers), markers[0])
-            work.setdefault(marker, []).extend(alike[replica_set])
-        return work
+            assignments.setdefault(marker, []).extend(partitions_by_set[replica_set])
+        return assignments
 
     async def _has_few_registers(self) -> bool:
-        """Whether there are so few registers that dividing them costs more than reading them."""
-        request = NamesRequest("", "", REGISTERS_OF_ONE)
+        """Return True if one node can read all registers faster than several could share them."""
+        request = NamesRequest(prefix="", after="", limit=SINGLE_MARKER_REGISTERS_MAX)
         page = await list_names(
             self._context.epochs, self._context.layouts, self._context.config, request
         )
@@ -370,52 +406,58 @@ class Collector:
     async def _sweep(
         self, generation: int, participants: Sequence[NodeId], *, dry_run: bool
     ) -> None:
-        """Let every participant judge its copies, page by page."""
-        self._note(phase="sweep")
-        await self._check(generation)
+        """Have every participating node trash or delete its unused blobs, one page at a time."""
+        self._update_progress(phase="sweep")
+        await self._raise_if_stopped(generation)
 
-        async def drive(node: NodeId) -> str:
+        async def sweep_on(node: NodeId) -> str:
             after = ""
             while True:
-                if after and (reason := await self._abort_reason(generation)):
+                if after and (reason := await self._find_reason_to_stop(generation)):
                     return reason
-                swept = await self._call(node, SWEEP, Sweep(generation, after, dry_run))
-                self._add(swept)
+                swept = await self._call(
+                    node, SWEEP, Sweep(generation=generation, after=after, dry_run=dry_run)
+                )
+                self._add_sweep_results(swept)
                 if swept.refused:
                     return f"{node}: {swept.refused}"
                 if not swept.after:
-                    self._note(nodes=self._progress.nodes + 1)
+                    self._update_progress(nodes=self._progress.nodes + 1)
                     return ""
                 after = swept.after
 
-        _abort_on_failure(await ask_all(participants, drive))
+        _abort_on_failure(await ask_all(participants, sweep_on))
 
-    async def _check(self, generation: int) -> None:
-        """Raise Aborted if the collection must stop; checked once for all nodes of a phase."""
-        if reason := await self._abort_reason(generation):
+    async def _raise_if_stopped(self, generation: int) -> None:
+        """Raise Aborted if garbage collection was put on hold, or a newer run has started."""
+        if reason := await self._find_reason_to_stop(generation):
             raise Aborted(reason)
 
-    async def _abort_reason(self, generation: int) -> str:
-        """Why to abort: an operator's hold, or a newer generation; empty to continue."""
+    async def _find_reason_to_stop(self, generation: int) -> str:
+        """Return why this run must stop, such as a hold or a newer run, or "" if it may go on."""
         try:
             state = await self.state()
         except StorageError as error:
             return f"cannot tell whether garbage collection is on hold: {error}"
         if state.held:
             return "an operator has put garbage collection on hold"
-        newer = state.generation != generation
-        return f"superseded by generation {state.generation}" if newer else ""
+        is_superseded = state.generation != generation
+        return f"superseded by generation {state.generation}" if is_superseded else ""
 
-    def _add(self, swept: Swept) -> None:
+    def _add_sweep_results(self, swept: Swept) -> None:
         counts = dict(self._progress.counts)
         for verdict, (copies, size) in swept.counts.items():
-            known = counts.get(verdict, (0, 0))
-            counts[verdict] = (known[0] + copies, known[1] + size)
+            copies_before, size_before = counts.get(verdict, (0, 0))
+            counts[verdict] = (copies_before + copies, size_before + size)
         sample = (*self._progress.sample, *swept.sample)[:SAMPLE_MAX]
-        self._note(counts=counts, sample=sample)
+        self._update_progress(counts=counts, sample=sample)
 
-    def _note(self, **changes: object) -> None:
+    def _update_progress(self, **changes: object) -> None:
         self._progress = msgspec.structs.replace(self._progress, **changes)
+
+
+def _decode_state(versioned: Versioned | None) -> CollectionState:
+    return decode(versioned.value, CollectionState) if versioned is not None else CollectionState()
 
 
 def _abort_on_failure(outcomes: dict[NodeId, str | Exception]) -> None:

@@ -1,9 +1,11 @@
-"""The mark phase: reads registers and reports the blobs that they name.
+"""`Marker`: the mark phase of garbage collection, which finds the blobs that are referenced.
 
-For each assigned partition a node asks a majority of the replicas which registers there are, reads
-each of them linearizably (many in one call when their acceptors agree, as they mostly do), and
-sends the ids of the blobs that it names to the replicas of these blobs. A partition counts as
-reported to a participant only when that node has acknowledged all of it.
+For each partition that the collector assigns to it, a marker asks a majority of the replicas which
+registers exist, and reads each register linearizably. It then sends the ID of every referenced blob
+to that blob's replicas.
+
+The last message to each node lists the partitions that are complete. It is sent only after the node
+has acknowledged all earlier messages, so a lost message can never make a blob appear unreferenced.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ from peerdisco_dht.pacing import in_steps
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.acceptors import ACCEPT
-from peerdisco_dht.registers.handover import names_at_replicas
+from peerdisco_dht.registers.handover import fetch_register_names
 from peerdisco_dht.registers.messages import AcceptorRequests, AcceptorResponse, Peek, RegisterValue
 from peerdisco_dht.registers.router import Router
 
@@ -43,13 +45,14 @@ TRIES_MAX = 3
 
 @dataclass(frozen=True, slots=True)
 class References:
-    """What a register names.
+    """The blobs and owners that one register protects from garbage collection.
 
     Attributes:
-        owners: Owners that this register keeps alive.
-        replicas: How many copies of the blobs it wants; 0 for the layout's number.
-        segments: The blobs that are part of the register itself. They cannot be recreated, so they
-            get at least the layout's number of copies.
+        blobs: The IDs of the blobs that the register references.
+        owners: The owners, such as jobs, whose pinned blobs must be kept.
+        replicas: The number of copies requested for the blobs, or 0 for the cluster's default.
+        segments: The blobs that store parts of the register itself, such as a long tag's entries.
+            They cannot be recreated, so they get at least the default number of copies.
     """
 
     blobs: Sequence[str] = ()
@@ -59,17 +62,20 @@ class References:
 
 
 ReadReferences = Callable[[str, RegisterValue, int], Awaitable[References]]
-"""What a register of this name and value names, for a generation that may change it (0: a dry run);
-raises StorageError when that is unknown."""
+"""Returns the references of a register, given its name, its value and the generation.
+
+It may also expire old data in the register, unless the generation is 0, which means a dry run. It
+raises StorageError if the references cannot be determined.
+"""
 
 
 class Incomplete(Exception):
-    """Something could not be read or reported, so its partition must not count as marked."""
+    """A register could not be read or reported, so the mark phase must not count as complete."""
 
 
 @dataclass(slots=True)
 class _Report:
-    """The marks that were read and are still to be sent, by participant."""
+    """The references that a marker has found but not yet sent, grouped by receiving node."""
 
     generation: int
     participants: dict[NodeId, None]
@@ -82,7 +88,7 @@ class _Report:
 
 
 class Marker:
-    """Reads registers for collections that other nodes run."""
+    """Serves the mark phase: reads registers, and tells storage nodes which blobs to keep."""
 
     def __init__(self, context: StorageContext, router: Router, references: ReadReferences) -> None:
         self._context = context
@@ -104,74 +110,84 @@ class Marker:
         return Marked(failed="the storage layout is changing")
 
     async def _mark_all(self, request: MarkPartitions) -> Marked:
-        participants = dict.fromkeys(request.participants)
-        report = _Report(request.generation, participants, request.dry_run)
-        names = await self._names(request.partitions)
-        for start in range(0, len(names), PEEKS_AT_A_TIME):
-            await self._read(dict(names[start : start + PEEKS_AT_A_TIME]), report)
+        report = _Report(
+            generation=request.generation,
+            participants=dict.fromkeys(request.participants),
+            dry_run=request.dry_run,
+        )
+        registers = await self._list_registers(request.partitions)
+        for start in range(0, len(registers), PEEKS_AT_A_TIME):
+            await self._read_registers(dict(registers[start : start + PEEKS_AT_A_TIME]), report)
         for participant in report.participants:
-            ids = tuple(report.ids.pop(participant, ()))
-            requested = tuple(report.requested.pop(participant, ()))
-            owners = tuple(report.owners)
-            marks = Marks(report.generation, ids, owners, request.partitions, requested)
-            await self._send(participant, marks)
-        return Marked(report.registers, report.references)
+            last_marks = Marks(
+                generation=report.generation,
+                ids=tuple(report.ids.pop(participant, ())),
+                owners=tuple(report.owners),
+                partitions=request.partitions,
+                requested=tuple(report.requested.pop(participant, ())),
+            )
+            await self._send(participant, last_marks)
+        return Marked(registers=report.registers, references=report.references)
 
-    async def _names(self, partitions: Sequence[int]) -> list[tuple[str, QuorumSets]]:
-        """List all registers of these partitions, each with its replica sets."""
+    async def _list_registers(self, partitions: Sequence[int]) -> list[tuple[str, QuorumSets]]:
+        """Return the name and the replica sets of every register in `partitions`."""
         quorum_sets = {
             partition: self._context.layouts.quorum_sets(partition) for partition in partitions
         }
-        acceptors = functools.cache(quorum.acceptors)
-        responses = await names_at_replicas(
+        acceptors = functools.cache(quorum.list_acceptors)
+        responses = await fetch_register_names(
             self._context.epochs,
             {partition: acceptors(sets) for partition, sets in quorum_sets.items()},
             self._context.config.call_timeout_s,
         )
-        _raise_stale(responses)
-        named = {node: names for node, names in responses.items() if isinstance(names, list)}
-        if not all(quorum.reached(named, sets) for sets in dict.fromkeys(quorum_sets.values())):
+        _raise_if_stale(responses)
+        listings = {node: names for node, names in responses.items() if isinstance(names, list)}
+        # A minority might never have heard of a tag, whose blobs would then appear unreferenced.
+        distinct_sets = dict.fromkeys(quorum_sets.values())
+        if not all(quorum.is_reached(listings, sets) for sets in distinct_sets):
             raise Incomplete(f"too few replicas of partition {partitions[0]} and later respond")
-        names = dict.fromkeys(name for names in named.values() for name in names)
+        names = dict.fromkeys(name for names in listings.values() for name in names)
         found = ((name, quorum_sets.get(partition_of_name(name))) for name in names)
         return [(name, sets) for name, sets in found if sets is not None]
 
-    async def _read(self, quorum_sets: Mapping[str, QuorumSets], report: _Report) -> None:
-        """Read some registers and note what they name; each node is asked once for all it has."""
-        asks: dict[NodeId, list[str]] = {}
+    async def _read_registers(self, quorum_sets: Mapping[str, QuorumSets], report: _Report) -> None:
+        """Read a batch of registers with one call to each node, and add their references."""
+        names_by_node: dict[NodeId, list[str]] = {}
         for name, sets in quorum_sets.items():
-            for node in quorum.acceptors(sets):
-                asks.setdefault(node, []).append(name)
+            for node in quorum.list_acceptors(sets):
+                names_by_node.setdefault(node, []).append(name)
 
         async def peek(node: NodeId) -> dict[str, AcceptorResponse]:
-            names = asks[node]
+            names = names_by_node[node]
             peeks = AcceptorRequests(tuple(Peek(name) for name in names))
             timeout_s = self._context.config.call_timeout_s
-            held = await self._context.epochs.call(node, ACCEPT, peeks, timeout_s=timeout_s)
-            return dict(zip(names, complete(node, held.items, names), strict=True))
+            reply = await self._context.epochs.call(node, ACCEPT, peeks, timeout_s=timeout_s)
+            return dict(zip(names, complete(node, reply.items, names), strict=True))
 
-        responses = await ask_all(list(asks), peek)
-        _raise_stale(responses)
+        responses = await ask_all(list(names_by_node), peek)
+        _raise_if_stale(responses)
         succeeded = {node: items for node, items in responses.items() if isinstance(items, dict)}
         for name, sets in quorum_sets.items():
-            held = {node: items[name] for node, items in succeeded.items() if name in items}
-            settled = quorum.settled(held, sets)
-            if settled is None:
+            rows = {node: items[name] for node, items in succeeded.items() if name in items}
+            chosen = quorum.find_chosen(rows, sets)
+            if chosen is None:
+                # The replicas disagree, and any one of them may lack the newest references.
                 value = await self._router.read(name)
             else:
-                value = decode(settled.value, RegisterValue) if settled.value else RegisterValue()
+                value = decode(chosen.value, RegisterValue) if chosen.value else RegisterValue()
             generation = 0 if report.dry_run else report.generation
-            await self._note(await self._references(name, value, generation), report)
+            await self._add_references(await self._references(name, value, generation), report)
 
-    async def _note(self, references: References, report: _Report) -> None:
+    async def _add_references(self, references: References, report: _Report) -> None:
         report.registers += 1
         report.references += len(references.blobs)
         report.owners.update(dict.fromkeys(references.owners))
-        await self._note_blobs(references.blobs, references.replicas, report)
+        await self._add_blobs(references.blobs, references.replicas, report)
         if references.replicas != USUAL:  # segments get at least the layout's number of copies
-            await self._note_blobs(references.segments, USUAL, report)
+            await self._add_blobs(references.segments, USUAL, report)
 
-    async def _note_blobs(self, blobs: Sequence[str], replicas: int, report: _Report) -> None:
+    async def _add_blobs(self, blobs: Sequence[str], replicas: int, report: _Report) -> None:
+        """Queue each blob's ID for the nodes that store it, and send the batches that are full."""
         async for blob in in_steps(blobs):
             digest = digest_of(blob)
             for replica in self._context.layouts.replica_set(partition_of_key(digest)):
@@ -189,7 +205,7 @@ class Marker:
                 ids.append(digest)
                 if len(ids) >= IDS_MAX:
                     del report.ids[replica]
-                    await self._send(replica, Marks(report.generation, tuple(ids)))
+                    await self._send(replica, Marks(report.generation, ids=tuple(ids)))
 
     async def _send(self, participant: NodeId, marks: Marks) -> None:
         timeout_s = self._context.config.call_timeout_s
@@ -198,7 +214,7 @@ class Marker:
             raise Incomplete(f"{participant}: {ack.refused}")
 
 
-def _raise_stale(responses: Mapping[NodeId, object]) -> None:
+def _raise_if_stale(responses: Mapping[NodeId, object]) -> None:
     for response in responses.values():
         if isinstance(response, StaleEpoch):
             raise response

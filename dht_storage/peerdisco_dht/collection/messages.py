@@ -1,4 +1,4 @@
-"""The messages of a garbage collection, and the content of its register. Pure."""
+"""The messages of garbage collection, and its replicated state. This module is pure."""
 
 from __future__ import annotations
 
@@ -12,10 +12,12 @@ IDS_MAX = 4096
 
 
 class Begin(Message, frozen=True, array_like=True):
-    """A generation begins: from now on record which blobs are accessed, and collect marks.
+    """Tells a storage node that a garbage collection run begins.
 
     Attributes:
-        knows_versions: Whether the collector chooses markers that know the versions of tags.
+        generation: The number of the run.
+        knows_versions: True if the coordinator ensures that earlier versions of tags are marked.
+            Releases before 0.6.0 do not.
     """
 
     generation: int
@@ -23,9 +25,9 @@ class Begin(Message, frozen=True, array_like=True):
 
 
 class MarkPartitions(Message, frozen=True, array_like=True):
-    """Read all registers of these partitions, and report to the participants what they name.
+    """Asks a node to read all registers of `partitions`, and to report the blobs they reference.
 
-    In a dry run no register is changed.
+    The reports go to `participants`. In a dry run, the node does not change any register.
     """
 
     generation: int
@@ -35,12 +37,12 @@ class MarkPartitions(Message, frozen=True, array_like=True):
 
 
 class Marked(Message, frozen=True, array_like=True):
-    """The response to MarkPartitions.
+    """A node's summary of its part of the mark phase, in response to MarkPartitions.
 
     Attributes:
-        registers: How many registers were read.
-        references: How many blobs they name.
-        failed: Why the marking is incomplete; empty when every participant got all marks.
+        registers: The number of registers that were read.
+        references: The number of blob references in those registers.
+        failed: An error message, or empty if every participant has received all its marks.
     """
 
     registers: int = 0
@@ -49,13 +51,13 @@ class Marked(Message, frozen=True, array_like=True):
 
 
 class Marks(Message, frozen=True, array_like=True):
-    """A report of blobs that registers reference, and of owners that are alive.
+    """Tells a storage node which of its blobs garbage collection must keep.
 
     Attributes:
-        ids: The 32 bytes of each blob's id.
-        owners: Owners whose pins hold their blobs.
-        partitions: Partitions of registers that are complete with this message.
-        requested: Blobs that are named by tags with their own number of copies, and that number.
+        ids: The 32-byte digests of referenced blobs that need the default number of copies.
+        owners: The live owners, such as running jobs, whose pinned blobs must be kept.
+        partitions: The partitions whose references have all been sent, as of this message.
+        requested: A (digest, copies) pair for each blob whose tag sets its own number of copies.
     """
 
     generation: int
@@ -66,10 +68,11 @@ class Marks(Message, frozen=True, array_like=True):
 
 
 class Ack(Message, frozen=True, array_like=True):
-    """The response to Begin and Marks: why it was refused, or empty.
+    """A storage node's response to a Begin or Marks message.
 
     Attributes:
-        knows_versions: In response to Begin, whether the node marks the earlier versions of tags.
+        refused: The reason for refusing the message, or empty if it was accepted.
+        knows_versions: In response to Begin, True if the node can mark earlier versions of tags.
     """
 
     refused: str = ""
@@ -77,10 +80,10 @@ class Ack(Message, frozen=True, array_like=True):
 
 
 class Sweep(Message, frozen=True, array_like=True):
-    """Asks a node to judge one page of its blob rows: keep, trash or remove.
+    """Asks a storage node to trash or delete the unused blobs in one page of its index.
 
     Attributes:
-        after: The page starts after this id.
+        after: The blob ID after which the page starts.
     """
 
     generation: int
@@ -89,13 +92,13 @@ class Sweep(Message, frozen=True, array_like=True):
 
 
 class Swept(Message, frozen=True, array_like=True):
-    """The response to Sweep, for one page of rows.
+    """A storage node's report on sweeping one page of its blobs.
 
     Attributes:
-        counts: For each verdict, copies and bytes.
-        after: Continue after this id; empty at the end.
-        sample: In a dry run: some (id, bytes, verdict, reason).
-        refused: Why nothing was swept.
+        counts: The number of copies and their total bytes, by verdict, such as "keep" or "trash".
+        after: The blob ID after which the next page starts, or empty after the last page.
+        sample: In a dry run, (ID, bytes, verdict, reason) for some blobs that would be collected.
+        refused: The reason why the node did not sweep the whole page, or empty.
     """
 
     counts: dict[str, tuple[int, int]]
@@ -105,12 +108,12 @@ class Swept(Message, frozen=True, array_like=True):
 
 
 class CollectionResult(Message, frozen=True, array_like=True):
-    """How a generation ended.
+    """The outcome of a finished garbage collection run.
 
     Attributes:
-        finished: The wall time at which the collection ended.
-        counts: For each verdict, copies and bytes, over all nodes.
-        failed: Why it swept nothing, or not all nodes; empty when it was complete.
+        finished: The wall time at which the run ended.
+        counts: The number of copies and their total bytes on all nodes, by verdict.
+        failed: The reason why the run ended early, or empty if it was complete.
     """
 
     generation: int
@@ -120,15 +123,15 @@ class CollectionResult(Message, frozen=True, array_like=True):
 
 
 class CollectionState(Message, frozen=True, array_like=True):
-    """The content of the garbage collection's register.
+    """The cluster-wide state of garbage collection, which is stored in a register.
 
     Attributes:
-        generation: The number of the newest collection.
-        began: Wall time at which the newest collection began, dry runs excepted.
-        collector: The node that runs the newest collection.
-        held: Whether an operator has put collections on hold.
-        last: The result of the last collection that ended, dry runs excepted.
-        dry_run: Whether the newest is a dry run.
+        generation: The number of the latest run.
+        began: The wall time at which the latest run began, ignoring dry runs.
+        collector: The node that coordinates the latest run.
+        held: True if an operator has suspended garbage collection.
+        last: The result of the last finished run, ignoring dry runs.
+        dry_run: True if the latest run is a dry run.
     """
 
     generation: int = 0
@@ -140,18 +143,19 @@ class CollectionState(Message, frozen=True, array_like=True):
 
 
 class CollectionProgress(Message, frozen=True, array_like=True):
-    """A running collection, or the last one of its collector.
+    """The progress of the garbage collection run that a node is coordinating, or coordinated last.
 
     Attributes:
-        generation: The number of the collection; 0 when this node never ran one.
+        generation: The number of the run, or 0 if the node has not coordinated any.
         phase: "begin", "mark", "sweep" or "done".
-        partitions: Partitions of registers that were read, of 4096.
-        references: How many blobs the registers that were read name.
-        nodes: Nodes that were swept.
-        participants: Nodes that take part.
-        counts: For each verdict, copies and bytes so far.
-        failed: Why the collection ended early; empty if it did not.
-        sample: In a dry run: some (id, bytes, verdict, reason).
+        partitions: The number of partitions that have been marked, out of 4,096.
+        registers: The number of registers that have been read.
+        references: The number of blob references in those registers.
+        nodes: The number of nodes that have been swept.
+        participants: The number of nodes that take part.
+        counts: The number of copies and their total bytes so far, by verdict.
+        failed: The reason why the run ended early, or empty.
+        sample: In a dry run, (ID, bytes, verdict, reason) for some blobs that would be collected.
     """
 
     generation: int = 0
@@ -168,17 +172,18 @@ class CollectionProgress(Message, frozen=True, array_like=True):
 
 
 class Rows(Message, frozen=True, array_like=True):
-    """Asks a node for one step through its registers' rows, after a storage key."""
+    """Asks a node to scan the next page of its registers for tombstones, after the key `after`."""
 
     after: bytes = b""
 
 
 class RowsMarked(Message, frozen=True, array_like=True):
-    """The tombstones that a node has found in one step.
+    """A node's report on the tombstones that it has marked for removal in one page of registers.
 
     Attributes:
-        after: Continue after this key; empty at the end.
-        version: The highest of their versions.
+        after: The storage key after which the next page starts, or empty after the last page.
+        tombstones: The number of tombstones in the page.
+        version: The highest register version among those tombstones.
     """
 
     after: bytes
@@ -187,20 +192,28 @@ class RowsMarked(Message, frozen=True, array_like=True):
 
 
 class RowsDue(Message, frozen=True, array_like=True):
-    """The names of tombstones whose marks are old enough, and the key to continue after."""
+    """One page of the names of a node's tombstones that are old enough to be removed.
+
+    `after` is the storage key after which the next page starts, or empty after the last page.
+    """
 
     after: bytes
     names: tuple[str, ...]
 
 
 class Erase(Message, frozen=True, array_like=True):
-    """Clear, or remove, the rows that are due and have accepted these ballots."""
+    """Asks a node to erase the tombstones of deleted registers.
+
+    Attributes:
+        ballots: The ballot that each register must have accepted. Other rows are left alone.
+        removes: True to delete the whole row. False to clear the value and keep the promise.
+    """
 
     ballots: dict[str, Ballot]
     removes: bool = False
 
 
 class Erased(Message, frozen=True, array_like=True):
-    """The names of an Erase of which the node now durably has no value."""
+    """The names of the registers whose tombstones a node has durably erased on request."""
 
     names: tuple[str, ...]

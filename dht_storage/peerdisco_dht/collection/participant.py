@@ -1,8 +1,12 @@
-"""A storage node's part in a garbage collection: collect marks, then sweep its own copies.
+"""`Participant`: a storage node's part in garbage collection.
 
-A generation is open on a node from Begin until the placement changes, a newer one begins or the
-node restarts; marks are in memory only. A node sweeps nothing unless all 4096 partitions have
-reported what they name, so a lost message only means that garbage stays.
+The node collects the marks of one generation in memory, and then sweeps its own blobs with the
+rules in `rules.py`. It discards the marks if a newer generation begins, the placement of blobs
+changes, or the node restarts. It sweeps nothing unless all 4,096 partitions have reported their
+references, so a lost message only means that garbage stays.
+
+The marks are kept in a Bloom filter. A false positive keeps an unused blob for now, and each
+generation uses a different seed, so the same blob is unlikely to be kept again.
 """
 
 from __future__ import annotations
@@ -26,7 +30,7 @@ from peerdisco_dht.calls import Method
 from peerdisco_dht.capacity.space import DiskSpace, SpaceState
 from peerdisco_dht.collection import rules
 from peerdisco_dht.collection.messages import Ack, Begin, Marks, Sweep, Swept
-from peerdisco_dht.collection.rules import TRASH_S_LOW, Finding, Terms
+from peerdisco_dht.collection.rules import TRASH_S_LOW, Decision, Generation
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.keys import PARTITIONS
 from peerdisco_dht.ports import NodeId
@@ -46,28 +50,34 @@ SAMPLE_MAX = 100
 
 @dataclass(slots=True)
 class _OpenGeneration:
-    """A generation that is open here."""
+    """The marks that this node has received in the current garbage collection run.
 
-    terms: Terms
+    Attributes:
+        since: The epoch of the placement under which the run began.
+        marks: The referenced blobs that need the default number of copies.
+        owners: The live owners, each with the last run before it existed, if that is known.
+        requested: The blobs whose tags set their own number of copies, with that number.
+        reported: The partitions whose references have all arrived.
+    """
+
+    generation: Generation
     since: int
     marks: BloomFilter
-    owners: dict[str, Terms | None] = field(default_factory=dict)
-    """The live owners, each with the last generation in which it was not alive, if known here."""
+    owners: dict[str, Generation | None] = field(default_factory=dict)
     requested: dict[bytes, int] = field(default_factory=dict)
-    """Copies wanted by tags with their own replication factor; these are not in `marks`."""
     reported: dict[int, None] = field(default_factory=dict)
-    """The partitions that have reported everything."""
 
     @property
-    def complete(self) -> bool:
+    def is_complete(self) -> bool:
         return len(self.reported) == PARTITIONS
 
 
 class Participant:
-    """Serves the collector and the markers on this node.
+    """Receives the marks of a garbage collection run, and deletes this node's unused blobs.
 
     Args:
-        objection: Returns why a collector that knows no versions of tags is refused, if it is.
+        objection: Returns the reason to refuse a run that a release before 0.6.0 coordinates, or an
+            empty string to allow it.
     """
 
     def __init__(
@@ -89,12 +99,12 @@ class Participant:
         self._replicated_elsewhere = repair.missing.replicated_elsewhere
         self._disk_space = disk_space
         self._open: _OpenGeneration | None = None
-        self._last: tuple[Terms, dict[str, Terms | None]] | None = None
+        self._last_complete: tuple[Generation, dict[str, Generation | None]] | None = None
         """The last generation with reports of all partitions, and its owners."""
         row = context.index.get(GENERATION_ROW)
         leases.generation = int(row) if row is not None else 0
         context.epochs.serve(BEGIN, self._begin)
-        context.epochs.serve(MARKS, self._marks)
+        context.epochs.serve(MARKS, self._receive_marks)
         context.epochs.serve(SWEEP, self._sweep)
 
     async def _begin(self, peer: NodeId, request: Begin) -> Ack:
@@ -111,20 +121,29 @@ class Participant:
         self._leases.generation = number
         self._open = None
         await self._context.index.commit([(GENERATION_ROW, b"%d" % number)])
+        # Writes that were stamped with the previous number must finish before any tag is read.
         await self._blob_store.settle()
-        expected = await self._count()
+        expected = await self._count_blobs()
         is_low = (await self._disk_space.measure()).state is not SpaceState.OK
         if number != self._leases.generation:
             return Ack("superseded by a newer generation")
         trash_s = min(self._context.config.trash_s, TRASH_S_LOW if is_low else math.inf)
-        terms = Terms(number, self._leases.wall_time(), trash_s, self._context.config.released_s)
-        since = self._context.layouts.layout.since
-        self._open = _OpenGeneration(terms, since, BloomFilter(expected, seed=number))
+        generation = Generation(
+            number=number,
+            began=self._leases.wall_time(),
+            trash_s=trash_s,
+            released_s=self._context.config.released_s,
+        )
+        self._open = _OpenGeneration(
+            generation=generation,
+            since=self._context.layouts.layout.since,
+            marks=BloomFilter(expected, seed=number),
+        )
         logger.info(f"event=collection_begins generation={number} collector={peer} rows={expected}")
         return Ack(knows_versions=True)
 
-    async def _marks(self, _peer: NodeId, marks: Marks) -> Ack:
-        current = self._current(marks.generation)
+    async def _receive_marks(self, _peer: NodeId, marks: Marks) -> Ack:
+        current = self._get_open_generation(marks.generation)
         if current is None:
             return Ack("this generation has not started here")
         for digest in marks.ids:
@@ -137,82 +156,95 @@ class Participant:
         return Ack()
 
     async def _sweep(self, _peer: NodeId, request: Sweep) -> Swept:
-        current = self._current(request.generation)
+        current = self._get_open_generation(request.generation)
         if current is None:
             return Swept({}, refused="this generation has not started here")
-        if not current.complete:
+        # A blob without a mark may be referenced from any partition that has not reported.
+        if not current.is_complete:
             missing = PARTITIONS - len(current.reported)
             return Swept({}, refused=f"{missing} partitions have not reported their references")
-        self._compare_owners(current)
+        self._record_new_owners(current)
         rows = self._blob_store.scan(request.after, PAGE_ROWS)
-        # A cache is deleted only if a replica has the blob: ask about those due for deletion.
+        # A cache may be deleted only if a replica has the blob. That takes a remote call, so ask
+        # only about the caches that would be deleted if the answer were yes.
         caches = [
             blob
             for blob, row in rows
             if row.role is Role.CACHE
-            and self._judge(blob, row, current, spare=True).verdict is Verdict.REMOVE
+            and self._decide(blob, row, current, is_replicated=True).verdict is Verdict.REMOVE
         ]
-        spare = await self._replicated_elsewhere(caches) if caches else ()
+        replicated = await self._replicated_elsewhere(caches) if caches else ()
         counts: dict[str, tuple[int, int]] = {}
         sample: list[tuple[str, int, str, str]] = []
         for blob, row in rows:
-            if self._current(request.generation) is None:
+            if self._get_open_generation(request.generation) is None:
                 return Swept(counts, refused="the storage layout has changed since")
-            finding = await self._apply(
-                blob, row, current, spare=blob in spare, dry_run=request.dry_run
+            decision = await self._sweep_blob(
+                blob, row, current, is_replicated=blob in replicated, dry_run=request.dry_run
             )
             bytes_here = row.size if row.where is not Where.NOWHERE else 0
-            copies, size = counts.get(finding.verdict, (0, 0))
-            counts[finding.verdict] = (copies + 1, size + bytes_here)
-            if request.dry_run and finding.verdict in (Verdict.TRASH, Verdict.REMOVE):
-                sample.append((blob, bytes_here, finding.verdict, finding.reason))
-        after = rows[-1][0] if rows and self._blob_store.count(rows[-1][0], 1)[0] else ""
+            copies, size = counts.get(decision.verdict, (0, 0))
+            counts[decision.verdict] = (copies + 1, size + bytes_here)
+            if request.dry_run and decision.verdict in (Verdict.TRASH, Verdict.REMOVE):
+                sample.append((blob, bytes_here, decision.verdict, decision.reason))
+        last_blob = rows[-1][0] if rows else ""
+        has_more = rows and self._blob_store.count(last_blob, 1)[0]
+        after = last_blob if has_more else ""
         if not after and not request.dry_run:
             await self._remove_orphans()
-        return Swept(counts, after, tuple(sample[:SAMPLE_MAX]))
+        return Swept(counts=counts, after=after, sample=tuple(sample[:SAMPLE_MAX]))
 
-    def _compare_owners(self, current: _OpenGeneration) -> None:
-        """Note which of the live owners are new since the last generation."""
-        if self._last is not None and self._last[0] is not current.terms:
-            terms, owners = self._last
-            current.owners = {owner: owners.get(owner, terms) for owner in current.owners}
-        self._last = current.terms, current.owners
+    def _record_new_owners(self, current: _OpenGeneration) -> None:
+        """Record which live owners did not exist yet in the previous garbage collection run."""
+        if self._last_complete is not None and self._last_complete[0] is not current.generation:
+            previous, owners = self._last_complete
+            current.owners = {owner: owners.get(owner, previous) for owner in current.owners}
+        self._last_complete = current.generation, current.owners
 
-    async def _apply(
-        self, blob: str, row: BlobRow, current: _OpenGeneration, *, spare: bool, dry_run: bool
-    ) -> Finding:
-        """Judge a row; unless in a dry run, judge it again under its lock and carry that out.
-
-        A lease that ends later than a fresh one comes from a wrong clock, and is shortened.
-        """
+    async def _sweep_blob(
+        self,
+        blob: str,
+        row: BlobRow,
+        current: _OpenGeneration,
+        *,
+        is_replicated: bool,
+        dry_run: bool,
+    ) -> Decision:
+        """Decide whether to keep, trash or delete one blob, and do so unless this is a dry run."""
         if not dry_run:
             row = await self._set_replicas(blob, row, current)
-        finding = self._judge(blob, row, current, spare=spare)
-        is_settled = finding.verdict is Verdict.KEEP and finding.trashed == row.trashed
-        if dry_run or (is_settled and row.lease <= self._leases.fresh()):
-            return finding
-        latest = finding
+        decision = self._decide(blob, row, current, is_replicated=is_replicated)
+        is_unchanged = decision.verdict is Verdict.KEEP and decision.trashed == row.trashed
+        if dry_run or (is_unchanged and row.lease <= self._leases.fresh()):
+            return decision
+        latest = decision
 
-        def judgement(blob: str, row: BlobRow) -> tuple[Verdict, BlobRow]:
+        def decide_again(blob: str, row: BlobRow) -> tuple[Verdict, BlobRow]:
             nonlocal latest
-            latest = self._judge(blob, row, current, spare=spare)
+            latest = self._decide(blob, row, current, is_replicated=is_replicated)
+            # A lease that ends later than a fresh one comes from a wrong clock.
             lease = min(row.lease, self._leases.fresh())
-            judged = msgspec.structs.replace(row, trashed=latest.trashed, lease=lease)
-            return latest.verdict, judged
+            updated = msgspec.structs.replace(row, trashed=latest.trashed, lease=lease)
+            return latest.verdict, updated
 
-        await self._blob_store.judge(blob, judgement)
+        # A client may have pinned the blob since its row was read, so the decision is repeated
+        # under the blob's lock.
+        await self._blob_store.judge(blob, decide_again)
         if latest.verdict is Verdict.TRASH:
             # Reset the requested copies, or a node with an extra copy would restore the replicas.
             await self._blob_store.set_replicas(blob, USUAL)
         if latest.verdict is not Verdict.KEEP:
             logger.info(
                 f"event=collected verdict={latest.verdict} blob={blob} bytes={row.size} "
-                f"generation={current.terms.number} reason={latest.reason!r}"
+                f"generation={current.generation.number} reason={latest.reason!r}"
             )
         return latest
 
     async def _set_replicas(self, blob: str, row: BlobRow, current: _OpenGeneration) -> BlobRow:
-        """Record how many copies of a blob its tags want together, and notify repair."""
+        """Store the highest number of copies that any tag requests for a blob, and return its row.
+
+        If the number has changed, repair is asked to add or remove copies.
+        """
         if self._context.me not in self._context.layouts.replica_set(partition_of_blob(blob)):
             return row
         digest = digest_of(blob)
@@ -229,30 +261,36 @@ class Participant:
             self._repair(blob)
         return self._blob_store.row(blob) or row
 
-    def _judge(self, blob: str, row: BlobRow, current: _OpenGeneration, *, spare: bool) -> Finding:
+    def _decide(
+        self, blob: str, row: BlobRow, current: _OpenGeneration, *, is_replicated: bool
+    ) -> Decision:
         digest = digest_of(blob)
         is_in_set = self._context.me in self._context.layouts.replica_set(partition_of_blob(blob))
-        return rules.judge(
+        is_replica = is_in_set and self._context.me in self._replica_sets.nodes(blob, row.replicas)
+        is_pinned = any(owner_of(pin) in current.owners for pin in row.pins.live)
+        if not is_pinned and SHARED in row.pins.live:
+            is_pinned = rules.may_be_pinned(row, current.owners.values())
+        return rules.decide(
             row,
-            current.terms,
-            is_replica=is_in_set
-            and self._context.me in self._replica_sets.nodes(blob, row.replicas),
-            named=digest in current.marks or digest in current.requested,
-            held=any(owner_of(each) in current.owners for each in row.pins.live)
-            or (SHARED in row.pins.live and rules.may_be_held(row, current.owners.values())),
-            spare=spare,
+            current.generation,
+            is_replica=is_replica,
+            is_referenced=digest in current.marks or digest in current.requested,
+            is_pinned=is_pinned,
+            is_replicated=is_replicated,
         )
 
-    def _current(self, generation: int) -> _OpenGeneration | None:
-        """The open generation, if it is this one and the placement is the one it began under."""
+    def _get_open_generation(self, generation: int) -> _OpenGeneration | None:
+        """Return the marks of run number `generation`, or None if that run is not valid here."""
         layout = self._context.layouts.layout
+        # Marks were sent to the replica sets of the old placement. This node has none for the blobs
+        # that have been assigned to it since, and would take them for garbage.
         if self._open is not None and (self._open.since != layout.since or layout.previous):
             self._open = None
-        if self._open is None or self._open.terms.number != generation:
+        if self._open is None or self._open.generation.number != generation:
             return None
         return self._open
 
-    async def _count(self) -> int:
+    async def _count_blobs(self) -> int:
         count, after = self._blob_store.count("", COUNT_ROWS)
         while after:
             await asyncio.sleep(0)
@@ -261,13 +299,13 @@ class Participant:
         return count
 
     async def _remove_orphans(self) -> None:
-        """Remove files without a row, which a crash between two steps can leave."""
+        """Delete blob files that have no row in the index, which a crash can leave behind."""
         for prefix in await self._context.disk.list(BLOBS):
             directory = f"{BLOBS}/{prefix}"
             for number, name in enumerate(await self._context.disk.list(directory), 1):
                 if number % PAGE_ROWS == 0:  # ten million copies are 40,000 in each directory
                     await asyncio.sleep(0)
-                if not self._blob_store.holds(name) and await self._blob_store.remove_orphan(
-                    directory, name
-                ):
+                if self._blob_store.holds(name):
+                    continue
+                if await self._blob_store.remove_orphan(directory, name):
                     logger.info(f"event=orphan_removed file={directory}/{name}")

@@ -1,10 +1,43 @@
-"""What a garbage collection may do with a copy: pure rules.
+"""When a blob may be deleted: the pure rules of garbage collection.
 
-A generation may mark a copy for deletion only when all of this holds: every partition has reported
-which blobs its registers name, none names this one, no live owner holds it, its lease ended
-before the generation began here, and nothing touched it since. A marked copy stays readable in the
-trash. It is deleted only when a *later* generation, after the trash time, finds it unnamed again;
-so a single wrong finding, or a clock that jumped, does no harm.
+Theory of operation
+-------------------
+
+Garbage collection is a distributed mark and sweep that runs while clients keep writing. Each run is
+a numbered *generation*, with three phases:
+
+1. Begin. Every storage node learns the number. From then on, it stamps that number on each blob
+   that is stored or pinned. A tag pins a blob before it commits a reference to the blob.
+2. Mark. All registers are read. Each blob that a tag references is reported to the blob's replicas,
+   and the *owners* that are still alive, such as running jobs, are reported to all nodes.
+3. Sweep. Each node decides about its own copies, but only after all partitions have been reported.
+
+A replica is *unused* in a generation if all of the following hold:
+
+- No tag references it. Restorable deleted tags and retained earlier versions count as references.
+- No live owner has pinned it.
+- It was not stored or pinned since the generation began. This protects a blob that is added to a
+  tag after the mark phase has read that tag, and does not depend on any clock.
+- Its lease ended before the generation began. The lease gives a client time to tag an upload.
+
+An unused replica is first moved to the *trash*, where it remains readable. It is deleted only if a
+*later* generation, which begins at least `trash_s` seconds after the first, also finds it unused.
+A reference or a pin takes it out of the trash. So neither one wrong mark phase nor one jump of the
+clock can delete data.
+
+A cached copy outside the blob's replica set needs no trash. It is deleted when its lease has ended,
+provided that a replica has the blob.
+
+A worked example
+----------------
+
+The lease and the time in the trash are one day each. A client uploads the blobs x, y and z on
+Monday at noon, and adds only x to a tag. A generation begins every midnight.
+
+    generation 7   Tuesday     x is referenced, and y and z are leased: all are kept
+    generation 8   Wednesday   the leases have ended: y and z move to the trash
+                               later that day, a client adds y to a tag, which restores y
+    generation 9   Thursday    z is unused again, a day after generation 8: z is deleted
 """
 
 from __future__ import annotations
@@ -15,17 +48,18 @@ from dataclasses import dataclass
 from peerdisco_dht.blobs.messages import BlobRow, Role, Trashed, Verdict, Where
 
 TRASH_S_LOW = 3600.0
-"""The longest time in the trash, and between collections, while a node is low on space."""
+"""While a node is low on space, this limits the time in the trash and between collections."""
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
-    """The parameters of a generation on one node.
+class Generation:
+    """The parameters of one garbage collection run on one node.
 
     Attributes:
-        began: This node's wall time when the generation began here.
-        trash_s: How long a copy stays in the trash.
-        released_s: How long the row of a released copy stays after its lease.
+        number: The run's number, which increases across the whole cluster.
+        began: This node's wall time when the run began here.
+        trash_s: The minimum time that an unused copy stays in the trash before it is deleted.
+        released_s: How long after its lease the index row of an already deleted copy is kept.
     """
 
     number: int
@@ -35,12 +69,12 @@ class Terms:
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
-    """A verdict and its reason.
+class Decision:
+    """What garbage collection should do with one copy of a blob, and why.
 
     Attributes:
-        reason: Shown to operators.
-        trashed: The new `trashed` of the row when it stays.
+        reason: An explanation for operators.
+        trashed: When the copy entered the trash, or None if it should not be in the trash.
     """
 
     verdict: Verdict
@@ -48,65 +82,86 @@ class Finding:
     trashed: Trashed | None = None
 
 
-def judge(
-    row: BlobRow, terms: Terms, *, is_replica: bool, named: bool, held: bool, spare: bool
-) -> Finding:
-    """Decide what to do with this node's row of a blob, after all partitions have reported.
+def decide(
+    row: BlobRow,
+    generation: Generation,
+    *,
+    is_replica: bool,
+    is_referenced: bool,
+    is_pinned: bool,
+    is_replicated: bool,
+) -> Decision:
+    """Decide whether to keep, trash, restore or delete this node's copy of a blob.
 
-    `is_replica`: this node is in the blob's replica set. `named`: a register references the blob.
-    `held`: a live owner pins it. `spare`: a replica has a copy besides this one.
+    Call this only after the mark phase has reported the references of every partition.
+
+    Args:
+        row: This node's index entry for the blob.
+        generation: The current garbage collection run.
+        is_replica: Whether this node is in the blob's replica set.
+        is_referenced: Whether a tag references the blob.
+        is_pinned: Whether a live owner, such as a running job, has pinned the blob.
+        is_replicated: Whether a replica on another node has the blob. It matters only for caches.
     """
     if row.where is Where.NOWHERE:
-        old = row.lease + terms.released_s < terms.began
-        return Finding(Verdict.FORGET if old else Verdict.KEEP, "released long ago")
+        # The data is gone already. The row only records that its owners have released the blob.
+        is_expired = row.lease + generation.released_s < generation.began
+        return Decision(Verdict.FORGET if is_expired else Verdict.KEEP, "released long ago")
     if not is_replica:
-        return _judge_extra_copy(row, terms, spare=spare)
-    if named or held:
+        return _decide_extra_copy(row, generation, is_replicated=is_replicated)
+    if is_referenced or is_pinned:
         verdict = Verdict.RESTORE if row.trashed is not None else Verdict.KEEP
-        return Finding(verdict, "referenced by a tag" if named else "used by a running job")
-    if row.touched >= terms.number:
-        return Finding(Verdict.KEEP, "stored or pinned after the collection began")
-    if row.lease >= terms.began:
-        return Finding(Verdict.KEEP, "leased")
-    if row.trashed is None:
-        trashed = Trashed(terms.number, terms.began)
-        return Finding(Verdict.TRASH, "not referenced by a tag, and its lease has expired", trashed)
-    in_trash_s = terms.began - row.trashed.at
-    if row.trashed.generation < terms.number and in_trash_s >= terms.trash_s:
-        reason = (
-            f"not referenced by a tag in generations {row.trashed.generation} and {terms.number}"
-        )
-        return Finding(Verdict.REMOVE, reason)
-    trashed = row.trashed
-    if in_trash_s < 0:  # the clock was wrong
-        trashed = Trashed(trashed.generation, terms.began)
-    return Finding(Verdict.KEEP, "in the trash", trashed)
+        reason = "referenced by a tag" if is_referenced else "used by a running job"
+        return Decision(verdict, reason)
+    # The blob may have been added to a tag that the mark phase had already read.
+    if row.touched >= generation.number:
+        return Decision(Verdict.KEEP, "stored or pinned after the collection began")
+    # The lease is compared with the start of the generation, and not with the present. A blob that
+    # was pinned just before that start may also have reached its tag after the tag was read.
+    if row.lease >= generation.began:
+        return Decision(Verdict.KEEP, "leased")
+    return _decide_unused_copy(row.trashed, generation)
 
 
-def may_be_held(row: BlobRow, absences: Iterable[Terms | None]) -> bool:
-    """Whether a live owner may have pinned a blob that has too many owners to track.
+def _decide_unused_copy(trashed: Trashed | None, generation: Generation) -> Decision:
+    """Move an unused replica to the trash, or delete it if it has been there long enough."""
+    if trashed is None:
+        reason = "not referenced by a tag, and its lease has expired"
+        return Decision(Verdict.TRASH, reason, Trashed(generation.number, generation.began))
+    in_trash_s = generation.began - trashed.at
+    if trashed.generation < generation.number and in_trash_s >= generation.trash_s:
+        numbers = f"{trashed.generation} and {generation.number}"
+        return Decision(Verdict.REMOVE, f"not referenced by a tag in generations {numbers}")
+    if in_trash_s < 0:
+        # The clock was ahead when the copy was trashed. Restart the wait, or it could last years.
+        trashed = Trashed(trashed.generation, generation.began)
+    return Decision(Verdict.KEEP, "in the trash", trashed)
 
-    `absences` has, for each live owner, a generation in which it was not alive yet, or None if none
-    is known. An owner cannot have put a copy that was neither leased nor touched since then.
+
+def may_be_pinned(row: BlobRow, last_absences: Iterable[Generation | None]) -> bool:
+    """Return True if a live owner may have pinned a blob that has too many owners to list.
+
+    For each live owner, `last_absences` contains a garbage collection run in which that owner did
+    not exist yet, or None if no such run is known. An owner cannot have stored a copy that has been
+    neither leased nor touched since that run.
     """
     return any(
-        terms is None or row.touched >= terms.number or row.lease >= terms.began
-        for terms in absences
+        absence is None or row.touched >= absence.number or row.lease >= absence.began
+        for absence in last_absences
     )
 
 
-def _judge_extra_copy(row: BlobRow, terms: Terms, *, spare: bool) -> Finding:
-    """Judge a copy outside the blob's replica set, for which this node receives no marks.
+def _decide_extra_copy(row: BlobRow, generation: Generation, *, is_replicated: bool) -> Decision:
+    """Decide whether to keep a copy on a node that is outside the blob's replica set.
 
-    Replicas are left to repair, which moves them to the replica set; they are in no trash, which
-    repair would skip. A blob that was trashed here before its partition moved is trashed again
-    there.
-
-    A cache with an expired lease is deleted, unless it is the last copy. Then repair restores the
-    replicas, and the blob is judged there.
+    Such a node is not told whether the blob is referenced, so it may delete only redundant caches.
     """
-    if row.role is not Role.CACHE or row.lease >= terms.began or row.touched >= terms.number:
-        return Finding(Verdict.KEEP, "this node is not a replica")
-    if not spare:
-        return Finding(Verdict.KEEP, "cached copy of a blob without replicas")
-    return Finding(Verdict.REMOVE, "cached copy whose lease has expired")
+    # A misplaced replica is left to repair, which moves it to the replica set. It must not be in
+    # the trash, which repair skips. If it is garbage, the replica set will trash it again.
+    is_in_use = row.lease >= generation.began or row.touched >= generation.number
+    if row.role is not Role.CACHE or is_in_use:
+        return Decision(Verdict.KEEP, "this node is not a replica")
+    # This may be the last copy. Repair will restore the replicas from it.
+    if not is_replicated:
+        return Decision(Verdict.KEEP, "cached copy of a blob without replicas")
+    return Decision(Verdict.REMOVE, "cached copy whose lease has expired")

@@ -1,19 +1,26 @@
-"""`TombstoneCollector`: removes the rows of dead registers, the tombstones, from all nodes.
+"""`TombstoneCollector`: removes the rows of deleted registers from all nodes.
 
-A tombstone overrules older values, on replicas that missed it and in messages that are late. It
-goes only when neither can exist. A round needs every storing node, and has these steps:
+A deleted register leaves a *tombstone*. The tombstone overrules older values, on replicas that
+missed the deletion and in delayed messages. Removing it while either can exist would bring the
+register back. A round of removal therefore needs every storage node, and has these steps:
 
-1. Each node removes the rows of partitions that it no longer has, and *marks* its dead rows with a
-   promise. Any round on the register replaces the mark.
-2. The layout gets a new epoch, unless it has changed meanwhile. Acceptors now refuse all earlier
-   messages, proposers drop their promises, and nodes outside the layout will wipe their rows.
+1. Each node deletes the rows of partitions that it no longer stores, and *marks* its tombstones
+   with a special promise. Any Paxos round on the register replaces the mark.
+2. The layout advances to a new epoch, unless it has changed meanwhile. Acceptors now refuse all
+   earlier messages, proposers drop their promises, and nodes outside the layout will wipe their
+   rows before they serve again.
 3. A register is *due* if all its replicas have accepted the same ballot, and have kept their marks
-   since the round before. Each clears the value, and keeps the promise.
-4. Only when all have done so are the rows removed. Otherwise the others would take the register for
-   new, and a tombstone that is left would outrank its first value.
+   since the previous round. Each replica clears the value, but keeps the promise.
+4. Only when all replicas have done so are the rows removed. Otherwise some replicas could take the
+   register for new, and a remaining tombstone would outrank its first value.
 
-A round may end after any step, and any number of nodes may run one. The time between two rounds is
-for clients that repeat a request. It is the running time of a node, so no calendar shortens it.
+For example, a tag is deleted permanently on Monday. Tuesday's round marks its tombstone, and
+Wednesday's round removes it. If the tag is created again in between, the marks are gone and
+Wednesday's round leaves it alone.
+
+A round may stop after any step, and several nodes may run rounds at once. The pause between two
+rounds lets the tombstone recognize clients' retries. It is measured in a node's running time, so a
+wrong wall clock cannot shorten it.
 """
 
 from __future__ import annotations
@@ -52,17 +59,17 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 Commit = Callable[[Command], Awaitable[str]]
-"""Changes the layout, and returns why that was refused; raises OSError."""
+"""Commits a layout change, and returns "" or the reason for a refusal. It may raise OSError."""
 
 CHECKS_PER_ROUND = 4
 CHECK_S_MAX = 600.0
 ADOPTION_CHECKS_MAX = 100
-"""How often a round looks for the layout that it has committed, within an operation's timeout."""
+"""How many times a round checks whether the layout that it committed has reached this node."""
 FAILURES = (OSError, StaleEpoch, BadMessage, StorageError)
 
 
 class TombstoneCollector:
-    """Runs the rounds, on the node that starts garbage collections."""
+    """Periodically removes the tombstones of deleted registers from all storage nodes."""
 
     def __init__(self, context: StorageContext, router: Router, collector: Collector) -> None:
         self._context = context
@@ -70,27 +77,44 @@ class TombstoneCollector:
         self._collector = collector
 
     async def run(self, commit: Commit, is_upgraded: Callable[[], bool]) -> None:
-        """Run a round when this node has seen none for `tombstone_s`, until cancelled."""
-        loop, layouts = asyncio.get_running_loop(), self._context.layouts
-        pause_s = self._context.config.tombstone_s
-        seen, since = layouts.layout.forgetting, loop.time()
+        """Remove old tombstones every `tombstone_s` seconds, until cancelled.
+
+        Every node runs this loop, but only the first live storage node starts a removal.
+
+        Args:
+            commit: Commits a change to the storage layout.
+            is_upgraded: Returns True if all nodes run a release that supports the removal.
+        """
+        loop = asyncio.get_running_loop()
+        layouts = self._context.layouts
+        interval_s = self._context.config.tombstone_s
+        last_round = layouts.layout.forgetting
+        last_round_at = loop.time()
         while True:
-            await asyncio.sleep(min(CHECK_S_MAX, pause_s / CHECKS_PER_ROUND))
-            if layouts.layout.forgetting != seen:
-                seen, since = layouts.layout.forgetting, loop.time()
-            elif loop.time() - since >= pause_s and self._collector.is_first() and is_upgraded():
+            await asyncio.sleep(min(CHECK_S_MAX, interval_s / CHECKS_PER_ROUND))
+            # A round that another node has run restarts the interval too.
+            if layouts.layout.forgetting == last_round:
+                is_due = loop.time() - last_round_at >= interval_s
+                if not (is_due and self._collector.is_first() and is_upgraded()):
+                    continue
                 try:
-                    await self.forget(commit)
+                    await self.collect(commit)
                 except FAILURES as error:
                     logger.info(f"event=forgetting_delayed {error=}")
-                else:
-                    seen, since = layouts.layout.forgetting, loop.time()
+                    continue
+            last_round = layouts.layout.forgetting
+            last_round_at = loop.time()
 
-    async def forget(self, commit: Commit) -> int:
-        """Run a round; return how many registers it has forgotten. Raises one of FAILURES."""
+    async def collect(self, commit: Commit) -> int:
+        """Mark new tombstones, remove those marked earlier, and return the number removed.
+
+        Raises Unavailable if a storage node is down, the layout is changing or garbage collection
+        is on hold. A failed remote call raises one of the exceptions in FAILURES.
+        """
         layout = self._context.layouts.layout
-        storing = [one.id for one in layout.placement.candidates()]
-        nodes = list(dict.fromkeys([*storing, *layout.voters]))  # voters must know the command
+        storage_nodes = [node.id for node in layout.placement.candidates()]
+        # The layout's Raft voters are asked too, to prove that they understand the Forget command.
+        nodes = list(dict.fromkeys([*storage_nodes, *layout.voters]))
         alive = dict.fromkeys(self._context.members.alive())
         if layout.previous or not all(node in alive for node in nodes):
             raise Unavailable("the storage layout is changing, or one of its nodes is down")
@@ -101,9 +125,9 @@ class TombstoneCollector:
             return 0
         if refused := await commit(Forget(forgetting)):
             raise Unavailable(refused)
-        epoch = await self._adopted(layout.epoch + 1)
+        epoch = await self._wait_for_epoch(layout.epoch + 1)
         forgotten = 0
-        for node in storing:
+        for node in storage_nodes:
             after: bytes | None = b""
             while after is not None:
                 due = await self._call(node, DUE, Rows(after), epoch)
@@ -113,23 +137,33 @@ class TombstoneCollector:
         return forgotten
 
     async def _mark(self, layout: Layout, nodes: Sequence[NodeId]) -> Forgetting | None:
-        """Let all nodes mark their tombstones; None if there are none."""
-        tombstones, version = 0, layout.forgetting.version
+        """Have all nodes mark their tombstones, and return the record to store in the layout.
 
-        async def mark(node: NodeId) -> None:
-            nonlocal tombstones, version
+        Returns None if no node has any tombstones.
+        """
+        tombstones = 0
+        highest_version = layout.forgetting.version
+
+        async def mark_on(node: NodeId) -> None:
+            nonlocal tombstones, highest_version
             after: bytes | None = b""
             while after is not None:
                 marked = await self._call(node, MARK, Rows(after), layout.epoch)
-                tombstones, version = tombstones + marked.tombstones, max(version, marked.version)
+                tombstones += marked.tombstones
+                highest_version = max(highest_version, marked.version)
                 after = marked.after or None
 
-        await each(nodes, mark)
+        await each(nodes, mark_on)
         if not tombstones:
             return None
-        return Forgetting(layout.epoch, layout.forgetting.epoch, version, tuple(nodes))
+        return Forgetting(
+            epoch=layout.epoch,
+            before=layout.forgetting.epoch,
+            version=highest_version,
+            nodes=tuple(nodes),
+        )
 
-    async def _adopted(self, epoch: int) -> int:
+    async def _wait_for_epoch(self, epoch: int) -> int:
         for _ in range(ADOPTION_CHECKS_MAX):
             if self._context.layouts.epoch >= epoch:
                 return epoch
@@ -137,41 +171,42 @@ class TombstoneCollector:
         raise Unavailable("the new storage layout has not arrived")
 
     async def _erase(self, names: Sequence[str], epoch: int) -> int:
-        """Forget those of the registers that are due on all replicas; return their number."""
+        """Remove the named tombstones whose replicas all agree, and return how many that was."""
         before = self._context.layouts.layout.forgetting.before
 
-        async def peek(node: NodeId, some: Sequence[str]) -> dict[str, AcceptorResponse]:
-            peeks = AcceptorRequests(tuple(map(Peek, some)))
-            held = await self._call(node, ACCEPT, peeks, epoch)
-            return dict(zip(some, complete(node, held.items, some), strict=True))
+        async def peek(node: NodeId, batch: Sequence[str]) -> dict[str, AcceptorResponse]:
+            peeks = AcceptorRequests(tuple(map(Peek, batch)))
+            reply = await self._call(node, ACCEPT, peeks, epoch)
+            return dict(zip(batch, complete(node, reply.items, batch), strict=True))
 
         due: dict[str, Ballot] = {}
         differing = []
-        for name, held in (await self._ask_replicas(names, epoch, peek)).items():
-            if any(one.accepted != held[0].accepted for one in held):
+        for name, rows in (await self._ask_replicas(names, epoch, peek)).items():
+            if any(row.accepted != rows[0].accepted for row in rows):
+                # A replica has missed the deletion, and its old value would come back.
                 differing.append(name)
-            elif all(one.granted and acceptor.is_due(one.promised, before) for one in held):
-                due[name] = held[0].accepted
-        cleared = await self._on_all(due, epoch, removes=False)
-        removed = await self._on_all(dict.fromkeys(cleared, ZERO), epoch, removes=True)
-        await each(differing, self._spread)
+            elif all(row.granted and acceptor.is_due(row.promised, before) for row in rows):
+                due[name] = rows[0].accepted
+        cleared = await self._erase_on_replicas(due, epoch, removes=False)
+        removed = await self._erase_on_replicas(dict.fromkeys(cleared, ZERO), epoch, removes=True)
+        await each(differing, self._synchronize)
         return len(removed)
 
-    async def _on_all(
+    async def _erase_on_replicas(
         self, ballots: Mapping[str, Ballot], epoch: int, *, removes: bool
     ) -> list[str]:
-        """Clear or remove rows; return the names of which all replicas have done so."""
+        """Clear or remove tombstones, and return the names that every replica has erased."""
 
-        async def erase(node: NodeId, some: Sequence[str]) -> dict[str, bool]:
-            request = Erase({name: ballots[name] for name in some}, removes)
+        async def erase(node: NodeId, batch: Sequence[str]) -> dict[str, bool]:
+            request = Erase({name: ballots[name] for name in batch}, removes)
             erased = dict.fromkeys((await self._call(node, ERASE, request, epoch)).names)
-            return {name: name in erased for name in some}
+            return {name: name in erased for name in batch}
 
         done = await self._ask_replicas(list(ballots), epoch, erase)
-        return [name for name, on_each in done.items() if all(on_each)]
+        return [name for name, confirmations in done.items() if all(confirmations)]
 
-    async def _spread(self, name: str) -> None:
-        """Give all replicas the same value, for a later round."""
+    async def _synchronize(self, name: str) -> None:
+        """Write a register's newest value to all replicas, so that a later round can remove it."""
         await self._router.submit(name, Operation(READ))
 
     async def _ask_replicas(
@@ -180,21 +215,21 @@ class TombstoneCollector:
         epoch: int,
         ask: Callable[[NodeId, Sequence[str]], Awaitable[Mapping[str, T]]],
     ) -> dict[str, list[T]]:
-        """Ask each node once about all of the names that it has; return what all have said."""
+        """Call `ask` once per node that stores any of `names`, and group the results by name."""
         if self._context.layouts.epoch != epoch:
             raise StaleEpoch
-        asks: dict[NodeId, list[str]] = {}
+        names_by_node: dict[NodeId, list[str]] = {}
         for name in names:
             for node in self._context.layouts.register_set(partition_of_name(name)):
-                asks.setdefault(node, []).append(name)
-        said: dict[str, list[T]] = {name: [] for name in names}
+                names_by_node.setdefault(node, []).append(name)
+        responses: dict[str, list[T]] = {name: [] for name in names}
 
-        async def ask_one(node: NodeId) -> None:
-            for name, response in (await ask(node, asks[node])).items():
-                said[name].append(response)
+        async def ask_node(node: NodeId) -> None:
+            for name, response in (await ask(node, names_by_node[node])).items():
+                responses[name].append(response)
 
-        await each(list(asks), ask_one)
-        return said
+        await each(list(names_by_node), ask_node)
+        return responses
 
     async def _call(self, node: NodeId, method: Method[Q, A], request: Q, epoch: int) -> A:
         timeout_s = self._context.config.operation_timeout_s

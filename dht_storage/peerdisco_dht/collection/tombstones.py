@@ -1,7 +1,8 @@
-"""A node's part in forgetting dead registers: it marks, clears and removes its own rows.
+"""`Tombstones`: marks, clears and removes this node's rows of deleted registers.
 
-`tombstone_collector.py` has the order of these steps. Each is taken in one epoch, and there
-is no await between reading a row and submitting its successor.
+`tombstone_collector.py` explains the order of these steps. Each step takes place within one epoch.
+The code never awaits between reading a row and submitting its replacement, so it cannot overwrite a
+concurrent Paxos round.
 """
 
 from __future__ import annotations
@@ -33,7 +34,11 @@ DUE_ENOUGH = 200
 
 
 class Tombstones:
-    """Serves a `TombstoneCollector`. `is_dead` says whether a value is a tombstone."""
+    """Marks and removes this node's tombstones at the request of a `TombstoneCollector`.
+
+    Args:
+        is_dead: Given a register's name and value, returns True if the register may be removed.
+    """
 
     def __init__(
         self,
@@ -44,29 +49,35 @@ class Tombstones:
         self._context = context
         self._rows = rows
         self._is_dead = is_dead
-        self._adopted = asyncio.Event()
-        context.layouts.subscribe(lambda _: self._adopted.set())
+        self._layout_changed = asyncio.Event()
+        context.layouts.subscribe(lambda _: self._layout_changed.set())
         context.epochs.serve(MARK, self._mark)
-        context.epochs.serve(DUE, self._due)
+        context.epochs.serve(DUE, self._list_due)
         context.epochs.serve(ERASE, self._erase)
 
     async def run(self) -> None:
-        """Delete all rows when the others have forgotten without this node, until cancelled."""
+        """Wipe this node's registers whenever it has missed a removal of tombstones.
+
+        This checks after every layout change, and runs until cancelled.
+        """
         while True:
-            self._adopted.clear()
+            self._layout_changed.clear()
             try:
-                await self._rows.wipe()
+                await self._rows.wipe_if_outdated()
             except OSError as error:
                 logger.warning(f"event=outdated_registers_stay {error=}")
                 await asyncio.sleep(self._context.config.retry_s)
             else:
-                await self._adopted.wait()
+                await self._layout_changed.wait()
 
     async def _mark(self, _peer: NodeId, request: Rows) -> RowsMarked:
-        """Mark dead rows, and remove those of partitions that have moved away."""
-        layouts, after = self._context.layouts, request.after
-        epoch, tombstones, version = layouts.epoch, 0, 0
-        await layouts.save()  # a barrier: the rows of earlier epochs are committed
+        """Mark one page of tombstones, and delete rows that this node no longer replicates."""
+        layouts = self._context.layouts
+        epoch = layouts.epoch
+        after = request.after
+        tombstones = 0
+        highest_version = 0
+        await layouts.save()  # Wait for the writes of earlier epochs, which a scan would miss.
         for _ in range(SCANS_MAX):
             if layouts.epoch != epoch or layouts.layout.previous:
                 raise ConnectionError("the storage layout is changing")
@@ -74,29 +85,38 @@ class Tombstones:
             changed: dict[str, AcceptorRow] = {}
             for name, committed in found:
                 if self._context.me not in layouts.register_set(partition_of_name(name)):
+                    # The old value would come back if the partition returned to this node.
                     changed[name] = acceptor.BLANK
-                elif committed is not None and self._dead(name, committed) is not None:
-                    row = self._rows.row(name)
-                    if row is not acceptor.BLANK and (value := self._dead(name, row)) is not None:
-                        tombstones, version = tombstones + 1, max(version, value.version)
-                        if (marked := acceptor.mark(row, epoch)) is not row:
-                            changed[name] = marked
+                    continue
+                if committed is None or self._decode_tombstone(name, committed) is None:
+                    continue
+                # The scan shows only committed rows, and a newer write may be waiting for its sync.
+                row = self._rows.get(name)
+                value = None if row is acceptor.BLANK else self._decode_tombstone(name, row)
+                if value is None:
+                    continue
+                tombstones += 1
+                highest_version = max(highest_version, value.version)
+                marked = acceptor.mark(row, epoch)
+                if marked is not row:
+                    changed[name] = marked
             await self._rows.rewrite(changed)
             await asyncio.sleep(0)
             if not after:
                 break
-        return RowsMarked(after, tombstones, version)
+        return RowsMarked(after=after, tombstones=tombstones, version=highest_version)
 
-    def _dead(self, name: str, row: AcceptorRow) -> RegisterValue | None:
-        """The value of a row if it is dead, or was when it got its mark."""
+    def _decode_tombstone(self, name: str, row: AcceptorRow) -> RegisterValue | None:
+        """Return a row's value if the row is a tombstone or is marked as one, or else None."""
         with suppress(BadMessage):
             value = decode(row.value, RegisterValue) if row.value else RegisterValue()
-            if acceptor.marked_in(row.promised) or self._is_dead(name, value):
+            if acceptor.get_mark_epoch(row.promised) or self._is_dead(name, value):
                 return value
         return None
 
-    async def _due(self, _peer: NodeId, request: Rows) -> RowsDue:
-        before, after = self._context.layouts.layout.forgetting.before, request.after
+    async def _list_due(self, _peer: NodeId, request: Rows) -> RowsDue:
+        before = self._context.layouts.layout.forgetting.before
+        after = request.after
         names: list[str] = []
         for _ in range(SCANS_MAX):
             found, after = self._rows.scan(after)
@@ -111,9 +131,10 @@ class Tombstones:
         changed: dict[str, AcceptorRow] = {}
         for name, accepted in request.ballots.items():
             with suppress(BadMessage):
-                row = self._rows.row(name)
+                row = self._rows.get(name)
+                # The register may have been written since the collector looked at it.
                 if row.accepted == accepted and acceptor.is_due(row.promised, before):
-                    goes = request.removes or row is acceptor.BLANK
-                    changed[name] = acceptor.BLANK if goes else AcceptorRow(row.promised)
+                    is_removed = request.removes or row is acceptor.BLANK
+                    changed[name] = acceptor.BLANK if is_removed else AcceptorRow(row.promised)
         await self._rows.rewrite(changed)
         return Erased(tuple(changed))

@@ -1,16 +1,16 @@
-"""The acceptor of CASPaxos: pure rules for one register's row.
+"""The rules of a CASPaxos acceptor, as pure functions of one register's row.
 
-An acceptor promises never to accept a ballot below the highest that it has promised (Rystsov 2018,
-section 2.2; Lamport's P2b). No I/O: `rows.py` stores the rows and commits them before a response
-leaves the node.
+An acceptor promises never to accept a ballot below the highest one that it has seen. `rows.py`
+stores the rows, and commits them before a response leaves the node.
 
-Round 0 lets a new register skip phase one (Lamport, Fast Paxos, 2006, with all acceptors as the
-fast quorum): a node that believes a register to be new may propose in it at once, and an acceptor
-accepts such a proposal only when it has neither promised nor accepted anything. It is chosen when
-*all* acceptors accepted it, so of two that compete at most one is chosen, and every majority knows
-it.
+Round 0 lets a new register skip phase one. It is a fast round in the sense of Fast Paxos (Lamport,
+2006), with all acceptors as the fast quorum. A node that believes a register to be new may propose
+a value at once, and an acceptor accepts that value only if it has never promised or accepted
+anything. The value is chosen when *all* acceptors have accepted it. So at most one of two competing
+proposals is chosen, and every later majority finds it.
 
-A dead register's row is marked, cleared and removed: `collection/tombstone_collector.py` says when.
+The row of a deleted register is marked, cleared and finally removed.
+`collection/tombstone_collector.py` explains when each step is safe.
 """
 
 from __future__ import annotations
@@ -27,46 +27,62 @@ from peerdisco_dht.registers.messages import (
 BLANK = AcceptorRow()
 """The row of a register that this acceptor has never heard of."""
 MARK = "!"
-"""With an epoch, it stands for the proposer in a ballot that is promised but never proposed."""
+"""A ballot whose `node` is this prefix followed by an epoch marks a tombstone for removal."""
 
 
 def prepare(row: AcceptorRow, request: Prepare) -> tuple[AcceptorRow, AcceptorResponse]:
-    """Phase one: promise a ballot that is higher than all promised so far."""
+    """Handle phase one of Paxos, and return the updated row and the response.
+
+    The acceptor promises the ballot only if it is higher than every earlier promise. A refusal
+    reports the current promise, so that the proposer can retry with a higher ballot.
+    """
     if request.ballot <= row.promised:
         return row, AcceptorResponse(granted=False, promised=row.promised)
-    promised = AcceptorRow(request.ballot, row.accepted, row.value)
-    return promised, peek(promised)
+    updated = AcceptorRow(promised=request.ballot, accepted=row.accepted, value=row.value)
+    return updated, peek(updated)
 
 
 def accept(row: AcceptorRow, request: Accept) -> tuple[AcceptorRow, AcceptorResponse]:
-    """Phase two: accept a ballot that is not below the promise, and promise the upcoming one."""
-    taken = request.ballot.round == 0 and row != BLANK
-    if taken or request.ballot < row.promised or request.ballot <= row.accepted:
+    """Handle phase two of Paxos, and return the updated row and the response.
+
+    An acceptor that accepts the value also promises the proposer's next ballot.
+    """
+    # A proposer in round 0 has not read the register, so it must not overwrite anything.
+    is_taken = request.ballot.round == 0 and row != BLANK
+    # The proposer of a higher ballot has read this row, and would miss a value accepted now.
+    breaks_promise = request.ballot < row.promised
+    is_repeat = request.ballot <= row.accepted
+    if is_taken or breaks_promise or is_repeat:
         return row, AcceptorResponse(granted=False, promised=row.promised)
     promised = max(request.ballot, request.upcoming)
-    accepted = AcceptorRow(promised, request.ballot, request.value)
-    return accepted, AcceptorResponse(granted=True, promised=promised, accepted=request.ballot)
+    updated = AcceptorRow(promised=promised, accepted=request.ballot, value=request.value)
+    return updated, AcceptorResponse(granted=True, promised=promised, accepted=request.ballot)
 
 
 def peek(row: AcceptorRow) -> AcceptorResponse:
-    """The response that reports an acceptor's row, without promising anything."""
+    """Return a response that reports the row's ballots and value, without making a promise."""
     return AcceptorResponse(
         granted=True, promised=row.promised, accepted=row.accepted, value=row.value
     )
 
 
 def mark(row: AcceptorRow, epoch: int) -> AcceptorRow:
-    """Promise a ballot that says since when the row is untouched: any later round replaces it."""
-    if marked_in(row.promised):
+    """Return the row marked for removal in layout `epoch`. An existing mark is kept.
+
+    The mark is a promise for a ballot that nobody proposes. Any later round replaces that promise,
+    so a row that still has its mark has not been written since.
+    """
+    if get_mark_epoch(row.promised):
         return row
-    return AcceptorRow(Ballot(row.promised.round + 1, f"{MARK}{epoch}"), row.accepted, row.value)
+    promised = Ballot(row.promised.round + 1, f"{MARK}{epoch}")
+    return AcceptorRow(promised=promised, accepted=row.accepted, value=row.value)
 
 
-def marked_in(promised: Ballot) -> int:
-    """The epoch of a mark; 0 for any other ballot."""
+def get_mark_epoch(promised: Ballot) -> int:
+    """Return the epoch in which a row was marked for removal, or 0 if `promised` is not a mark."""
     return int(promised.node.removeprefix(MARK)) if promised.node.startswith(MARK) else 0
 
 
 def is_due(promised: Ballot, before: int) -> bool:
-    """Whether a row with this promise is untouched since the epoch `before`, or does not exist."""
-    return promised == ZERO or 0 < marked_in(promised) <= before
+    """Return True if a row was marked for removal in epoch `before` or earlier, or is blank."""
+    return promised == ZERO or 0 < get_mark_epoch(promised) <= before

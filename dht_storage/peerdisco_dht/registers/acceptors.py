@@ -1,9 +1,11 @@
-"""Sending requests to the acceptors of a register until the result is decided.
+"""`Acceptors`: sends a request to a register's acceptors, and waits until the result is decided.
 
-Requests that are in flight when a quorum has responded continue in the background, so that the
-third acceptor receives the value too. Requests to one acceptor for many registers share calls, and
-so a sync (see `batching.py`). The replica set follows from the layout, so a request is sent in the
-epoch in which its replica set was determined, or not at all.
+Requests that are still in flight when a quorum has responded continue in the background, so that
+the remaining acceptors receive the value too. Requests for different registers share remote calls
+and disk syncs (see `batching.py`).
+
+The replica set depends on the layout. A request is therefore sent in the epoch in which its replica
+set was determined, or not at all.
 """
 
 from __future__ import annotations
@@ -33,164 +35,192 @@ ACCEPT = Method("dht/register/accept", AcceptorRequests, AcceptorResponses)
 CALLS_MAX = 2
 """Maximum concurrent calls to one acceptor: one that is being synced, and one in transit."""
 MAJORITY_FIRST_FROM = 5
-"""The size of a replica set from which a read saves two calls by asking only a majority."""
+"""With this many replicas or more, a read first asks only a majority, which saves two calls."""
 UNANIMITY_S = 1.0
-"""How long the last acceptor may delay a round that needs all of them."""
+"""How long a round that needs all acceptors waits for the slowest one."""
 REFUSED_S = 0.25
-"""How long a round continues after a refusal: the next one, with a higher ballot, does not need a
-silent acceptor, and the caller's timeout is shorter than a call to one."""
+"""How long a round waits for the other acceptors after one has refused.
+
+A retry with a higher ballot can succeed without an unresponsive acceptor, whereas waiting for that
+acceptor would outlast the caller's timeout.
+"""
 
 _EpochRequest = tuple[int, AcceptorRequest]
-"""An epoch, and a request that is valid in it."""
+"""A request, and the epoch in which it must be sent."""
 _Collect = Callable[[NodeId, AcceptorResponse | None], bool]
-"""Takes an acceptor's response, None for a failure; True when no more responses are needed."""
+"""Receives an acceptor's response, or None if the call failed. Returns True to stop waiting."""
 
 
 class Acceptors:
-    """The acceptors of all registers, including this node's own `rows`."""
+    """Sends Paxos requests to the acceptors of any register, and collects their responses.
+
+    Requests for this node go directly to `rows`. Every method raises StaleEpoch if the storage
+    layout changes before the result is decided.
+    """
 
     def __init__(self, context: StorageContext, rows: AcceptorRows) -> None:
         self._context = context
         self._rows = rows
         self._timeout_s = context.config.call_timeout_s
         self._batcher: Batcher[_EpochRequest, AcceptorResponse] = Batcher(
-            self._send, _size, context.background, CALLS_MAX
+            self._send, _estimate_size, context.background, CALLS_MAX
         )
 
-    async def ask(self, sets: QuorumSets, ask: AcceptorRequest) -> dict[NodeId, AcceptorResponse]:
-        """Collect responses until a quorum has granted the request, or none is possible.
+    async def ask(
+        self, sets: QuorumSets, request: AcceptorRequest
+    ) -> dict[NodeId, AcceptorResponse]:
+        """Send `request` to all acceptors, and return the responses received, by node.
 
-        After a refusal this waits at most REFUSED_S. Raises StaleEpoch when an acceptor knew a
-        newer layout.
+        This returns as soon as a quorum has granted the request or has become impossible, and at
+        most REFUSED_S seconds after the first refusal.
         """
-        held: dict[NodeId, AcceptorResponse] = {}
+        responses: dict[NodeId, AcceptorResponse] = {}
         granted: list[NodeId] = []
         lost: list[NodeId] = []
-        loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
+        loop = asyncio.get_running_loop()
+        deadline = asyncio.timeout(None)
 
         def collect(node: NodeId, response: AcceptorResponse | None) -> bool:
             if response is not None:
-                held[node] = response
-                if not response.granted and limit.when() is None:
-                    limit.reschedule(loop.time() + REFUSED_S)
-            (granted if response is not None and response.granted else lost).append(node)
-            return quorum.reached(granted, sets) or quorum.hopeless(lost, sets)
+                responses[node] = response
+                if not response.granted and deadline.when() is None:
+                    deadline.reschedule(loop.time() + REFUSED_S)
+            if response is not None and response.granted:
+                granted.append(node)
+            else:
+                lost.append(node)
+            return quorum.is_reached(granted, sets) or quorum.is_impossible(lost, sets)
 
         with suppress(TimeoutError):
-            async with limit:
-                await self._poll(sets, ask, collect)
-        return held
+            async with deadline:
+                await self._broadcast(sets, request, collect)
+        return responses
 
     async def ask_unanimous(
-        self, sets: QuorumSets, ask: AcceptorRequest
+        self, sets: QuorumSets, request: AcceptorRequest
     ) -> dict[NodeId, AcceptorResponse]:
-        """Collect responses until one does not grant the request, for at most UNANIMITY_S."""
-        held: dict[NodeId, AcceptorResponse] = {}
+        """Send a request that every acceptor must grant, and return the responses received.
+
+        This returns early when an acceptor refuses or fails, or after UNANIMITY_S seconds.
+        """
+        responses: dict[NodeId, AcceptorResponse] = {}
 
         def collect(node: NodeId, response: AcceptorResponse | None) -> bool:
             if response is not None:
-                held[node] = response
+                responses[node] = response
             return response is None or not response.granted
 
-        done = self._poll(sets, ask, collect)
-        # An acceptor that misses this timeout has not granted the request. Every new register needs
-        # the timeout, and a bare timer costs a third of `asyncio.timeout`.
-        timer = asyncio.get_running_loop().call_later(UNANIMITY_S, _end, done)
+        done = self._broadcast(sets, request, collect)
+        # Every new register needs this timeout, and a bare timer takes a third of the CPU time of
+        # `asyncio.timeout`.
+        timer = asyncio.get_running_loop().call_later(UNANIMITY_S, _stop_waiting, done)
         try:
             await done
         finally:
             timer.cancel()
-        return held
+        return responses
 
     async def peek(
-        self, sets: QuorumSets, ask: AcceptorRequest, *, hurry: bool = False
+        self, sets: QuorumSets, request: AcceptorRequest, *, hurry: bool = False
     ) -> dict[NodeId, AcceptorResponse]:
-        """Collect responses until they show a chosen value, or all have responded or failed.
+        """Read a register from its acceptors, and return the successful responses by node.
 
-        With `hurry`, a quorum does not wait for dead acceptors: calls to a lost machine only time
-        out. Of five or more acceptors, a majority is asked first: it usually agrees.
+        This returns when a quorum agrees on a value, or when every acceptor has responded or
+        failed. With `hurry`, it also returns once a quorum has responded and only dead nodes are
+        missing, because calls to a dead machine last until their timeout.
         """
-        held: dict[NodeId, AcceptorResponse] = {}
+        responses: dict[NodeId, AcceptorResponse] = {}
 
         def collect(node: NodeId, response: AcceptorResponse | None) -> bool:
             if response is not None and response.granted:
-                held[node] = response
+                responses[node] = response
             return is_enough()
 
         def is_enough() -> bool:
-            if quorum.settled(held, sets) is not None:
+            if quorum.find_chosen(responses, sets) is not None:
                 return True
-            if not (hurry and quorum.reached(held, sets)):
+            if not (hurry and quorum.is_reached(responses, sets)):
                 return False
             alive = self._context.members.alive()
-            return all(one in held or one not in alive for one in quorum.acceptors(sets))
+            acceptors = quorum.list_acceptors(sets)
+            return all(node in responses or node not in alive for node in acceptors)
 
-        if first := self._majority(sets):
+        # A majority usually agrees, and then the other acceptors need not be asked.
+        if majority := self._choose_majority(sets):
             epoch = self._context.epochs.epoch
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._context.config.hedge_s):
-                    await self._poll((first,), ask, collect)
+                    await self._broadcast((majority,), request, collect)
             if is_enough():
-                return held
+                return responses
             if epoch != self._context.epochs.epoch:
                 raise StaleEpoch
-        rest = tuple(node for node in quorum.acceptors(sets) if node not in held)
-        await self._poll((rest,), ask, collect)
-        return held
+        remaining = tuple(node for node in quorum.list_acceptors(sets) if node not in responses)
+        await self._broadcast((remaining,), request, collect)
+        return responses
 
-    def _majority(self, sets: QuorumSets) -> tuple[NodeId, ...]:
-        """The living acceptors to ask first, this node if possible; none if that saves little."""
+    def _choose_majority(self, sets: QuorumSets) -> tuple[NodeId, ...]:
+        """Return the live acceptors that a read should ask first, preferring this node.
+
+        The result is empty if the read should ask all acceptors at once.
+        """
         if len(sets) > 1 or len(sets[0]) < MAJORITY_FIRST_FROM:
             return ()
-        alive, me = self._context.members.alive(), self._context.me
-        living = sorted((node for node in sets[0] if node in alive), key=lambda node: node != me)
-        return tuple(living[: len(sets[0]) // 2 + 1])
+        alive = self._context.members.alive()
+        candidates = [node for node in sets[0] if node in alive]
+        candidates.sort(key=lambda node: node != self._context.me)
+        return tuple(candidates[: len(sets[0]) // 2 + 1])
 
-    def _poll(
-        self, sets: QuorumSets, ask: AcceptorRequest, collect: _Collect
+    def _broadcast(
+        self, sets: QuorumSets, request: AcceptorRequest, collect: _Collect
     ) -> asyncio.Future[None]:
-        """Ask all acceptors; done when `collect` has enough, or all of them responded or failed."""
+        """Send `request` to all acceptors, and pass each response to `collect`.
+
+        The returned future completes when `collect` returns True, or when all calls have ended.
+        """
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        all_nodes = quorum.acceptors(sets)
-        missing = len(all_nodes)
+        acceptors = quorum.list_acceptors(sets)
+        pending = len(acceptors)
 
         def on_response(node: NodeId, future: asyncio.Future[AcceptorResponse]) -> None:
-            nonlocal missing
-            missing -= 1
+            nonlocal pending
+            pending -= 1
+            # Fetch the exception even if it is no longer needed, or asyncio would log it.
             failure = True if future.cancelled() else future.exception()
             if done.done():
                 return
             if isinstance(failure, StaleEpoch):
                 done.set_exception(failure)
-            elif collect(node, None if failure else future.result()) or not missing:
+            elif collect(node, None if failure else future.result()) or not pending:
                 done.set_result(None)
 
-        for node in all_nodes:
-            request = (self._context.epochs.epoch, ask)
-            self._batcher.ask(node, request).add_done_callback(partial(on_response, node))
+        for node in acceptors:
+            future = self._batcher.ask(node, (self._context.epochs.epoch, request))
+            future.add_done_callback(partial(on_response, node))
         return done
 
     async def _send(
-        self, node: NodeId, requests: Sequence[_EpochRequest]
+        self, node: NodeId, batch: Sequence[_EpochRequest]
     ) -> Sequence[AcceptorResponse]:
         epoch = self._context.epochs.epoch
-        if any(asked_in != epoch for asked_in, _ in requests):
+        # The layout may have changed while a request was queued, and its replica set with it.
+        if any(queued_in != epoch for queued_in, _ in batch):
             raise StaleEpoch
-        asks = tuple(ask for _, ask in requests)
+        requests = tuple(request for _, request in batch)
         if node == self._context.me:
             async with asyncio.timeout(self._timeout_s):
-                return await self._rows.respond(asks)
-        held = await self._context.epochs.call(
-            node, ACCEPT, AcceptorRequests(asks), timeout_s=self._timeout_s, epoch=epoch
+                return await self._rows.respond(requests)
+        responses = await self._context.epochs.call(
+            node, ACCEPT, AcceptorRequests(requests), timeout_s=self._timeout_s, epoch=epoch
         )
-        return held.items
+        return responses.items
 
 
-def _end(done: asyncio.Future[None]) -> None:
+def _stop_waiting(done: asyncio.Future[None]) -> None:
     if not done.done():
         done.set_result(None)
 
 
-def _size(request: _EpochRequest) -> int:
-    _, ask = request
-    return len(ask.value) if isinstance(ask, Accept) else 0
+def _estimate_size(queued: _EpochRequest) -> int:
+    _, request = queued
+    return len(request.value) if isinstance(request, Accept) else 0

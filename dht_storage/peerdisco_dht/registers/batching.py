@@ -1,8 +1,8 @@
-"""Batches requests to the same peer into shared calls.
+"""`Batcher`: combines requests to the same peer into shared remote calls.
 
-A call between machines costs far more than one request in it. Requests that arrive while a peer's
-calls are in flight wait and share the next one, as commits share a sync; an idle peer is called at
-once, so batching adds no delay. Each request has its own future.
+A remote call costs far more than one request within it. Requests that arrive while calls to a peer
+are in flight wait, and share the next call, as in a database's group commit. An idle peer is called
+at once, so batching adds no delay.
 """
 
 from __future__ import annotations
@@ -25,20 +25,22 @@ A = TypeVar("A")
 ITEMS_MAX = 256
 """Maximum number of requests in one call."""
 BYTES_MAX = 8 << 20
-"""Size at which a call takes no further request."""
+"""No further request is added to a call that has reached this size."""
 WAITING_MAX = 8192
-"""Requests that may wait for one peer; further ones fail at once."""
+"""Maximum number of requests that may wait for one peer. Further ones fail at once."""
 
 Send = Callable[[NodeId, Sequence[Q]], Awaitable[Sequence[A]]]
-"""Sends many requests to a peer in one call; the responses are in the same order."""
+"""Sends several requests to a peer in one call, and returns the responses in the same order."""
 
 
 class Batcher(Generic[Q, A]):
-    """One queue of requests for each peer.
+    """Queues requests for each peer, and sends them in batches.
 
     Args:
-        size: The approximate size of a request in bytes.
-        calls_max: Calls to one peer that may be under way at the same time.
+        send: Sends one batch to a peer, and returns the responses in the same order.
+        size: Returns the approximate size of a request in bytes.
+        background: Runs the tasks that send the batches.
+        calls_max: The maximum number of concurrent calls to one peer.
     """
 
     def __init__(
@@ -53,13 +55,15 @@ class Batcher(Generic[Q, A]):
         self._background = background
         self._calls_max = calls_max
         self._waiting: dict[NodeId, deque[tuple[Q, asyncio.Future[A]]]] = {}
-        self._workers: dict[NodeId, dict[int, list[tuple[Q, asyncio.Future[A]]]]] = {}
-        self._started = 0
+        self._in_flight: dict[NodeId, dict[int, list[tuple[Q, asyncio.Future[A]]]]] = {}
+        """For each peer, the batch that each of its workers is sending, by worker number."""
+        self._worker_count = 0
 
     def ask(self, peer: NodeId, request: Q) -> asyncio.Future[A]:
-        """Queue a request; return its future, which fails with OSError, StaleEpoch or BadMessage.
+        """Queue a request for `peer`, and return a future of the response.
 
-        Raises Unavailable when the service does not run.
+        The future fails with OSError, StaleEpoch or BadMessage if the call fails. This method
+        raises Unavailable if the storage is not running.
         """
         future: asyncio.Future[A] = asyncio.get_running_loop().create_future()
         waiting = self._waiting.setdefault(peer, deque())
@@ -67,10 +71,10 @@ class Batcher(Generic[Q, A]):
             future.set_exception(ConnectionError(f"too many pending requests to {peer}"))
             return future
         waiting.append((request, future))
-        workers = self._workers.setdefault(peer, {})
+        workers = self._in_flight.setdefault(peer, {})
         if len(workers) < self._calls_max:
-            self._started += 1
-            number = self._started
+            self._worker_count += 1
+            number = self._worker_count
             try:
                 task = self._background.start(self._work(peer, number, waiting))
             except Unavailable:
@@ -78,7 +82,7 @@ class Batcher(Generic[Q, A]):
                 raise
             workers[number] = []
             # A task that is cancelled before its first step runs no `finally`.
-            task.add_done_callback(lambda _: self._ended(peer, number))
+            task.add_done_callback(lambda _: self._remove_worker(peer, number))
         return future
 
     async def _work(
@@ -86,19 +90,21 @@ class Batcher(Generic[Q, A]):
     ) -> None:
         """Send batches to a peer until no request is waiting."""
         try:
-            await self._call_all(peer, number, waiting)
+            await self._send_batches(peer, number, waiting)
         except asyncio.CancelledError:
-            self._stop()
+            # Workers are cancelled in no defined order, so the first one fails all requests.
+            self._fail_all()
             raise
         finally:
             # Remove the worker now: a request that arrives before its task is done needs a new one.
-            self._ended(peer, number)
+            self._remove_worker(peer, number)
 
-    async def _call_all(
+    async def _send_batches(
         self, peer: NodeId, number: int, waiting: deque[tuple[Q, asyncio.Future[A]]]
     ) -> None:
         while waiting:
-            self._workers[peer][number] = batch = self._next_batch(waiting)
+            batch = self._take_batch(waiting)
+            self._in_flight[peer][number] = batch
             try:
                 responses = await self._send(peer, [request for request, _ in batch])
                 complete(peer, responses, batch)
@@ -109,7 +115,7 @@ class Batcher(Generic[Q, A]):
                 if not future.done():
                     future.set_result(response)
 
-    def _next_batch(
+    def _take_batch(
         self, waiting: deque[tuple[Q, asyncio.Future[A]]]
     ) -> list[tuple[Q, asyncio.Future[A]]]:
         batch: list[tuple[Q, asyncio.Future[A]]] = []
@@ -121,19 +127,19 @@ class Batcher(Generic[Q, A]):
                 size += self._size(request)
         return batch
 
-    def _ended(self, peer: NodeId, number: int) -> None:
+    def _remove_worker(self, peer: NodeId, number: int) -> None:
         """Remove a worker that has ended; if it was the peer's last, fail the waiting requests."""
-        workers = self._workers.get(peer, {})
+        workers = self._in_flight.get(peer, {})
         if number not in workers:
             return
         del workers[number]
         if not workers:
             _fail(self._waiting.pop(peer), ConnectionError("the storage is stopping"))
-            del self._workers[peer]
+            del self._in_flight[peer]
 
-    def _stop(self) -> None:
-        """Fail all requests at once when the service stops: workers end in no defined order."""
-        for peer, workers in self._workers.items():
+    def _fail_all(self) -> None:
+        """Fail every queued or in-flight request, because the storage is stopping."""
+        for peer, workers in self._in_flight.items():
             for batch in (*workers.values(), self._waiting[peer]):
                 _fail(batch, ConnectionError("the storage is stopping"))
 
@@ -142,4 +148,4 @@ def _fail(batch: Iterable[tuple[object, asyncio.Future[A]]], error: Exception) -
     for _, future in batch:
         if not future.done():
             future.set_exception(error)
-            future.exception()  # the caller may be gone already
+            future.exception()  # If the caller is gone, asyncio would log the exception.

@@ -1,13 +1,18 @@
-"""Moving registers to their new replica sets after the layout changed.
+"""`Handover`: moves registers to their new replica sets after the layout has changed.
 
-While the layout is joint, every operation needs majorities of the old and new replica sets. The
-first live new replica of each moved partition asks a majority of every old replica set for its
-registers (their acceptors refuse older epochs from then on), and runs one round on each register:
-after this a majority of the new replica set has its newest value *and* a promise above all older
-ballots. When all partitions are complete, the leader of the layout proposes FinishHandover.
+During a handover, every operation needs a majority of both the old and the new replica sets. The
+first live node of a partition's new replica set moves the partition:
 
-A name with promises but no value is moved too: otherwise a late minority acceptance in the old
-replica set could outrank what the new one chooses.
+1. It asks a majority of every old replica set for the names of its registers. These acceptors
+   refuse requests from older epochs from then on, so no register can be created unnoticed.
+2. It runs one Paxos round on each register. A majority of the new replica set then has the newest
+   value, and a promise above all older ballots.
+
+When all partitions are complete, the leader of the layout proposes FinishHandover, and the old
+replica sets are no longer needed.
+
+A register that has promises but no value is moved too. Otherwise a value that a minority of the old
+replica set accepts late could outrank the value that the new replica set chooses.
 """
 
 from __future__ import annotations
@@ -25,7 +30,6 @@ from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.keys import PARTITIONS, partition_of_name
 from peerdisco_dht.layout.cache import ABSENT, QuorumSets
 from peerdisco_dht.layout.epochs import EpochRpc, StaleEpoch
-from peerdisco_dht.layout.layout import Layout
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.messages import Operation, PartitionsRequest
@@ -40,7 +44,12 @@ PARTITIONS_AT_A_TIME = 1024
 
 
 class HandedOver(Message, frozen=True, array_like=True):
-    """A bit map of the partitions that a node has handed over to the placement of `since`."""
+    """A node's report of the partitions that it has moved to their new replica sets.
+
+    Attributes:
+        since: The epoch in which the new replica sets took effect.
+        bits: A bitmap with one bit for each partition.
+    """
 
     since: int
     bits: bytes
@@ -50,35 +59,39 @@ DONE = Method("dht/handover/done", Nothing, HandedOver)
 
 
 class Handover:
-    """Moves this node's share of the registers to their new replica sets."""
+    """Copies registers to their new replicas when storage nodes are added or removed.
+
+    Every node runs one instance, which moves the partitions that this node is responsible for.
+    """
 
     def __init__(self, context: StorageContext, proposer: Proposer) -> None:
         self._context = context
         self._proposer = proposer
         self._since = -1
         self._done: dict[int, None] = {}
-        self._began = 0.0
-        self._left = 0
-        """Partitions that this node has yet to hand over."""
-        self._settled_with: list[NodeId] | None = None
-        """The live nodes when this node finished its share; other live nodes may mean more work."""
-        self._changed = asyncio.Event()
-        context.layouts.subscribe(self._on_layout)
+        self._began_at = 0.0
+        self._partitions_left = 0
+        self._alive_when_done: list[NodeId] | None = None
+        """The live nodes when this node finished. If they change, it may inherit more work."""
+        self._layout_changed = asyncio.Event()
+        context.layouts.subscribe(lambda _: self._layout_changed.set())
         context.epochs.serve(DONE, self._serve_done)
 
     async def run(self) -> None:
-        """Hand over this node's partitions, for every layout, until cancelled."""
+        """Move this node's share of the partitions after every layout change, until cancelled."""
         while True:
-            self._changed.clear()
-            left = await self._work()
+            self._layout_changed.clear()
+            is_in_progress = await self._move_own_partitions()
             try:
-                async with asyncio.timeout(self._context.config.retry_s if left else None):
-                    await self._changed.wait()
+                async with asyncio.timeout(
+                    self._context.config.retry_s if is_in_progress else None
+                ):
+                    await self._layout_changed.wait()
             except TimeoutError:
                 continue
 
-    async def finished(self) -> bool:
-        """Whether all nodes together have handed over every partition of the placement."""
+    async def is_finished(self) -> bool:
+        """Ask all live nodes for their progress, and return True if every partition has moved."""
         layout = self._context.layouts.layout
         if not layout.previous:
             return True
@@ -87,129 +100,135 @@ class Handover:
             self._context.members.alive(),
             lambda node: self._context.epochs.call(node, DONE, NOTHING, timeout_s=timeout_s),
         )
-        union = 0
+        done_bits = 0
         for response in responses.values():
             if isinstance(response, HandedOver) and response.since == layout.since:
-                union |= int.from_bytes(response.bits, "big")
-        return all(
-            union >> partition & 1 for partition in self._context.layouts.moving_partitions()
-        )
+                done_bits |= int.from_bytes(response.bits, "big")
+        moving = self._context.layouts.moving_partitions()
+        return all(done_bits >> partition & 1 for partition in moving)
 
-    def left_s(self) -> float:
-        """Estimate the seconds left for this node's share of the handover; -1 while unknown."""
+    def estimate_remaining_s(self) -> float:
+        """Estimate the seconds until this node has moved its partitions. Returns -1 if unknown."""
         if not self._context.layouts.layout.previous:
             return 0.0
         if not self._done:
             return -1.0
-        elapsed_s = asyncio.get_running_loop().time() - self._began
-        return elapsed_s * self._left / len(self._done)
+        elapsed_s = asyncio.get_running_loop().time() - self._began_at
+        return elapsed_s * self._partitions_left / len(self._done)
 
-    def awaited(self) -> tuple[NodeId, ...]:
-        """Silent nodes without which some registers can be neither handed over nor used."""
-        moving = self._context.layouts.moving_partitions()
+    def find_blocking_nodes(self) -> tuple[NodeId, ...]:
+        """Return the dead nodes that leave a moving partition without a majority.
+
+        The registers of such a partition can be neither used nor moved.
+        """
+        layouts = self._context.layouts
         alive = self._context.members.alive()
         replica_sets = dict.fromkeys(
             replica_set
-            for each in moving
-            for replica_set in self._context.layouts.quorum_sets(each)
+            for partition in layouts.moving_partitions()
+            for replica_set in layouts.quorum_sets(partition)
         )
-        short = [
-            replica_set for replica_set in replica_sets if not quorum.reached(alive, (replica_set,))
-        ]
-        absent = dict.fromkeys(
-            node for replica_set in short for node in replica_set if node not in alive
-        )
-        return tuple(node for node in absent if node != ABSENT)
-
-    def _on_layout(self, layout: Layout) -> None:
-        del layout
-        self._changed.set()
+        blocked = [nodes for nodes in replica_sets if not quorum.is_reached(alive, (nodes,))]
+        dead = dict.fromkeys(node for nodes in blocked for node in nodes if node not in alive)
+        return tuple(node for node in dead if node != ABSENT)
 
     async def _serve_done(self, _peer: NodeId, _request: Nothing) -> HandedOver:
         bits = sum(1 << partition for partition in self._done)
-        return HandedOver(self._since, bits.to_bytes(PARTITIONS // 8, "big"))
+        return HandedOver(since=self._since, bits=bits.to_bytes(PARTITIONS // 8, "big"))
 
-    async def _work(self) -> bool:
-        """Hand over this node's partitions once; return whether the handover is still going on."""
-        layout = self._context.layouts.layout
-        if layout.since != self._since:
-            self._since, self._done, self._settled_with = layout.since, {}, None
-            self._began = asyncio.get_running_loop().time()
-        moving, living = self._context.layouts.moving_partitions(), self._context.members.alive()
-        if living == self._settled_with:
+    async def _move_own_partitions(self) -> bool:
+        """Try once to move this node's partitions. Return True while the handover is under way."""
+        layouts = self._context.layouts
+        if layouts.layout.since != self._since:
+            self._since = layouts.layout.since
+            self._done = {}
+            self._alive_when_done = None
+            self._began_at = asyncio.get_running_loop().time()
+        moving = layouts.moving_partitions()
+        live_nodes = self._context.members.alive()
+        if live_nodes == self._alive_when_done:
             return bool(moving)
-        alive = dict.fromkeys(living)
-        # Thousands of partitions share a few replica sets: each is evaluated once.
-        is_mine = functools.cache(lambda replica_set: self._is_mine(replica_set, alive))
-        mine = [
-            p
-            for p in moving
-            if p not in self._done and is_mine(self._context.layouts.register_set(p))
+        alive = dict.fromkeys(live_nodes)
+        # Thousands of partitions share a few replica sets, so each set is evaluated only once.
+        is_responsible = functools.cache(lambda nodes: self._is_responsible(nodes, alive))
+        own = [
+            partition
+            for partition in moving
+            if partition not in self._done and is_responsible(layouts.register_set(partition))
         ]
-        self._left = len(mine)
-        for start in range(0, len(mine), PARTITIONS_AT_A_TIME):
-            done = await self._hand_over(mine[start : start + PARTITIONS_AT_A_TIME])
-            if self._context.layouts.layout.since == self._since:
-                self._done.update(dict.fromkeys(done))
-                self._left -= len(done)
-        if all(partition in self._done for partition in mine):
-            self._settled_with = living
+        self._partitions_left = len(own)
+        for start in range(0, len(own), PARTITIONS_AT_A_TIME):
+            moved = await self._move_partitions(own[start : start + PARTITIONS_AT_A_TIME])
+            if layouts.layout.since == self._since:
+                self._done.update(dict.fromkeys(moved))
+                self._partitions_left -= len(moved)
+        if all(partition in self._done for partition in own):
+            self._alive_when_done = live_nodes
         return bool(moving)
 
-    def _is_mine(self, replica_set: tuple[NodeId, ...], alive: Container[NodeId]) -> bool:
-        """Whether this node is the first live new replica; at worst two nodes believe so."""
+    def _is_responsible(self, replica_set: tuple[NodeId, ...], alive: Container[NodeId]) -> bool:
+        """Return True if this node is the first live node of `replica_set`.
+
+        Two nodes may both believe this, which only duplicates work.
+        """
         return self._context.me == next((node for node in replica_set if node in alive), None)
 
-    async def _hand_over(self, partitions: Sequence[int]) -> list[int]:
-        """Hand over partitions; returns those that are complete, the others must be repeated."""
-        since = self._context.layouts.layout.since
-        old = {
-            partition: self._context.layouts.quorum_sets(partition)[1:] for partition in partitions
-        }
-        ask = functools.cache(self._nodes_to_ask)
-        responses = await names_at_replicas(
+    async def _move_partitions(self, partitions: Sequence[int]) -> list[int]:
+        """Move all registers of `partitions`, and return the partitions that were completed."""
+        layouts = self._context.layouts
+        since = layouts.layout.since
+        old_sets = {partition: layouts.quorum_sets(partition)[1:] for partition in partitions}
+        choose_nodes = functools.cache(self._choose_nodes_to_ask)
+        responses = await fetch_register_names(
             self._context.epochs,
-            {partition: ask(sets) for partition, sets in old.items()},
+            {partition: choose_nodes(sets) for partition, sets in old_sets.items()},
             self._context.config.call_timeout_s,
         )
-        if self._context.layouts.layout.since != since:
+        if layouts.layout.since != since:
             return []
-        named = {node: names for node, names in responses.items() if isinstance(names, list)}
+        listings = {node: names for node, names in responses.items() if isinstance(names, list)}
 
         @functools.cache
         def has_quorum(sets: QuorumSets) -> bool:
             # Other nodes may have responded too, but only about other partitions.
-            return quorum.reached([node for node in ask(sets) if node in named], sets)
+            return quorum.is_reached(
+                [node for node in choose_nodes(sets) if node in listings], sets
+            )
 
-        names: dict[QuorumSets, list[str]] = {sets: [] for sets in old.values() if has_quorum(sets)}
-        for name in dict.fromkeys(name for some in named.values() for name in some):
-            if (sets := old.get(partition_of_name(name), ())) in names:
-                names[sets].append(name)
-        is_done = {sets: await self._rounds(some) for sets, some in names.items()}
-        return [partition for partition, sets in old.items() if is_done.get(sets)]
+        names_by_sets: dict[QuorumSets, list[str]] = {
+            sets: [] for sets in old_sets.values() if has_quorum(sets)
+        }
+        for name in dict.fromkeys(name for names in listings.values() for name in names):
+            sets = old_sets.get(partition_of_name(name), ())
+            if sets in names_by_sets:
+                names_by_sets[sets].append(name)
+        is_done = {sets: await self._move_registers(names) for sets, names in names_by_sets.items()}
+        return [partition for partition, sets in old_sets.items() if is_done.get(sets)]
 
-    def _nodes_to_ask(self, old: QuorumSets) -> tuple[NodeId, ...]:
-        """The old replicas to ask: only the live ones if they make a quorum.
+    def _choose_nodes_to_ask(self, old_sets: QuorumSets) -> tuple[NodeId, ...]:
+        """Return the live nodes of `old_sets` if they form a quorum, and otherwise all nodes.
 
-        A call to a dead node would last until its timeout.
+        Dead nodes are avoided because a call to one lasts until its timeout.
         """
-        asked, alive = quorum.acceptors(old), dict.fromkeys(self._context.members.alive())
-        living = tuple(node for node in asked if node in alive)
-        return living if quorum.reached(living, old) else asked
+        acceptors = quorum.list_acceptors(old_sets)
+        alive = dict.fromkeys(self._context.members.alive())
+        live_acceptors = tuple(node for node in acceptors if node in alive)
+        return live_acceptors if quorum.is_reached(live_acceptors, old_sets) else acceptors
 
-    async def _rounds(self, names: Sequence[str]) -> bool:
-        """Move registers that share their old replica sets; False when one of them failed."""
+    async def _move_registers(self, names: Sequence[str]) -> bool:
+        """Move the named registers, a few at a time. Return False as soon as one fails."""
         for start in range(0, len(names), ROUNDS_AT_A_TIME):
-            done = await ask_all(names[start : start + ROUNDS_AT_A_TIME], self._round)
-            if not all(ok is True for ok in done.values()):
+            outcomes = await ask_all(names[start : start + ROUNDS_AT_A_TIME], self._move_register)
+            if not all(outcome is True for outcome in outcomes.values()):
                 return False
         if names:
             logger.info(f"event=handed_over registers={len(names)}")
         return True
 
-    async def _round(self, name: str) -> bool:
-        """Move one register by a round without a change, under old and new replica sets."""
+    async def _move_register(self, name: str) -> bool:
+        """Copy a register to its new replicas, and return True on success."""
         try:
+            # A read through the proposer writes the value back to the old and new replica sets.
             await self._proposer.submit(name, [Operation(READ)])
         except (Unavailable, StaleEpoch, BadMessage) as error:
             logger.debug(f"event=handover_failed register={name} error={error!r}")
@@ -217,27 +236,27 @@ class Handover:
         return True
 
 
-async def names_at_replicas(
+async def fetch_register_names(
     epochs: EpochRpc, replica_sets: Mapping[int, Sequence[NodeId]], timeout_s: float
 ) -> dict[NodeId, list[str] | Exception]:
-    """Ask the replicas of partitions for their registers; return each node's names or error.
+    """Ask nodes which registers they store, and return each node's list of names or its error.
 
-    Partitions share their replica sets in many combinations; each node is asked once for all of
-    them.
+    `replica_sets` maps each partition to the nodes to ask. A node is asked about all of its
+    partitions together.
     """
-    asks: dict[NodeId, list[int]] = {}
+    partitions_by_node: dict[NodeId, list[int]] = {}
     for partition in sorted(replica_sets):
         for node in replica_sets[partition]:
-            asks.setdefault(node, []).append(partition)
+            partitions_by_node.setdefault(node, []).append(partition)
     return await ask_all(
-        list(asks), lambda node: _names_of(epochs, node, tuple(asks[node]), timeout_s)
+        list(partitions_by_node),
+        lambda node: _fetch_all_pages(epochs, node, tuple(partitions_by_node[node]), timeout_s),
     )
 
 
-async def _names_of(
+async def _fetch_all_pages(
     epochs: EpochRpc, node: NodeId, partitions: tuple[int, ...], timeout_s: float
 ) -> list[str]:
-    """Fetch the names of all registers that a replica has in partitions, in the current epoch."""
     names: list[str] = []
     after = b""
     while True:

@@ -1,9 +1,11 @@
-"""Listing registers by prefix, from all partitions, with the partitions that did not respond.
+"""Lists registers by prefix, across all partitions.
 
-A name is stored on the replicas of its partition, so every storage node is asked for its page and
-the pages are merged; where nodes differ, the higher ballot wins. A partition counts as complete
-when a majority of its replicas responded, since any change is on a majority. The listing is not a
-snapshot: names that are created or deleted while it runs may or may not be in it.
+Names are spread over the partitions by their hashes, so every storage node is asked for a page and
+the pages are merged. Where the nodes disagree about a name, the higher ballot wins. A partition is
+complete if a majority of its replicas has responded, because every committed change is on a
+majority.
+
+A listing is not a snapshot. It may or may not reflect names that are created or deleted meanwhile.
 """
 
 from __future__ import annotations
@@ -30,18 +32,19 @@ from peerdisco_dht.registers.service import NAMES
 
 CORRUPT = NameEntry(Ballot(-1), listed=False)
 """Stands for a listing entry that cannot be decoded; any other node's entry outranks it."""
-SHARE_SLACK, SHARE_MIN = 2, 10
+SHARE_MIN = 10
+SHARE_SLACK = 2
 """A node is first asked for this multiple of its usual share of a page, plus SHARE_MIN."""
 
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """A page of names.
+    """One page of a listing of register names.
 
     Attributes:
-        names: In order.
-        next: Continue after this name; None at the end.
-        missing: Partitions that did not respond: names in them may be missing.
+        names: The names, in ascending order.
+        next: The name after which the next page begins, or None if this is the last page.
+        missing: The partitions that had no quorum, and whose names may therefore be missing.
     """
 
     names: tuple[str, ...]
@@ -57,9 +60,10 @@ async def list_names(
     *,
     hidden: bool = False,
 ) -> Page:
-    """List one page of existing registers; raises Unavailable when no node responds at all.
+    """Return one page of the names of the cluster's registers that match `request`.
 
-    With `hidden`, lists registers that are deleted for their users but still have a content.
+    With `hidden`, list the soft-deleted registers instead, such as tags that can still be restored.
+    Raises Unavailable if no node responds.
     """
     nodes = dict.fromkeys(
         node.id
@@ -68,30 +72,33 @@ async def list_names(
         if node.id not in layouts.layout.lost
     )
 
-    async def ask_for(limit: int, some: Sequence[NodeId]) -> dict[NodeId, NamesPage]:
+    async def fetch_pages(limit: int, asked: Sequence[NodeId]) -> dict[NodeId, NamesPage]:
         async def ask(node: NodeId) -> NamesPage:
             wanted = replace(request, limit=limit)
             page = await epochs.call(node, NAMES, wanted, timeout_s=config.call_timeout_s)
             complete(node, page.entries, page.names)
             return page
 
-        responses = await ask_all(some, ask)
+        responses = await ask_all(asked, ask)
         return {node: page for node, page in responses.items() if isinstance(page, NamesPage)}
 
+    # In a large cluster each node stores a small fraction of the names. Ask for little at first,
+    # and request a full page only from the nodes whose first page was too short.
     replicas = layouts.layout.placement.register_set_size
     share = SHARE_SLACK * request.limit * replicas // max(len(nodes), 1) + SHARE_MIN
-    pages = await ask_for(min(share, request.limit), list(nodes))
-    if share < request.limit and (cut := _cut_short(pages, request.limit)):
-        pages |= await ask_for(request.limit, cut)
+    pages = await fetch_pages(min(share, request.limit), list(nodes))
+    truncated = _find_truncated(pages, request.limit) if share < request.limit else []
+    if truncated:
+        pages |= await fetch_pages(request.limit, truncated)
     if not pages:
         raise Unavailable("no storage node responds")
     names, following = merge(pages, request.limit, hidden=hidden)
-    missing = () if len(pages) == len(nodes) else _without_quorum(layouts, pages)
-    return Page(names, following, missing)
+    missing = () if len(pages) == len(nodes) else _find_partitions_without_quorum(layouts, pages)
+    return Page(names=names, next=following, missing=missing)
 
 
-def _cut_short(pages: Mapping[NodeId, NamesPage], limit: int) -> list[NodeId]:
-    """The nodes that may have more of the first `limit` names than they have sent."""
+def _find_truncated(pages: Mapping[NodeId, NamesPage], limit: int) -> list[NodeId]:
+    """Return the nodes whose pages may end before the last of the first `limit` merged names."""
     ends = {node: page.names[-1] for node, page in pages.items() if page.more and page.names}
     if not ends:
         return []
@@ -102,41 +109,47 @@ def _cut_short(pages: Mapping[NodeId, NamesPage], limit: int) -> list[NodeId]:
 def merge(
     pages: Mapping[NodeId, NamesPage], limit: int, *, hidden: bool = False
 ) -> tuple[tuple[str, ...], str | None]:
-    """Merge the nodes' pages as far as all reach; return names, and the name to continue after."""
-    best: dict[str, bytes] = {}
-    ends: list[str] = []
-    read: dict[bytes, NameEntry] = {}
+    """Merge the nodes' pages into one sorted page of at most `limit` register names.
 
-    def entry(data: bytes) -> NameEntry:
-        if data not in read:
+    Returns the names, and the name after which the next page begins, or None at the end.
+    """
+    newest: dict[str, bytes] = {}
+    page_ends: list[str] = []
+    decoded: dict[bytes, NameEntry] = {}
+
+    def decode_entry(data: bytes) -> NameEntry:
+        if data not in decoded:
             try:
-                read[data] = decode(data, NameEntry)
+                decoded[data] = decode(data, NameEntry)
             except BadMessage:
-                read[data] = CORRUPT
-        return read[data]
+                decoded[data] = CORRUPT
+        return decoded[data]
 
     for page in pages.values():
         for name, data in zip(page.names, page.entries, strict=True):
-            known = best.setdefault(name, data)
-            if known != data and entry(data).ballot > entry(known).ballot:
-                best[name] = data
+            known = newest.setdefault(name, data)
+            if known != data and decode_entry(data).ballot > decode_entry(known).ballot:
+                newest[name] = data
         if page.more and page.names:
-            ends.append(page.names[-1])
-    horizon = min(ends) if ends else None
-    wanted = attrgetter("hidden" if hidden else "listed")
+            page_ends.append(page.names[-1])
+    # Beyond the end of the shortest page, some node has not reported its names and deletions yet.
+    horizon = min(page_ends) if page_ends else None
+    is_wanted = attrgetter("hidden" if hidden else "listed")
     names = [
         name
-        for name in sorted(best)
-        if (horizon is None or name <= horizon) and wanted(entry(best[name]))
+        for name in sorted(newest)
+        if (horizon is None or name <= horizon) and is_wanted(decode_entry(newest[name]))
     ]
     if len(names) > limit:
         return tuple(names[:limit]), names[limit - 1]
     return tuple(names), horizon
 
 
-def _without_quorum(layouts: LayoutCache, pages: Mapping[NodeId, NamesPage]) -> tuple[int, ...]:
+def _find_partitions_without_quorum(
+    layouts: LayoutCache, pages: Mapping[NodeId, NamesPage]
+) -> tuple[int, ...]:
     return tuple(
         partition
         for partition in range(PARTITIONS)
-        if not quorum.reached(pages, layouts.quorum_sets(partition))
+        if not quorum.is_reached(pages, layouts.quorum_sets(partition))
     )

@@ -1,8 +1,7 @@
-"""The messages of the register service between nodes, and its rows on disk. Pure.
+"""The messages of the register protocol, and the rows that acceptors store. This module is pure.
 
-A register is named by a string; its partition follows from the name. Requests travel inside
-`EpochRequest`, which carries the epoch. Messages hold tuples of items, so that many registers can
-share one call.
+Requests travel inside an `EpochRequest`, which carries the sender's layout epoch. Most messages
+hold a tuple of items, so that many registers can share one call.
 """
 
 from __future__ import annotations
@@ -15,9 +14,9 @@ NAME_BYTES_MAX = 1024
 
 
 class Ballot(Message, frozen=True, array_like=True, order=True):
-    """The number of a proposal; unique, since it ends with its proposer.
+    """A Paxos proposal number. Ballots are ordered by round, and then by the proposer's node ID.
 
-    In round 0, `node` is instead a name for this one proposal, which begins with the epoch.
+    In round 0, `node` is instead a unique name for the proposal, which begins with the epoch.
     """
 
     round: int = 0
@@ -26,16 +25,16 @@ class Ballot(Message, frozen=True, array_like=True, order=True):
 
 ZERO = Ballot()
 CORRUPT = b"\xff"
-"""Marks a corrupt value: no valid one has this encoding."""
+"""Replaces a value whose checksum is wrong. No valid value has this encoding."""
 
 
 class AcceptorRow(Message, frozen=True, array_like=True):
-    """What an acceptor must never forget about one register.
+    """The durable state of a Paxos acceptor for one register.
 
     Attributes:
-        promised: No proposal below this ballot is accepted any more.
-        accepted: The ballot of `value`; ZERO when nothing was accepted.
-        value: An encoded RegisterValue; empty when nothing was accepted.
+        promised: The acceptor refuses proposals below this ballot.
+        accepted: The ballot with which `value` was accepted, or ZERO if there is no value.
+        value: An encoded RegisterValue, or empty if nothing was accepted.
     """
 
     promised: Ballot = ZERO
@@ -44,22 +43,21 @@ class AcceptorRow(Message, frozen=True, array_like=True):
 
 
 class Prepare(Message, frozen=True, array_like=True, tag="prepare"):
-    """CASPaxos phase one (Rystsov 2018, section 2.2): promise this ballot, and return the value."""
+    """Paxos phase one: asks an acceptor to refuse lower ballots, and to report its value."""
 
     name: str
     ballot: Ballot
 
 
 class Accept(Message, frozen=True, array_like=True, tag="accept"):
-    """CASPaxos phase two: accept the value, and promise `upcoming` to its proposer at once.
-
-    The promise lets the proposer skip phase one of its next proposal (section 2.2.1).
+    """Paxos phase two: asks an acceptor to store a new value for a register.
 
     Attributes:
         value: An encoded RegisterValue.
-        upcoming: The proposer's next ballot.
-        listed: Whether the register exists with this value, for listings.
-        hidden: Whether the register is deleted for its users, but still has a content.
+        upcoming: The proposer's next ballot. The acceptor promises it right away, so that the next
+            proposal can skip phase one.
+        listed: True if the register should appear in listings.
+        hidden: True if the register is soft-deleted, so that it appears only in listings of those.
     """
 
     name: str
@@ -71,7 +69,7 @@ class Accept(Message, frozen=True, array_like=True, tag="accept"):
 
 
 class Peek(Message, frozen=True, array_like=True, tag="peek"):
-    """Return what the acceptor holds, without promising anything."""
+    """Asks an acceptor for a register's ballots and value, without changing its state."""
 
     name: str
 
@@ -80,19 +78,19 @@ AcceptorRequest = Prepare | Accept | Peek
 
 
 class AcceptorRequests(Message, frozen=True, array_like=True):
-    """Requests to one acceptor."""
+    """A batch of Paxos requests for one acceptor, possibly about different registers."""
 
     items: tuple[AcceptorRequest, ...]
 
 
 class AcceptorResponse(Message, frozen=True, array_like=True):
-    """An acceptor's response.
+    """An acceptor's response to a Prepare, Accept or Peek request.
 
     Attributes:
-        granted: Whether the acceptor promised or accepted; for Peek, whether its row is readable.
-        promised: The acceptor's current promise.
-        accepted: The ballot that it has accepted.
-        value: The value of that ballot; left out in responses to Accept.
+        granted: True if the acceptor promised or accepted. For Peek, True if its row is readable.
+        promised: The highest ballot that the acceptor has promised.
+        accepted: The ballot of the acceptor's value.
+        value: The acceptor's value. It is omitted in responses to Accept.
     """
 
     granted: bool
@@ -102,13 +100,13 @@ class AcceptorResponse(Message, frozen=True, array_like=True):
 
 
 class AcceptorResponses(Message, frozen=True, array_like=True):
-    """Responses in the order of the requests."""
+    """An acceptor's responses to a batch of requests, in the order of the requests."""
 
     items: tuple[AcceptorResponse, ...]
 
 
 class Refusal(Message, frozen=True, array_like=True):
-    """An operation that was refused, the reason, and the register's version at that time."""
+    """The record of a refused operation, kept so that a retry receives the same response."""
 
     sequence: int
     reason: str
@@ -116,14 +114,14 @@ class Refusal(Message, frozen=True, array_like=True):
 
 
 class Session(Message, frozen=True, array_like=True):
-    """The operations of one client session that a register remembers.
+    """A register's record of one client's recent operations, which is used to detect retries.
 
     Attributes:
-        floor: Operations up to this sequence number are too old to be recognised.
-        sequences: The operations that succeeded and are remembered, ascending.
-        versions: The version that each of them made, or found.
-        refusals: The refused operations, oldest first. Older nodes evaluate them again.
-        used: The wall time in seconds at which the session's last operation was sent.
+        floor: Operations up to this sequence number may have been dropped from the record.
+        sequences: The sequence numbers of the recent successful operations, in ascending order.
+        versions: The register's version after each of those operations.
+        refusals: The refused operations, oldest first. Older releases ignore this field.
+        used: The wall time, in seconds, at which the client sent its last operation.
     """
 
     name: str
@@ -135,14 +133,14 @@ class Session(Message, frozen=True, array_like=True):
 
 
 class RegisterValue(Message, frozen=True, array_like=True):
-    """The value of a register: all that its acceptors agree on.
+    """The complete replicated state of a register.
 
     Attributes:
-        version: Grows with every change that users can see.
-        data: The content, or None when the register does not exist (any more).
-        sessions: For recognising retries; the least recently used session first.
-        hidden: A content that is kept although the register does not exist for its users. Nodes
-            that do not know this field drop it with their next change.
+        version: Increases with every change that users can see.
+        data: The content, or None if the register was deleted or never created.
+        sessions: The recent operations of each client, with the least recently used session first.
+        hidden: The content of a soft-deleted register, which users no longer see. Older releases
+            drop this field with their next change.
     """
 
     version: int = 0
@@ -152,16 +150,15 @@ class RegisterValue(Message, frozen=True, array_like=True):
 
 
 class Operation(Message, frozen=True, array_like=True):
-    """A change of one register, or a read of it.
+    """A request to read or change one register.
 
     Attributes:
-        action: The encoded action; which actions exist depends on the kind of register.
-        session: Session of the client, or empty when repeating the action is harmless by itself,
-            which it must be when it returns an output.
-        sequence: Number within the session.
-        at: The sender's wall time in seconds, which keeps the session from being forgotten as idle;
-            0 when that does not matter.
-        epoch: The sender's when it first tried the operation; 0 from earlier releases.
+        action: The encoded action. The available actions depend on the kind of register.
+        session: The name of the client's session, which is used to detect retries. It is empty for
+            an idempotent action. Only such actions may return an output.
+        sequence: The operation's number within the session.
+        at: The sender's wall time in seconds, which keeps the session from expiring, or 0.
+        epoch: The sender's layout epoch at the first attempt. Older releases send 0.
     """
 
     action: bytes
@@ -172,7 +169,7 @@ class Operation(Message, frozen=True, array_like=True):
 
 
 class Submit(Message, frozen=True, array_like=True):
-    """Asks the receiver to propose these operations on a register, in this order."""
+    """Asks a node to commit these operations on the register `name`, in order."""
 
     name: str
     operations: tuple[Operation, ...]
@@ -187,15 +184,15 @@ class Result(enum.StrEnum):
     REFUSED = "refused"
     """The operation's condition did not hold, or it exceeded a limit; `output` says which."""
     FORGOTTEN = "forgotten"
-    """The retry came too late to be recognised. It was not applied now."""
+    """The operation is too old to tell whether it is a retry. This attempt was not applied."""
 
 
 class OperationResponse(Message, frozen=True, array_like=True):
-    """The result of one operation.
+    """The result of one operation on a register.
 
     Attributes:
-        version: The register's version after it (for a retry: after its first try).
-        output: What the action returns.
+        version: The register's version after the operation. A retry reports the original version.
+        output: The data that the action returned, or the reason for a refusal.
     """
 
     result: Result
@@ -204,32 +201,26 @@ class OperationResponse(Message, frozen=True, array_like=True):
 
 
 class SubmitResponse(Message, frozen=True, array_like=True):
-    """Results in order, or why the proposer reached none (`unavailable`)."""
+    """The results of the submitted operations in order, or an error message in `unavailable`."""
 
     items: tuple[OperationResponse, ...] = ()
     unavailable: str = ""
 
 
 class Submits(Message, frozen=True, array_like=True):
-    """Operations on different registers, that have the same proposer."""
+    """A batch of operations on different registers, sent to one proposer in a single call."""
 
     items: tuple[Submit, ...]
 
 
 class SubmitResponses(Message, frozen=True, array_like=True):
-    """Responses to Submits, in order."""
+    """A proposer's responses to a batch of requests, in the order of the requests."""
 
     items: tuple[SubmitResponse, ...]
 
 
 class NamesRequest(Message, frozen=True, array_like=True):
-    """List registers by name.
-
-    Attributes:
-        prefix: What names begin with.
-        after: Only names after this one.
-        limit: Maximum number of rows.
-    """
+    """Asks a node for up to `limit` register names that begin with `prefix` and follow `after`."""
 
     prefix: str
     after: str
@@ -237,7 +228,13 @@ class NamesRequest(Message, frozen=True, array_like=True):
 
 
 class NameEntry(Message, frozen=True, array_like=True):
-    """A register's entry in an acceptor's listing: whether it exists or is hidden at a ballot."""
+    """An entry in a node's index of register names, which listings read instead of the values.
+
+    Attributes:
+        ballot: The ballot of the value that the entry describes.
+        listed: True if the register exists.
+        hidden: True if the register is soft-deleted.
+    """
 
     ballot: Ballot
     listed: bool
@@ -245,10 +242,12 @@ class NameEntry(Message, frozen=True, array_like=True):
 
 
 class NamesPage(Message, frozen=True, array_like=True):
-    """Names in order, with an encoded NameEntry each; `more` when the limit cut them.
+    """One node's page of register names, in ascending order.
 
-    The entries stay encoded, since those of different nodes are mostly equal: only different ones
-    have to be decoded.
+    Attributes:
+        entries: An encoded NameEntry for each name. Replicas mostly send equal entries, so the
+            receiver can compare them without decoding each one.
+        more: True if further names follow this page.
     """
 
     names: tuple[str, ...]
@@ -257,11 +256,11 @@ class NamesPage(Message, frozen=True, array_like=True):
 
 
 class PartitionsRequest(Message, frozen=True, array_like=True):
-    """List the names of all registers in some partitions.
+    """Asks a node for the names of all registers that it stores in the given partitions.
 
     Attributes:
-        partitions: The partitions, in ascending order.
-        after: Only rows after this storage key; empty to begin.
+        partitions: The partition numbers, in ascending order.
+        after: The storage key at which the previous page ended, or empty for the first page.
     """
 
     partitions: tuple[int, ...]

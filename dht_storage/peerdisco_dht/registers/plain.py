@@ -1,4 +1,4 @@
-"""The plain register: some bytes that are created once, compared and set, and deleted."""
+"""The actions of a plain register, whose content is opaque bytes."""
 
 from __future__ import annotations
 
@@ -9,27 +9,30 @@ VALUE_BYTES_MAX = 1 << 20
 
 
 class Create(Message, frozen=True, array_like=True, tag="create"):
-    """Write the value unless the register exists; returns the current value."""
+    """An action that writes `value` unless the register exists, and returns the resulting value."""
 
     value: bytes
 
 
 class CompareAndSet(Message, frozen=True, array_like=True, tag="set"):
-    """Write the value if the register has this version; 0 for one that does not exist."""
+    """An action that writes `value` only if the register has the expected version.
+
+    An expected version of 0 means that the register must not exist.
+    """
 
     expected_version: int
     value: bytes
 
 
 class Delete(Message, frozen=True, array_like=True, tag="delete"):
-    """Delete the register."""
+    """An action that deletes the register."""
 
 
 Action = Create | CompareAndSet | Delete
 
 
 class PlainKind:
-    """The `Kind` of plain registers."""
+    """Applies create, compare-and-set and delete actions to a register that holds opaque bytes."""
 
     def load(self, data: bytes) -> object:
         return data
@@ -43,7 +46,7 @@ class PlainKind:
         return False
 
     def first_version(self, forgotten: int) -> int:
-        """A new register has version 1, by which its users know that it was never changed."""
+        """Return 0, so that version 1 always identifies a register that was never updated."""
         del forgotten
         return 0
 
@@ -55,11 +58,12 @@ class PlainKind:
             case Create(value):
                 if content is not None:
                     return NoChange(self.dump(content))
-                return Change(value, value)
+                return Change(content=value, output=value)
             case CompareAndSet(expected, value):
                 current = version if content is not None else 0
                 if current != expected:
-                    return Refuse(f"the current version is {current}", is_past(expected, version))
+                    reason = f"the current version is {current}"
+                    return Refuse(reason, permanent=is_past(expected, version))
                 return Change(value)
             case Delete():
                 return NoChange() if content is None else Change(None)

@@ -1,13 +1,41 @@
-"""The proposer of CASPaxos for many registers, with batching.
+"""`Proposer`: commits operations on registers with CASPaxos (Rystsov, 2018).
 
-Any node may propose for any register at any time without affecting safety. For speed all nodes send
-a register's operations to the same one, the first reachable replica. It applies all that arrived
-during a round as one batch, and since its acceptors have promised it the next ballot already
-(Rystsov 2018, section 2.2.1), a batch costs one round trip and one sync. So does the first batch of
-a new register: see round 0 in `acceptor.py`.
+Theory of operation
+-------------------
 
-The rules are in `quorum.py` and `value.py`; this module runs the rounds. `service.py` receives
-operations, `router.py` sends them.
+Every replica of a register is an *acceptor*, and stores a promised ballot, an accepted ballot and a
+value. A *ballot* is a round number together with the proposer's node ID. A round has two phases:
+
+1. Prepare. The proposer asks the acceptors to promise that they will refuse lower ballots. Each one
+   reports what it accepted last. Once a majority has promised, the proposer takes the value with
+   the highest ballot.
+2. Accept. The proposer applies the operations to that value, and sends the result to the acceptors.
+   The result is *chosen*, or committed, when a majority has stored it.
+
+Any two majorities share an acceptor. A later round therefore either finds the chosen value and
+builds on it, or has made that acceptor refuse the earlier round. So any node may propose at any
+time, and no committed write is lost.
+
+For speed, all nodes send a register's operations to its first reachable replica, which commits
+everything that arrived during one round as the next batch. An Accept also asks for a promise of the
+proposer's next ballot, so the next batch skips phase one and costs one round trip and one sync. The
+first batch of a new register costs the same (see round 0 in `acceptor.py`).
+
+A worked example
+----------------
+
+The nodes a, b and c are the acceptors of a tag. "2a" is the ballot of round 2 from node a.
+
+    a creates the tag   Accept(round 0, [x], next 1a)   a, b and c accept: [x] is chosen
+    a appends y         Accept(1a, [x y], next 2a)      a and b accept: [x y] is chosen
+    a is cut off before it can respond, so the sender retries its append through c.
+    c has no promise    Prepare(1c)                     b refuses, because it has promised 2a
+    c tries again       Prepare(3c)                     b reports [x y] at 1a, c reports [x]
+    c builds on [x y]   Accept(3c, [x y], next 4c)      b and c accept: the append has succeeded
+    a returns, with z   Accept(2a, [x y z], next 3a)    b and c refuse, so a must prepare again
+
+Node c does not append y twice, because the value also records which operations it contains
+(`value.py`).
 """
 
 from __future__ import annotations
@@ -16,6 +44,7 @@ import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.context import StorageContext
@@ -38,56 +67,61 @@ from peerdisco_dht.registers.messages import (
     SubmitResponse,
 )
 from peerdisco_dht.registers.rows import AcceptorRows, row_key
-from peerdisco_dht.registers.value import DecodedValue, Kind, close_value, open_value, perform
+from peerdisco_dht.registers.value import DecodedValue, Kind, decode_value, encode_value, perform
 
 BATCH_MAX = 256
-"""Operations that share a round."""
+"""Maximum number of operations that share a round."""
 WAITING_MAX = 4096
-"""Operations that may wait for one register before more are refused."""
+"""Maximum number of operations that may wait for one register. Further ones are refused."""
 ROUNDS_MAX = 12
-"""Rounds tried for a batch before it fails as unavailable."""
+"""A batch fails as unavailable after this many rounds."""
 BACKOFF_S = 0.004
-"""Unit of the random pause after a lost round: about a round trip."""
+"""The unit of the random pause after losing a round to another proposer: about one round trip."""
 SILENCE_BACKOFF_S = 0.1
-"""Unit of the pause after a round with too few responses: no other proposer won it, and
-an immediate retry would only cost a sync here and refused connections there."""
+"""The unit of the pause after a round in which too few acceptors responded.
+
+An immediate retry would only cost another disk sync and more failed connections.
+"""
 SILENCE_BACKOFF_S_MAX = 0.5
 NO_UNANIMITY_S = 5.0
-"""How long nothing is proposed in round 0 after an acceptor failed to respond there."""
+"""How long the proposer avoids round 0 after an acceptor has failed to respond in such a round."""
 TIMEOUT_SHARE = 0.75
-"""The share of a caller's timeout after which an undecided operation is reported as unknown."""
-NEVER_WRITTEN = DecodedValue(0, None, ())
-
-KindOf = Callable[[str], Kind]
-"""The kind of a register, by its name; raises BadMessage when there is none."""
-Observe = Callable[[str, object | None], None]
-"""Called with the content of a register after each chosen batch."""
-
+"""The fraction of a caller's timeout after which a pending operation is reported as unknown."""
 PROMISES_MAX = 4096
 PROMISES_BYTES_MAX = 32 << 20
-"""The total encoded size of the kept promises; decoded, they take several times as much."""
+"""Maximum encoded size of the cached values. Decoded, they take several times as much memory."""
+NEVER_WRITTEN = DecodedValue(version=0, content=None, sessions=())
+
+KindOf = Callable[[str], Kind]
+"""Returns the kind of the register with a given name, or raises BadMessage for an unknown kind."""
+Observe = Callable[[str, object | None], None]
+"""Receives a register's name and new content after each committed batch."""
+
+_Outcome = asyncio.Future[tuple[OperationResponse, ...]]
 
 
 class _TooFewReachable(Exception):
-    """A round failed without a refusal: too few acceptors can be reached."""
+    """A round failed because too few acceptors responded, although none refused."""
 
 
-_Outcome = asyncio.Future[tuple[OperationResponse, ...]]
-_Waiting = tuple[tuple[Operation, ...], _Outcome]
-"""Operations and the future of their responses."""
+class _Submission(NamedTuple):
+    operations: tuple[Operation, ...]
+    outcome: _Outcome
 
 
 @dataclass(slots=True)
 class _Queue:
-    waiting: deque[_Waiting] = field(default_factory=deque)
-    operations: int = 0
+    waiting: deque[_Submission] = field(default_factory=deque)
+    operation_count: int = 0
 
 
 class Proposer:
-    """Runs rounds for the registers whose operations were submitted to this node.
+    """Commits the register operations that are submitted to this node, in batches.
 
     Args:
-        rows: This node's acceptor rows, to guess which registers are new.
+        rows: This node's acceptor state, which is used to guess whether a register is new.
+        kind_of: Returns the rules that apply to the register with a given name.
+        observe: Called with a register's name and content after each commit.
     """
 
     def __init__(
@@ -105,288 +139,323 @@ class Proposer:
         self._kind_of = kind_of
         self._observe = observe
         self._queues: dict[str, _Queue] = {}
-        self._promises = Promises()
-        self._firsts = 0
-        self._no_unanimity_until = 0.0
+        self._promises = PromiseCache()
+        self._round_0_count = 0
+        self._avoid_round_0_until = 0.0
 
     async def submit(
         self, name: str, operations: Sequence[Operation]
     ) -> tuple[OperationResponse, ...]:
-        """Perform operations on a register, in order, in one round.
+        """Apply `operations` to a register in order and in one round, and return their results.
 
-        Raises Unavailable when no quorum could be reached; the operations may or may not have
-        taken effect then, and BadMessage for a name that no register can have.
+        Raises:
+            Unavailable: No quorum was reached. The operations may still have taken effect.
+            BadMessage: `name` is not a valid register name.
         """
-        return await self._begin(name, operations)
+        return await self._enqueue(name, operations)
 
     async def respond(
         self, requests: Sequence[Submit], timeout_s: float
     ) -> tuple[SubmitResponse, ...]:
-        """Perform the requests of a peer; return each one's results, or why there are none.
+        """Commit a peer's requests concurrently, and return a result or an error for each.
 
-        Requests that share a call do not wait for each other indefinitely: those that are undecided
-        after `timeout_s` are reported as such.
+        A request that is still pending after `timeout_s` seconds is reported as timed out, so that
+        one slow register does not hold up the other responses.
         """
         outcomes: list[_Outcome | SubmitResponse] = []
         for request in requests:
             try:
-                outcomes.append(self._begin(request.name, request.operations))
+                outcomes.append(self._enqueue(request.name, request.operations))
             except (Unavailable, BadMessage) as error:
                 outcomes.append(SubmitResponse(unavailable=str(error)))
-        begun = [outcome for outcome in outcomes if isinstance(outcome, asyncio.Future)]
+        pending = [outcome for outcome in outcomes if isinstance(outcome, asyncio.Future)]
         try:
-            if begun:
-                await asyncio.wait(begun, timeout=timeout_s)
-            return tuple(map(_response_of, outcomes))
+            if pending:
+                await asyncio.wait(pending, timeout=timeout_s)
+            return tuple(map(_to_response, outcomes))
         finally:
-            for outcome in begun:
+            for outcome in pending:
                 outcome.cancel()
 
-    def forget(self) -> None:
-        """Free the promises, of which none holds once registers may have been forgotten."""
-        self._promises = Promises()
+    def drop_promises(self) -> None:
+        """Empty the cache of promises, which become invalid when tombstones are removed."""
+        self._promises = PromiseCache()
 
-    def _begin(self, name: str, operations: Sequence[Operation]) -> _Outcome:
-        """Queue operations for a register's next round; raises Unavailable or BadMessage."""
+    def _enqueue(self, name: str, operations: Sequence[Operation]) -> _Outcome:
+        """Queue operations for a register's next round, and return a future of their results."""
+        # Both calls raise BadMessage for an invalid name, which must not reach the background task.
         self._kind_of(name)
         row_key(name)
-        queue = self._queues.get(name)
-        idle = queue is None
-        queue = queue or _Queue()
-        if queue.operations + len(operations) > WAITING_MAX:
+        is_idle = name not in self._queues
+        queue = _Queue() if is_idle else self._queues[name]
+        if queue.operation_count + len(operations) > WAITING_MAX:
             raise Unavailable(f"too many pending operations on {name} (limit {WAITING_MAX})")
-        future: _Outcome = asyncio.get_running_loop().create_future()
-        queue.waiting.append((tuple(operations), future))
-        queue.operations += len(operations)
-        if idle:
+        outcome: _Outcome = asyncio.get_running_loop().create_future()
+        queue.waiting.append(_Submission(tuple(operations), outcome))
+        queue.operation_count += len(operations)
+        if is_idle:
             task = self._context.background.start(self._drain(name, queue))
             self._queues[name] = queue
             # A task that is cancelled before its first step runs no `finally`.
-            task.add_done_callback(lambda _: self._abandon(name, queue, ()))
-        return future
+            task.add_done_callback(lambda _: self._close_queue(name, queue, ()))
+        return outcome
 
     async def _drain(self, name: str, queue: _Queue) -> None:
-        """Commit batches until nothing waits."""
-        batch: list[_Waiting] = []
+        """Commit one batch after another until the register's queue is empty."""
+        batch: list[_Submission] = []
         try:
             while queue.waiting:
-                batch = _next_batch(queue)
-                operations = [operation for each, _ in batch for operation in each]
+                batch = _take_batch(queue)
+                operations = [operation for submitted, _ in batch for operation in submitted]
                 try:
                     responses = iter(await self._commit(name, operations))
                 except Unavailable as error:
-                    for _, future in batch:
-                        _fail(future, str(error), unknown=error.unknown)
+                    for _, outcome in batch:
+                        _fail(outcome, str(error), unknown=error.unknown)
                     continue
-                for each, future in batch:
-                    mine = tuple(next(responses) for _ in each)
-                    if not future.done():
-                        future.set_result(mine)
+                for submitted, outcome in batch:
+                    results = tuple(next(responses) for _ in submitted)
+                    if not outcome.done():
+                        outcome.set_result(results)
         finally:
-            self._abandon(name, queue, batch)
+            self._close_queue(name, queue, batch)
 
-    def _abandon(self, name: str, queue: _Queue, batch: Sequence[_Waiting]) -> None:
-        """Forget a queue, and fail what still waits in it."""
+    def _close_queue(self, name: str, queue: _Queue, batch: Sequence[_Submission]) -> None:
+        """Remove a register's queue, and fail any operations that have no result yet."""
         if self._queues.get(name) is not queue:
             return
         del self._queues[name]
-        for _, future in (*batch, *queue.waiting):
-            _fail(future, "the storage is stopping", unknown=True)
+        for _, outcome in (*batch, *queue.waiting):
+            _fail(outcome, "the storage is stopping", unknown=True)
 
     async def _commit(self, name: str, operations: Sequence[Operation]) -> list[OperationResponse]:
-        """Propose a batch until it is chosen, in at most ROUNDS_MAX rounds; return its results."""
+        """Run Paxos rounds until a batch of operations is committed, and return their results.
+
+        Raises Unavailable after ROUNDS_MAX failed rounds.
+        """
         kind = self._kind_of(name)
         partition = partition_of_name(name)
-        proposed = False
-        floor = 0
+        # Once an Accept has been sent, a failure no longer proves that nothing was written. Another
+        # proposer may find the value on a single acceptor, and commit it.
+        was_proposed = False
+        highest_round = 0
         for attempt in range(ROUNDS_MAX):
             sets = self._context.layouts.quorum_sets(partition)
             try:
                 promise = self._promises.take(name)
                 if promise is None and attempt == 0 and self._seems_new(name, sets):
-                    promise = self._first_promise(sets)
-                elif promise is None or not self._holds(promise, partition):
-                    floor, promise = await self._prepare(name, kind, sets, floor)
-                if promise is not None and self._holds(promise, partition):
+                    promise = self._make_round_0_promise(sets)
+                elif promise is None or not self._is_valid(promise, partition):
+                    highest_round, promise = await self._prepare(name, kind, sets, highest_round)
+                # The layout may have changed during phase one.
+                if promise is not None and self._is_valid(promise, partition):
                     forgetting = self._context.layouts.layout.forgetting
-                    opened, responses = _perform_all(promise.opened, operations, kind, forgetting)
-                    proposed = True
-                    floor = promise.ballot.round + 1
-                    if await self._accept(name, kind, promise, opened):
-                        self._observe(name, opened.content)
+                    value, responses = _perform_all(promise.value, operations, kind, forgetting)
+                    was_proposed = True
+                    highest_round = promise.ballot.round + 1
+                    if await self._accept(name, kind, promise, value):
+                        self._observe(name, value.content)
                         return responses
                     if promise.ballot.round == 0:
-                        continue
+                        continue  # Round 0 was only a guess, so run phase one without a pause.
             except StaleEpoch:
                 continue
             except _TooFewReachable:
                 pause_s = min(SILENCE_BACKOFF_S * (attempt + 1), SILENCE_BACKOFF_S_MAX)
                 await asyncio.sleep(self._context.rng.uniform(0.5, 1) * pause_s)
             else:
+                # Without a random pause, two proposers could outbid each other forever.
                 await asyncio.sleep(self._context.rng.uniform(0, BACKOFF_S * (attempt + 1)))
-        raise Unavailable(f"no quorum for {name} among {sets}", unknown=proposed)
+        raise Unavailable(f"no quorum for {name} among {sets}", unknown=was_proposed)
 
-    def _holds(self, promise: Promise, partition: int) -> bool:
-        """Whether a promise is of the present acceptors, and they cannot have forgotten it."""
+    def _is_valid(self, promise: Promise, partition: int) -> bool:
+        """Return True if a promise came from the current acceptors, and they still remember it."""
         layouts = self._context.layouts
+        # Removing a tombstone erases the acceptors' promises. Using an older promise afterwards
+        # could overwrite a new register of the same name.
         is_recent = promise.epoch > layouts.layout.forgetting.epoch
         return is_recent and promise.sets == layouts.quorum_sets(partition)
 
     def _seems_new(self, name: str, sets: QuorumSets) -> bool:
-        """Whether a proposal in round 0 is likely to be accepted. A wrong guess costs a round."""
+        """Guess whether a register is new, so that it can be created without phase one.
+
+        A wrong guess is safe, and costs one round trip.
+        """
         return (
             len(sets) == 1
             and self._context.me in sets[0]
-            and asyncio.get_running_loop().time() >= self._no_unanimity_until
+            and asyncio.get_running_loop().time() >= self._avoid_round_0_until
             and self._rows.is_blank(name)
         )
 
-    def _first_promise(self, sets: QuorumSets) -> Promise:
-        """Make a promise for round 0, with a unique ballot: equal ballots must mean equal values.
-
-        The ballot begins with the epoch, which determines the replica set that must accept it: a
-        chosen value then outranks leftovers of earlier replica sets. The ballot is proposed without
-        an await in between, hence in this epoch. The tilde sorts after ballots made without an
-        epoch.
-        """
-        self._firsts += 1
-        proposer = f"~{self._context.layouts.epoch:016d}/{self._session}/{self._firsts}"
-        return Promise(sets, Ballot(0, proposer), NEVER_WRITTEN, epoch=self._context.layouts.epoch)
+    def _make_round_0_promise(self, sets: QuorumSets) -> Promise:
+        """Return a promise for creating a register in round 0, without asking any acceptor."""
+        epoch = self._context.layouts.epoch
+        # Equal ballots must mean equal values, so every proposal gets a unique name.
+        self._round_0_count += 1
+        # The name begins with the epoch, so that a chosen value outranks failed proposals that were
+        # left on an earlier replica set. The caller proposes it without an await in between, and
+        # thus in this epoch. The tilde sorts after names that were made without an epoch.
+        proposal = f"~{epoch:016d}/{self._session}/{self._round_0_count}"
+        return Promise(sets=sets, ballot=Ballot(0, proposal), value=NEVER_WRITTEN, epoch=epoch)
 
     async def _prepare(
-        self, name: str, kind: Kind, sets: QuorumSets, floor: int
+        self, name: str, kind: Kind, sets: QuorumSets, highest_round: int
     ) -> tuple[int, Promise | None]:
-        """Run phase one above round `floor`; return the highest round seen and any promise."""
-        ballot, epoch = Ballot(floor + 1, self._context.me), self._context.layouts.epoch
+        """Run phase one of Paxos with a ballot just above `highest_round`.
+
+        Returns the highest round number seen so far, and the quorum's promise. The promise is None
+        if the ballot was too low.
+        """
+        ballot = Ballot(highest_round + 1, self._context.me)
+        epoch = self._context.layouts.epoch
         responses = await self._acceptors.ask(sets, Prepare(name, ballot))
-        highest = max([floor + 1, *(held.promised.round for held in responses.values())])
-        granted = {node: held for node, held in responses.items() if held.granted}
-        if not quorum.reached(granted, sets):
+        promised_rounds = [response.promised.round for response in responses.values()]
+        highest_round = max([ballot.round, *promised_rounds])
+        granted = {node: response for node, response in responses.items() if response.granted}
+        if not quorum.is_reached(granted, sets):
             if len(granted) == len(responses):
                 raise _TooFewReachable
-            return highest, None
+            return highest_round, None
         if quorum.is_disputed(granted):
+            # A disk has corrupted the newest value. Other acceptors may have an intact copy.
             others = await self._acceptors.peek(sets, Peek(name))
-            ballot_of_all = quorum.newest(granted).accepted
-            granted |= {n: held for n, held in others.items() if held.accepted == ballot_of_all}
+            newest = quorum.find_newest(granted).accepted
+            granted |= {node: other for node, other in others.items() if other.accepted == newest}
         try:
-            opened = open_value(quorum.newest(granted).value, kind)
+            value = decode_value(quorum.find_newest(granted).value, kind)
         except BadMessage as error:
             raise Unavailable(f"cannot decode the value of {name}: {error}") from error
-        return highest, Promise(sets, ballot, opened, epoch=epoch)
+        return highest_round, Promise(sets=sets, ballot=ballot, value=value, epoch=epoch)
 
-    async def _accept(self, name: str, kind: Kind, promise: Promise, opened: DecodedValue) -> bool:
-        """Run phase two; return whether the value was chosen, and keep the next promise."""
+    async def _accept(self, name: str, kind: Kind, promise: Promise, value: DecodedValue) -> bool:
+        """Run phase two of Paxos, and return True if `value` was committed.
+
+        On success, the acceptors' promise of the next ballot is cached for the next batch.
+        """
         upcoming = Ballot(promise.ballot.round + 1, self._context.me)
-        value = close_value(opened, kind)
-        hidden = opened.content is not None and kind.is_hidden(opened.content)
-        listed = opened.content is not None and not hidden
-        request = Accept(name, promise.ballot, value, upcoming, listed, hidden)
-        if promise.ballot.round == 0:
-            chosen = await self._accept_first(promise.sets, request)
-        else:
-            chosen = await self._accept_later(promise.sets, request)
-        if not chosen:
-            return False
-        self._promises.keep(
-            name, Promise(promise.sets, upcoming, opened, len(value), promise.epoch)
+        encoded = encode_value(value, kind)
+        is_hidden = value.content is not None and kind.is_hidden(value.content)
+        request = Accept(
+            name=name,
+            ballot=promise.ballot,
+            value=encoded,
+            upcoming=upcoming,
+            listed=value.content is not None and not is_hidden,
+            hidden=is_hidden,
         )
+        if promise.ballot.round == 0:
+            is_chosen = await self._accept_unanimously(promise.sets, request)
+        else:
+            is_chosen = await self._accept_by_majority(promise.sets, request)
+        if not is_chosen:
+            return False
+        next_promise = Promise(
+            sets=promise.sets, ballot=upcoming, value=value, size=len(encoded), epoch=promise.epoch
+        )
+        self._promises.keep(name, next_promise)
         return True
 
-    async def _accept_first(self, sets: QuorumSets, request: Accept) -> bool:
-        """Propose in round 0; return whether all acceptors accepted."""
+    async def _accept_unanimously(self, sets: QuorumSets, request: Accept) -> bool:
         responses = await self._acceptors.ask_unanimous(sets, request)
-        granted = [node for node, held in responses.items() if held.granted]
-        if quorum.unanimous(granted, sets):
+        granted = [node for node, response in responses.items() if response.granted]
+        if quorum.is_unanimous(granted, sets):
             return True
         if len(granted) == len(responses):
-            self._no_unanimity_until = asyncio.get_running_loop().time() + NO_UNANIMITY_S
+            # Nobody refused, so an acceptor is unreachable and would delay every new register.
+            self._avoid_round_0_until = asyncio.get_running_loop().time() + NO_UNANIMITY_S
         return False
 
-    async def _accept_later(self, sets: QuorumSets, request: Accept) -> bool:
+    async def _accept_by_majority(self, sets: QuorumSets, request: Accept) -> bool:
         responses = await self._acceptors.ask(sets, request)
-        granted = [node for node, held in responses.items() if held.granted]
-        if quorum.reached(granted, sets):
+        granted = [node for node, response in responses.items() if response.granted]
+        if quorum.is_reached(granted, sets):
             return True
         if len(granted) == len(responses):
             raise _TooFewReachable
         return False
 
 
-def _next_batch(queue: _Queue) -> list[_Waiting]:
+def _take_batch(queue: _Queue) -> list[_Submission]:
+    """Remove and return the oldest submissions that fit into one round, but at least one."""
     batch = [queue.waiting.popleft()]
-    size = len(batch[0][0])
-    while queue.waiting and size + len(queue.waiting[0][0]) <= BATCH_MAX:
+    size = len(batch[0].operations)
+    while queue.waiting and size + len(queue.waiting[0].operations) <= BATCH_MAX:
         batch.append(queue.waiting.popleft())
-        size += len(batch[-1][0])
-    queue.operations -= size
+        size += len(batch[-1].operations)
+    queue.operation_count -= size
     return batch
 
 
 def _perform_all(
-    opened: DecodedValue, operations: Sequence[Operation], kind: Kind, forgetting: Forgetting
+    value: DecodedValue, operations: Sequence[Operation], kind: Kind, forgetting: Forgetting
 ) -> tuple[DecodedValue, list[OperationResponse]]:
-    if opened.content is None:
-        version = max(opened.version, kind.first_version(forgetting.version))
-        opened = DecodedValue(version, None, opened.sessions)
+    """Apply `operations` to `value` in order, and return the new value and their results."""
+    if value.content is None:
+        # The name may have belonged to a register whose tombstone is gone. Reusing that register's
+        # version numbers would let an old conditional write succeed.
+        version = max(value.version, kind.first_version(forgetting.version))
+        value = DecodedValue(version=version, content=None, sessions=value.sessions)
     responses = []
     for operation in operations:
         if is_late(operation, forgetting):
-            responses.append(OperationResponse(Result.FORGOTTEN, 0))
+            responses.append(OperationResponse(Result.FORGOTTEN, version=0))
             continue
-        opened, response = perform(opened, operation, kind)
+        value, response = perform(value, operation, kind)
         responses.append(response)
-    return opened, responses
+    return value, responses
 
 
 def is_late(operation: Operation, forgetting: Forgetting) -> bool:
-    """Whether an earlier try may have been applied to a register that is forgotten."""
+    """Return True if an operation is too old to be applied safely.
+
+    An earlier attempt may have been applied to a register that has since been deleted and erased.
+    No record of that attempt would remain, so the operation could take effect twice.
+    """
     return 0 < operation.epoch <= forgetting.before
 
 
-def _fail(future: _Outcome, reason: str, *, unknown: bool) -> None:
-    if not future.done():
-        future.set_exception(Unavailable(reason, unknown=unknown))
-        future.exception()  # the caller may be gone already
+def _fail(outcome: _Outcome, reason: str, *, unknown: bool) -> None:
+    if not outcome.done():
+        outcome.set_exception(Unavailable(reason, unknown=unknown))
+        outcome.exception()  # If the caller is gone, asyncio would log an unretrieved exception.
 
 
-def _response_of(outcome: _Outcome | SubmitResponse) -> SubmitResponse:
+def _to_response(outcome: _Outcome | SubmitResponse) -> SubmitResponse:
     if isinstance(outcome, SubmitResponse):
         return outcome
     if not outcome.done():
         return SubmitResponse(unavailable="timed out; the outcome is unknown")
     error = outcome.exception()
-    return (
-        SubmitResponse(outcome.result())
-        if error is None
-        else SubmitResponse(unavailable=str(error))
-    )
+    if error is not None:
+        return SubmitResponse(unavailable=str(error))
+    return SubmitResponse(items=outcome.result())
 
 
 @dataclass(frozen=True, slots=True)
 class Promise:
-    """A ballot that a quorum has promised us, and the value chosen before it.
+    """The result of Paxos phase one, which entitles this node to propose one value.
 
     Attributes:
-        sets: The replica sets whose majorities have promised the ballot.
-        ballot: The next ballot.
-        size: Bytes of the encoded value.
-        epoch: That of the round with which this proposer began on the register.
+        sets: The replica sets whose majorities have made the promise.
+        ballot: The ballot to use for the proposal.
+        value: The register's newest value, which the proposal must build on.
+        size: The size of the encoded value in bytes.
+        epoch: The layout epoch in which this proposer first obtained a promise for the register.
     """
 
     sets: QuorumSets
     ballot: Ballot
-    opened: DecodedValue
+    value: DecodedValue
     size: int = 0
     epoch: int = 0
 
 
-class Promises:
-    """The newest promises, by the names of their registers.
+class PromiseCache:
+    """A least-recently-used cache of Paxos promises, by register name.
 
-    A promise lets the next round skip phase one and the decoding of the value; forgetting it costs
-    a round trip. The oldest are evicted beyond a number and a total size: the content of a long tag
-    takes megabytes.
+    A cached promise lets the next round skip phase one and the decoding of the value. The cache is
+    limited by size as well as by count, because the value of a long tag takes megabytes.
     """
 
     def __init__(self) -> None:
@@ -394,7 +463,7 @@ class Promises:
         self._bytes = 0
 
     def keep(self, name: str, promise: Promise) -> None:
-        """Remember a promise, and forget the oldest beyond the limits; the newest one stays."""
+        """Add a promise, and evict older promises if the cache is over its limits."""
         self.take(name)
         self._promises[name] = promise
         self._bytes += promise.size
@@ -404,7 +473,10 @@ class Promises:
             self.take(next(iter(self._promises)))
 
     def take(self, name: str) -> Promise | None:
-        """Remove and return a register's promise, which is good for one round only."""
+        """Remove and return a register's promise, or return None if none is cached.
+
+        The promise is removed because a ballot must never be used for two different values.
+        """
         promise = self._promises.pop(name, None)
         if promise is not None:
             self._bytes -= promise.size

@@ -1,7 +1,8 @@
-"""Quorum arithmetic of a proposer: pure functions over sets of acceptors.
+"""Quorum arithmetic: pure functions of replica sets and of the acceptors' responses.
 
-While the layout changes, a register has several replica sets and needs a majority of each (joint
-consensus). Quorums of consecutive epochs therefore always intersect.
+A register normally has one replica set. While the layout changes, it also has its earlier replica
+sets, and a quorum is a majority of each of them, as in Raft's joint consensus. The quorums of
+consecutive epochs therefore always intersect.
 """
 
 from __future__ import annotations
@@ -13,75 +14,79 @@ from peerdisco_dht.layout.cache import ABSENT, QuorumSets
 from peerdisco_dht.registers.messages import CORRUPT, ZERO, AcceptorResponse, RegisterValue
 
 
-def acceptors(sets: QuorumSets) -> tuple[str, ...]:
-    """All acceptors, current replicas first."""
+def list_acceptors(sets: QuorumSets) -> tuple[str, ...]:
+    """Return every node of the replica sets once, starting with the current replica set."""
     return tuple(dict.fromkeys(node for members in sets for node in members if node != ABSENT))
 
 
-def reached(granted: Collection[str], sets: QuorumSets) -> bool:
-    """Whether these nodes are a majority of every set. An empty set has no majority."""
+def is_reached(granted: Collection[str], sets: QuorumSets) -> bool:
+    """Return True if the nodes in `granted` include a majority of every replica set.
+
+    An empty replica set has no majority.
+    """
     return all(sum(node in granted for node in members) > len(members) // 2 for members in sets)
 
 
-def unanimous(granted: Collection[str], sets: QuorumSets) -> bool:
-    """Whether these nodes are all acceptors: the quorum of round 0."""
+def is_unanimous(granted: Collection[str], sets: QuorumSets) -> bool:
+    """Return True if `granted` includes every node of every replica set."""
     return all(node in granted for members in sets for node in members)
 
 
-def hopeless(lost: Collection[str], sets: QuorumSets) -> bool:
-    """Whether no quorum is left once these nodes refused or failed."""
+def is_impossible(lost: Collection[str], sets: QuorumSets) -> bool:
+    """Return True if some replica set cannot form a majority without the nodes in `lost`."""
     return any(sum(node not in lost for node in members) <= len(members) // 2 for members in sets)
 
 
-def newest(responses: Mapping[str, AcceptorResponse]) -> AcceptorResponse:
-    """The response with the highest accepted ballot: the value to continue from.
+def find_newest(responses: Mapping[str, AcceptorResponse]) -> AcceptorResponse:
+    """Return the response with the highest accepted ballot, whose value a proposer must build on.
 
-    Values of one ballot are equal, unless a disk has corrupted one: then the majority counts.
+    Responses with the same ballot have the same value, unless a disk has corrupted it. If they
+    differ, the most common intact value wins.
     """
-    latest = _latest(responses)
+    latest = _with_highest_ballot(responses)
     if not is_disputed(responses):
         return latest[0]
-    values = [held.value for held in latest if held.value != CORRUPT]
-    return max(latest, key=lambda held: (values.count(held.value), _is_readable(held.value)))
+    intact = [response.value for response in latest if response.value != CORRUPT]
+    return max(latest, key=lambda response: (intact.count(response.value), _is_readable(response)))
 
 
 def is_disputed(responses: Mapping[str, AcceptorResponse]) -> bool:
-    """Whether an acceptor's value of the newest ballot is corrupt, or differs from another's."""
-    first, *others = _latest(responses)
-    return first.value == CORRUPT or any(held.value != first.value for held in others)
+    """Return True if the values reported for the highest ballot differ or are corrupt."""
+    first, *others = _with_highest_ballot(responses)
+    return first.value == CORRUPT or any(other.value != first.value for other in others)
 
 
-def _latest(responses: Mapping[str, AcceptorResponse]) -> list[AcceptorResponse]:
-    ballot = max(held.accepted for held in responses.values())
-    return [held for held in responses.values() if held.accepted == ballot]
+def _with_highest_ballot(responses: Mapping[str, AcceptorResponse]) -> list[AcceptorResponse]:
+    ballot = max(response.accepted for response in responses.values())
+    return [response for response in responses.values() if response.accepted == ballot]
 
 
-def _is_readable(value: bytes) -> bool:
+def _is_readable(response: AcceptorResponse) -> bool:
     try:
-        decode(value, RegisterValue)
+        decode(response.value, RegisterValue)
     except BadMessage:
         return False
     return True
 
 
-def settled(responses: Mapping[str, AcceptorResponse], sets: QuorumSets) -> AcceptorResponse | None:
-    """The value that is certainly chosen, when these responses show one.
+def find_chosen(
+    responses: Mapping[str, AcceptorResponse], sets: QuorumSets
+) -> AcceptorResponse | None:
+    """Return a response with the register's committed value, or None if no quorum agrees on one.
 
-    A majority of every set reports the same accepted ballot and value, so it is chosen; no later
-    one was chosen before the first of them was asked (a later one would intersect them). A ballot
-    of round 0 is chosen only when all acceptors report it.
+    If a quorum reports the same ballot and value, that value is committed. It is also current: a
+    later value that was committed before the read began would be on one of these acceptors.
     """
-    best = newest(responses) if responses else AcceptorResponse(granted=True)
-    same = [
+    newest = find_newest(responses) if responses else AcceptorResponse(granted=True)
+    if not newest.granted or newest.value == CORRUPT:
+        return None
+    agreeing = [
         node
-        for node, held in responses.items()
-        if held.accepted == best.accepted and held.value == best.value
+        for node, response in responses.items()
+        if response.accepted == newest.accepted and response.value == newest.value
     ]
-    first = best.accepted.round == 0 and not is_absent(best)
-    is_good = best.granted and best.value != CORRUPT
-    return best if is_good and (unanimous if first else reached)(same, sets) else None
-
-
-def is_absent(held: AcceptorResponse) -> bool:
-    """Whether nothing was ever accepted."""
-    return held.accepted == ZERO
+    # In round 0 a majority is not enough. The remaining acceptor may have accepted a competing
+    # proposal with a higher ballot, which the next proposer would then adopt.
+    if newest.accepted.round == 0 and newest.accepted != ZERO:
+        return newest if is_unanimous(agreeing, sets) else None
+    return newest if is_reached(agreeing, sets) else None

@@ -1,7 +1,7 @@
-"""Plain registers by key, which store job records and other small replicated values.
+"""`Registers`: the public interface to plain registers, which hold job records and similar values.
 
-This is the public interface; the protocol is in `proposer.py` and `acceptor.py`. Each register is
-linearizable by itself; nothing is promised about the order between two of them.
+Each register is linearizable by itself. There are no transactions across registers. `proposer.py`
+explains the protocol.
 """
 
 from __future__ import annotations
@@ -21,21 +21,23 @@ from peerdisco_dht.registers.watching import Watch
 T = TypeVar("T")
 
 PREFIX = "r/"
-"""The prefix of the names of plain registers, so that kinds never collide."""
+"""The names of plain registers have this prefix, so that they never collide with those of tags."""
 
 
 @dataclass(frozen=True, slots=True)
 class Versioned:
-    """A value and its version, which grows with every change."""
+    """A register's value, and a version number that increases with every change."""
 
     version: int
     value: bytes
 
 
 class Registers:
-    """Small replicated values; every method raises Unavailable without a quorum.
+    """A replicated key-value store for small values, with atomic compare-and-set.
 
-    For `is_sole`, see `Router.submit`.
+    Reads and writes raise Unavailable if a majority of the key's replicas cannot be reached. Pass
+    `is_sole=True` to a write if other nodes rarely write the same key at the same time, which may
+    save a remote call.
     """
 
     def __init__(self, router: Router, rows: AcceptorRows) -> None:
@@ -43,13 +45,16 @@ class Registers:
         self._rows = rows
 
     def watch(self, prefix: str, select: Callable[[bytes], T | None]) -> Watch[T]:
-        """Follow this node's replicas of the registers whose keys begin with a prefix."""
+        """Return an in-memory view of this node's registers whose keys begin with `prefix`.
+
+        `select` converts a register's value to what the view keeps, or returns None to omit it.
+        """
         return Watch(self._rows, self._router, PREFIX + prefix, select)
 
     async def create(self, key: str, value: bytes, *, is_sole: bool = False) -> bytes:
-        """Create the register if it does not exist; returns the current value.
+        """Store `value` unless `key` already exists, and return the value that `key` now has.
 
-        Of several concurrent creators exactly one wins, and all get its value.
+        If several callers create a key concurrently, exactly one wins, and all receive its value.
         """
         operation = Operation(encode(Create(value)))
         response = await self._router.submit(PREFIX + key, operation, is_sole=is_sole)
@@ -58,26 +63,27 @@ class Registers:
         return response.output
 
     async def read(self, key: str) -> Versioned | None:
-        """The newest value, or None when the register does not exist."""
+        """Return the current value and version of `key`, or None if it does not exist."""
         value = await self._router.read(PREFIX + key)
         return None if value.data is None else Versioned(value.version, value.data)
 
     async def compare_and_set(
         self, key: str, expected_version: int, value: bytes, *, is_sole: bool = False
     ) -> bool:
-        """Write if the version is the expected one (0: does not exist); False if it is not.
+        """Store `value` only if `key` has `expected_version`, and return True if it was stored.
 
-        Raises Forgotten when a retry came so late that its effect is unknown.
+        An expected version of 0 means that the key must not exist. Raises Forgotten if a retry came
+        so late that the outcome of the first attempt is unknown.
         """
-        operation = self._router.numbered(encode(CompareAndSet(expected_version, value)))
+        operation = self._router.make_operation(encode(CompareAndSet(expected_version, value)))
         response = await self._router.submit(PREFIX + key, operation, is_sole=is_sole)
         if response.result is Result.FORGOTTEN:
             raise Forgotten(key)
         return response.result is Result.APPLIED
 
     async def delete(self, key: str) -> None:
-        """Delete the register; a missing one is no error."""
-        action = encode(Delete())
-        response = await self._router.submit(PREFIX + key, self._router.numbered(action))
+        """Delete `key`. Deleting a key that does not exist is not an error."""
+        operation = self._router.make_operation(encode(Delete()))
+        response = await self._router.submit(PREFIX + key, operation)
         if response.result is Result.FORGOTTEN:
             raise Forgotten(key)

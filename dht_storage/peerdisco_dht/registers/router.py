@@ -1,8 +1,9 @@
-"""Sending operations to the proposer of a register, and reading by quorum.
+"""`Router`: reads and writes registers from any node of the cluster.
 
-Works on every node of the cluster. Operations go to the first reachable replica, so that one
-proposer batches them; when it fails they go to the next. Repeating an operation is safe, since the
-register recognises its session and sequence number.
+A write goes to the register's first reachable replica, so that one proposer can batch the writes of
+all nodes. If that replica fails, the write goes to the next. Repeating a write is safe, because the
+register recognizes its session and sequence number. A read usually needs no proposer, and asks the
+acceptors directly.
 """
 
 from __future__ import annotations
@@ -38,41 +39,47 @@ from peerdisco_dht.registers.service import SUBMIT
 from peerdisco_dht.registers.value import READ
 
 CALLS_MAX = 4
-"""Calls to one proposer at the same time; further operations share the next ones."""
+"""Maximum concurrent calls to one proposer. Further operations wait, and share the next call."""
 PAUSE_S = 0.05
-"""Longest pause before all replicas are tried again."""
+"""The longest pause before all replicas are tried again."""
 BACKLOG_TIMEOUTS = 2
-"""For so many timeouts of an operation, a node that is back after days sends no changes."""
+"""A node that resumes after days refuses writes for this multiple of the operation timeout."""
 AWAY = "this node was away for long, and a change through it may be outdated; retry"
 
 
 class Router:
-    """Reaches registers from any node: writes through a proposer, reads from the acceptors."""
+    """Reads and writes any register, by contacting the nodes that store it."""
 
     def __init__(self, context: StorageContext, proposer: Proposer, acceptors: Acceptors) -> None:
         self._context = context
         self._proposer = proposer
         self._acceptors = acceptors
         self._batcher: Batcher[Submit, SubmitResponse] = Batcher(
-            self._send, _size, context.background, CALLS_MAX
+            self._send, _estimate_size, context.background, CALLS_MAX
         )
         self._session = context.unique()
         self._sequence = 0
         self._epoch = context.layouts.epoch
-        self._backlog_until = 0.0
+        self._refuse_writes_until = 0.0
         context.layouts.subscribe(self._on_layout)
 
     def _on_layout(self, layout: Layout) -> None:
-        """Distrust requests that may have waited in the sockets while this node stood still."""
+        # A node that was suspended for days may find old client requests in its sockets. A client
+        # may have repeated such a request elsewhere, on a register that has been erased since. The
+        # request would get the new epoch here and be applied again, so refuse writes for a while.
         if 0 < self._epoch <= layout.forgetting.before:
             backlog_s = BACKLOG_TIMEOUTS * self._context.config.operation_timeout_s
-            self._backlog_until = asyncio.get_running_loop().time() + backlog_s
+            self._refuse_writes_until = asyncio.get_running_loop().time() + backlog_s
         self._epoch = layout.epoch
 
-    def numbered(self, action: bytes, at: int = 0) -> Operation:
-        """An operation of this node's own session, which is applied at most once."""
+    def make_operation(self, action: bytes, at: int = 0) -> Operation:
+        """Wrap `action` in an operation with a unique ID, so that it is applied at most once.
+
+        `at` is the current wall time in seconds. It keeps the register from discarding this node's
+        IDs as idle.
+        """
         self._sequence += 1
-        return Operation(action, self._session, self._sequence, at)
+        return Operation(action=action, session=self._session, sequence=self._sequence, at=at)
 
     async def submit(
         self,
@@ -82,14 +89,16 @@ class Router:
         *,
         is_sole: bool = False,
     ) -> OperationResponse:
-        """Perform an operation; raises Unavailable when no proposer could in time.
+        """Commit an operation on a register, and return its result.
 
-        `is_sole` says that other nodes hardly ever write the register at the same time. There is
-        nothing to batch then, and a replica saves a call by proposing itself.
+        Set `is_sole` if other nodes rarely write the register at the same time. There is nothing to
+        batch then, so a node that stores the register saves a call by proposing the write itself.
+
+        Raises Unavailable if no replica could commit the operation in time.
         """
         if operation.action == READ:
             return await self._submit(name, operation, timeout_s)
-        if asyncio.get_running_loop().time() < self._backlog_until:
+        if asyncio.get_running_loop().time() < self._refuse_writes_until:
             raise Unavailable(f"{name}: {AWAY}")
         operation = replace(operation, epoch=self._epoch)
         response = await self._submit(name, operation, timeout_s, is_sole=is_sole)
@@ -101,55 +110,53 @@ class Router:
     async def _submit(
         self, name: str, operation: Operation, timeout_s: float | None, *, is_sole: bool = False
     ) -> OperationResponse:
+        """Try the register's replicas in turn, until one commits the operation or time runs out."""
         request = Submit(name, (operation,))
-        failures: list[str] = []
+        last_failure = "no response in time"
         try:
             async with asyncio.timeout(timeout_s or self._context.config.operation_timeout_s):
                 while True:
                     epoch = self._context.layouts.epoch
-                    order = self._order(name)
+                    proposers = self._list_proposers(name)
                     if is_sole:
-                        order.sort(key=self._context.me.__ne__)
-                    for node in order:
-                        responses = await self._try(node, request, failures)
-                        if responses is not None:
-                            return responses[0]
+                        proposers.sort(key=lambda node: node != self._context.me)
+                    for node in proposers:
+                        try:
+                            response = await self._submit_to(node, request)
+                        except StaleEpoch:
+                            pass
+                        else:
+                            if not response.unavailable:
+                                return response.items[0]
+                            last_failure = f"{node}: {response.unavailable}"
                         if self._context.layouts.epoch != epoch:
-                            break
+                            break  # The register may have other replicas now.
                     await asyncio.sleep(self._context.rng.uniform(0, PAUSE_S))
         except TimeoutError:
-            reason = failures[-1] if failures else "no response in time"
-            raise Unavailable(f"{name}: {reason}", unknown=True) from None
+            raise Unavailable(f"{name}: {last_failure}", unknown=True) from None
 
-    async def _try(
-        self, node: NodeId, request: Submit, failures: list[str]
-    ) -> tuple[OperationResponse, ...] | None:
-        """Submit to one proposer; return its responses, or add the reason to `failures`."""
+    async def _submit_to(self, node: NodeId, request: Submit) -> SubmitResponse:
+        """Ask one node to commit a request. A failed call is returned as an error response."""
         try:
             # A direct call saves a fifth of the CPU time of a batched one.
             if node == self._context.me:
                 async with asyncio.timeout(TIMEOUT_SHARE * self._context.config.call_timeout_s):
-                    return await self._proposer.submit(request.name, request.operations)
-            responses = await self._batcher.ask(node, request)
-        except StaleEpoch:
-            return None
+                    results = await self._proposer.submit(request.name, request.operations)
+                return SubmitResponse(items=results)
+            return await self._batcher.ask(node, request)
         except (OSError, BadMessage, Unavailable) as error:
             if not self._context.background.is_running:
                 raise Unavailable("the storage is not running", unknown=True) from error
-            failures.append(f"{node}: {str(error) or 'timed out'}")
-        else:
-            if not responses.unavailable:
-                return responses.items
-            failures.append(f"{node}: {responses.unavailable}")
-        del failures[:-1]
-        return None
+            return SubmitResponse(unavailable=str(error) or "timed out")
 
     async def _send(self, node: NodeId, requests: Sequence[Submit]) -> Sequence[SubmitResponse]:
-        submits, timeout_s = Submits(tuple(requests)), self._context.config.call_timeout_s
-        return (await self._context.epochs.call(node, SUBMIT, submits, timeout_s=timeout_s)).items
+        responses = await self._context.epochs.call(
+            node, SUBMIT, Submits(tuple(requests)), timeout_s=self._context.config.call_timeout_s
+        )
+        return responses.items
 
-    def _order(self, name: str) -> list[NodeId]:
-        """Replicas to try: those that seem alive, or all when none does."""
+    def _list_proposers(self, name: str) -> list[NodeId]:
+        """Return the register's live replicas, or all of its replicas if none seems alive."""
         replica_set = self._context.layouts.register_set(partition_of_name(name))
         if not replica_set:
             raise Unavailable("this node has not received the storage layout yet")
@@ -157,53 +164,56 @@ class Router:
         return [node for node in replica_set if node in alive] or list(replica_set)
 
     async def read(self, name: str) -> RegisterValue:
-        """Read the newest value, linearizably; its version is 0 when nothing was ever written.
+        """Return a register's current value, with a linearizable read.
 
-        One round trip when a majority agrees already, else a round of the proposer. If no majority
-        responds, that round has a short timeout: the reader can retry, and another replica, which
-        may reach the others, would have responded by then.
+        The version is 0 if the register was never written. Raises Unavailable without a quorum.
         """
-        sets, timeout_s = self._sets(name), None
+        sets = self._get_quorum_sets(name)
+        timeout_s = None
         try:
-            held = await self._acceptors.peek(sets, Peek(name), hurry=True)
+            responses = await self._acceptors.peek(sets, Peek(name), hurry=True)
         except StaleEpoch:
             pass
         else:
-            if (chosen := quorum.settled(held, sets)) is not None:
-                return _value(name, chosen.value)
-            if not quorum.reached(held, sets):
+            chosen = quorum.find_chosen(responses, sets)
+            if chosen is not None:
+                return _decode(name, chosen.value)
+            if not quorum.is_reached(responses, sets):
+                # A replica that can reach the others will respond quickly. Otherwise it is better
+                # to fail early, because a read can always be retried.
                 timeout_s = self._context.config.call_timeout_s
+        # The newest value may be on a minority only, where a later read could miss it. A full round
+        # commits the value before it is returned.
         response = await self.submit(name, Operation(READ), timeout_s)
-        return _value(name, response.output)
+        return _decode(name, response.output)
 
     async def read_stale(self, name: str) -> RegisterValue:
-        """Read the newest value among the replicas that respond, without a quorum.
+        """Return the newest value among the replicas that respond, without requiring a quorum.
 
-        It may be old, or contain a write that was never acknowledged and may still be undone.
-        Raises Unavailable when no replica responds.
+        The value may be outdated, or contain a write that was never acknowledged and may still be
+        undone. Raises Unavailable if no replica responds.
         """
-        sets = self._sets(name)
+        sets = self._get_quorum_sets(name)
         try:
-            held = await self._acceptors.peek(sets, Peek(name))
+            responses = await self._acceptors.peek(sets, Peek(name))
         except StaleEpoch as error:
             raise Unavailable("the storage layout is changing") from error
-        if not held:
+        if not responses:
             raise Unavailable(f"no replica of {name} responds")
-        return _value(name, quorum.newest(held).value)
+        return _decode(name, quorum.find_newest(responses).value)
 
-    def _sets(self, name: str) -> QuorumSets:
-        """A register's quorum sets; raises Unavailable while this node has no layout."""
+    def _get_quorum_sets(self, name: str) -> QuorumSets:
         sets = self._context.layouts.quorum_sets(partition_of_name(name))
         if not sets[0]:
             raise Unavailable("this node has not received the storage layout yet")
         return sets
 
 
-def _size(request: Submit) -> int:
+def _estimate_size(request: Submit) -> int:
     return sum(len(operation.action) for operation in request.operations)
 
 
-def _value(name: str, data: bytes) -> RegisterValue:
+def _decode(name: str, data: bytes) -> RegisterValue:
     try:
         return decode(data, RegisterValue) if data else RegisterValue()
     except BadMessage as error:

@@ -1,11 +1,12 @@
-"""The acceptor rows of one node: read, changed and made durable before a response leaves.
+"""`AcceptorRows`: the durable state of this node's Paxos acceptors.
 
-Rows are in the node's `log` store under their partition, and a second row for each name serves
-listings. There is no await between reading a row and submitting its successor to the store, so the
-order of commits is the order of promises.
+Each register has a row in the node's `log` store, under its partition. A second row, under its
+name, serves listings. The code never awaits between reading a row and submitting the updated row to
+the store, so rows are committed in the order in which the promises were made.
 
-A node that was not in the layout when the others forgot registers may have their old values. Its
-rows are *outdated*: it serves none of them, and `wipe` makes it a new acceptor.
+A node that was outside the layout while the others removed tombstones may still have old values of
+the deleted registers, and would bring them back. Its rows are *outdated*. It serves none of them
+until `wipe_if_outdated` has deleted them all.
 """
 
 from __future__ import annotations
@@ -51,59 +52,64 @@ EPOCH_ROW = b"dht/rows/epoch"
 """The latest epoch in which this node has written rows."""
 PAGE_ROWS = 500
 SCAN_ROWS = 50
-"""Rows that are read before other tasks get a turn: some of their values are large."""
+"""How many rows are read before yielding to the event loop. Some rows have large values."""
 UNREADABLE = AcceptorResponse(granted=False, accepted=Ballot(0, "?"))
 """The response for a corrupt row, with an unused ballot so that the register does not seem new."""
-_HEAD = struct.Struct(">IIH")
+_HEADER = struct.Struct(">IIH")
 ROWS_CACHED_MAX = 4096
-"""Maximum number of cached rows, including missing ones; then the cache is cleared."""
+"""The cache is cleared when it holds this many rows, including blank ones."""
 CACHED_BYTES_MAX = 4 << 10
 """Rows with longer values are not cached."""
 NAMES_PAGE_MAX = 10_000
 ENTRIES_CACHED_MAX = 256
-"""Listing entries whose encoding is cached: those of all new names are equal."""
+"""How many encoded listing entries are cached. All new registers have the same entry."""
 KEYS_CACHED_MAX = 4096
-"""Cached storage keys of names: each operation needs that of its register several times."""
+"""How many storage keys are cached. Each operation needs its register's key several times."""
 
 
 class AcceptorRows:
-    """All registers of which this node is an acceptor.
+    """Stores the Paxos promises and values of all registers that this node replicates.
 
     Args:
-        store: The node's log store.
-        layouts: The node's layout, which is committed before anything is promised under it.
-        me: The node's id.
+        store: The node's log store, which syncs every commit.
+        layouts: The node's storage layout, which is saved along with the promises made under it.
+        me: The node's ID.
     """
 
     def __init__(self, store: Store, layouts: LayoutCache, me: NodeId = "") -> None:
         self._store = store
         self._layouts = layouts
         self._me = me
-        self._rows = _PendingWrites(store)
+        self._writes = _PendingWrites(store)
         self._cached: dict[bytes, AcceptorRow] = {}
         self._listeners: list[Callable[[str], None]] = []
-        self._saved_in = self._written_in = int(store.get(EPOCH_ROW) or 0)
-        if not layouts.layout.forgetting.epoch and self._stores():
-            self._written_in = max(self._written_in, layouts.epoch)  # earlier releases do not say
+        self._saved_epoch = int(store.get(EPOCH_ROW) or 0)
+        """The value of EPOCH_ROW on disk."""
+        self._written_epoch = self._saved_epoch
+        """The latest epoch in which the rows are known to have been current."""
+        # Older releases do not write EPOCH_ROW. If no tombstone was ever removed, nothing is stale.
+        if not layouts.layout.forgetting.epoch and self._is_storage_node():
+            self._written_epoch = max(self._written_epoch, layouts.epoch)
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the storing nodes have marked their tombstones without this one."""
+        """True if this node missed a removal of tombstones, and may still have deleted values."""
         layout = self._layouts.layout
-        if self._written_in >= layout.forgetting.epoch:
+        if self._written_epoch >= layout.forgetting.epoch:
             return False
         if self._me not in layout.forgetting.nodes:
             return True
-        # It has taken part, so its disk was set back. The others still count on its rows.
-        logger.warning(f"event=registers_set_back to_epoch={self._written_in}")
-        self._written_in = layout.forgetting.epoch
+        # This node took part in the removal, so its disk must have been restored from a snapshot.
+        # The other replicas still count on its rows, so deleting them would lose data.
+        logger.warning(f"event=registers_set_back to_epoch={self._written_epoch}")
+        self._written_epoch = layout.forgetting.epoch
         return False
 
-    def _stores(self) -> bool:
-        return any(one.id == self._me for one in self._layouts.layout.placement.candidates())
+    def _is_storage_node(self) -> bool:
+        return any(node.id == self._me for node in self._layouts.layout.placement.candidates())
 
-    def check(self) -> None:
-        """Raise ConnectionError while the rows must not be served."""
+    def check_current(self) -> None:
+        """Raise ConnectionError if this node's rows are outdated and must not be served."""
         if self.is_outdated:
             raise ConnectionError("this node is deleting the registers that it had before it left")
 
@@ -111,70 +117,85 @@ class AcceptorRows:
         """Call the listener with the name of each register whose value is being changed."""
         self._listeners.append(listener)
 
-    def value(self, name: str) -> bytes:
-        """The value that was accepted last; raises BadMessage for a corrupt row."""
-        return self._row(row_key(name)).value
-
     def is_blank(self, name: str) -> bool:
-        """Whether this node has never heard of a register; raises BadMessage for a bad name."""
+        """Return True if this node has neither a promise nor a value for the register `name`."""
         key = row_key(name)
         try:
-            return self._row(key) is acceptor.BLANK
+            return self._get_row(key) is acceptor.BLANK
         except BadMessage:
             return False
 
-    async def respond(self, asks: Sequence[AcceptorRequest]) -> tuple[AcceptorResponse, ...]:
-        """Handle requests; what the responses promise and contain is durable when this returns.
+    async def respond(self, requests: Sequence[AcceptorRequest]) -> tuple[AcceptorResponse, ...]:
+        """Handle a batch of Paxos requests, and return the responses in the same order.
 
-        A peek returns the committed row, as if it had come before writes that are still being
-        synced: these may fail, and a crash would lose what was returned.
+        Every promise and value in the responses is on disk when this returns.
         """
-        self.check()
+        self.check_current()
         changed: dict[bytes, AcceptorRow] = {}
         writes: list[Write] = []
-        held = []
-        for ask in asks:
-            key = row_key(ask.name)
+        responses = []
+        for request in requests:
+            key = row_key(request.name)
             try:
-                if isinstance(ask, Peek):
-                    held.append(acceptor.peek(decode_row(key, self._store.get(key))))
+                if isinstance(request, Peek):
+                    # Read the committed row. A write that is still being synced could be lost in a
+                    # crash, after the reader had counted it towards a quorum.
+                    responses.append(acceptor.peek(decode_row(key, self._store.get(key))))
                     continue
-                row = changed.get(key) or self._row(key)
-            except BadMessage as error:  # the promises of a corrupt row are unknown
-                logger.warning(f"event=corrupt_register name={ask.name} {error=}")
-                held.append(UNREADABLE)
+                row = changed.get(key) or self._get_row(key)
+            except BadMessage as error:
+                # The row's promise is unknown, so granting any request might break it.
+                logger.warning(f"event=corrupt_register name={request.name} {error=}")
+                responses.append(UNREADABLE)
                 continue
-            after, response = _apply(row, ask)
-            held.append(response)
-            if after is not row:
-                changed[key] = after
-                writes.append((key, encode_row(key, after)))
-                if isinstance(ask, Accept):
-                    # Ballots of round 0 are listed as ZERO: they differ between proposals, and only
-                    # the chosen proposal matters.
-                    ballot = ask.ballot if ask.ballot.round else ZERO
-                    entry = _encoded(NameEntry(ballot, ask.listed, ask.hidden))
-                    writes.append((NAMES + ask.name.encode(), entry))
-                    for listener in self._listeners:
-                        listener(ask.name)
+            updated, response = _apply(row, request)
+            responses.append(response)
+            if updated is row:
+                continue
+            changed[key] = updated
+            writes.append((key, encode_row(key, updated)))
+            if isinstance(request, Accept):
+                # Ballots of round 0 are listed as ZERO: they differ between proposals, and only the
+                # chosen proposal matters.
+                ballot = request.ballot if request.ballot.round else ZERO
+                entry = _encode_entry(NameEntry(ballot, request.listed, request.hidden))
+                writes.append((NAMES + request.name.encode(), entry))
+                self._notify(request.name)
         for key, row in changed.items():
             self._cache(key, row)
-        await (self._commit_with_epoch(writes) if writes else self._commit(writes))
-        return tuple(held)
+        if writes:
+            await self._commit_with_epoch(writes)
+        else:
+            await self._commit(writes)
+        return tuple(responses)
 
-    def row(self, name: str) -> AcceptorRow:
-        """A register's newest row; raises BadMessage for a corrupt one."""
-        return self._row(row_key(name))
+    def _notify(self, name: str) -> None:
+        for listener in self._listeners:
+            listener(name)
+
+    def get(self, name: str) -> AcceptorRow:
+        """Return a register's row, including changes that are not yet on disk.
+
+        Raises BadMessage if the row is corrupt.
+        """
+        return self._get_row(row_key(name))
 
     def scan(self, after: bytes) -> tuple[list[tuple[str, AcceptorRow | None]], bytes]:
-        """Some committed rows, None for a corrupt one, and the key to go on after, if any."""
+        """Read one page of committed rows, starting after the storage key `after`.
+
+        Returns a list of (name, row) pairs, and the key at which to continue, which is empty after
+        the last page. A corrupt row is returned as None.
+        """
         found = self._store.scan(max(ROWS, after + b"\0"), ROWS_END, limit=SCAN_ROWS)
-        rows = [(name, _readable(key, data)) for key, data in found if (name := _name_in(key))]
+        rows = []
+        for key, data in found:
+            if name := _parse_name(key):
+                rows.append((name, _decode_or_none(key, data)))
         return rows, found[-1][0] if len(found) == SCAN_ROWS else b""
 
     async def rewrite(self, rows: Mapping[str, AcceptorRow]) -> None:
-        """Replace rows durably, and remove those that become blank."""
-        self.check()
+        """Durably replace the rows of the named registers. A row given as BLANK is deleted."""
+        self.check_current()
         writes: list[Write] = []
         for name, row in rows.items():
             key = row_key(name)
@@ -182,87 +203,100 @@ class AcceptorRows:
             writes.append((key, None if row is acceptor.BLANK else encode_row(key, row)))
             if row.accepted == ZERO:
                 writes.append((NAMES + name.encode(), None))
-                for listener in self._listeners:
-                    listener(name)
+                self._notify(name)
         await self._commit_with_epoch(writes)
 
-    async def wipe(self) -> None:
-        """Delete all rows if they are outdated."""
+    async def wipe_if_outdated(self) -> None:
+        """Delete all of this node's register rows if it has missed a removal of tombstones.
+
+        Otherwise, record on disk that the rows are current, so that a restart keeps them.
+        """
         if not self.is_outdated:
-            if self._saved_in < (written_in := self._written_in):
-                await self._commit([(EPOCH_ROW, b"%d" % written_in)])
-                self._saved_in = max(self._saved_in, written_in)
+            written_epoch = self._written_epoch
+            if self._saved_epoch < written_epoch:
+                await self._commit([(EPOCH_ROW, b"%d" % written_epoch)])
+                self._saved_epoch = max(self._saved_epoch, written_epoch)
             return
         epoch = self._layouts.layout.forgetting.epoch
-        await self._layouts.save()  # a barrier, as in `partitions`
+        await self._layouts.save()  # Wait for pending writes, which the scans below would miss.
         for start, end in ((ROWS, ROWS_END), (NAMES, NAMES_END)):
             while found := self._store.scan(start, end, limit=SCAN_ROWS):
                 await self._commit([(key, None) for key, _ in found])
                 self._cached.clear()
-                for key, _ in found if start == ROWS else ():
-                    for listener in self._listeners:
-                        listener(_name_in(key))
+                if start == ROWS:
+                    for key, _ in found:
+                        self._notify(_parse_name(key))
+        # The epoch is written last, so that a wipe that is interrupted by a crash starts again.
         await self._commit([(EPOCH_ROW, b"%d" % epoch)])
-        self._saved_in = self._written_in = epoch
+        self._saved_epoch = epoch
+        self._written_epoch = epoch
         self._cached.clear()
 
     async def _commit_with_epoch(self, writes: list[Write]) -> None:
         epoch = self._layouts.epoch
-        if epoch > self._saved_in:
+        if epoch > self._saved_epoch:
             writes.append((EPOCH_ROW, b"%d" % epoch))
         await self._commit(writes)
-        self._saved_in = max(self._saved_in, epoch)
-        self._written_in = max(self._written_in, epoch)
+        self._saved_epoch = max(self._saved_epoch, epoch)
+        self._written_epoch = max(self._written_epoch, epoch)
 
     async def _commit(self, writes: list[Write]) -> None:
-        """Commit rows after the layout under which they were made; a peek needs no commit."""
+        """Commit `writes` to disk, together with the current layout if that is not saved yet.
+
+        Without the layout, a restarted node could accept requests from an epoch that it had left.
+        """
         epoch = self._layouts.epoch
         batch = [*self._layouts.unsaved(), *writes]
         if batch:
-            await self._rows.commit(batch)
+            await self._writes.commit(batch)
             self._layouts.saved(epoch)
 
-    async def partitions(self, request: PartitionsRequest) -> PartitionsPage:
-        """Names of registers in partitions, complete as of the current epoch.
+    async def list_partitions(self, request: PartitionsRequest) -> PartitionsPage:
+        """Return one page of the names of this node's registers in the requested partitions.
 
-        Saving the layout is a barrier: what older epochs accepted was handed to the store before,
-        and nothing of an older epoch is accepted after.
+        The listing includes every register that was written in an earlier layout epoch.
         """
-        self.check()
+        self.check_current()
+        # Saving the layout is a barrier. Writes of older epochs were submitted to the store before
+        # it, and no request of an older epoch is accepted after it.
         await self._layouts.save()
         names: list[str] = []
-        wanted, after = dict.fromkeys(request.partitions), request.after
+        wanted = dict.fromkeys(request.partitions)
+        after = request.after
         while len(names) < PAGE_ROWS:
-            start = _next_start(request.partitions, after)
+            start = _find_next_start(request.partitions, after)
             rows = self._store.scan(start, ROWS_END, limit=SCAN_ROWS) if start else []
-            keys = [key for key, _ in rows if _number(key) in wanted]
-            names += [name for key in keys if (name := _name_in(key))]
+            keys = [key for key, _ in rows if _parse_partition(key) in wanted]
+            names += [name for key in keys if (name := _parse_name(key))]
             if len(rows) < SCAN_ROWS:
                 return PartitionsPage(tuple(names))
             after = rows[-1][0]
             await asyncio.sleep(0)
         return PartitionsPage(tuple(names), after)
 
-    def names(self, request: NamesRequest) -> NamesPage:
+    def list_names(self, request: NamesRequest) -> NamesPage:
         """List one page of register names from the committed rows."""
         start = NAMES + max(request.prefix, request.after + "\0" if request.after else "").encode()
         end = NAMES + request.prefix.encode() + b"\xff"
         limit = max(1, min(request.limit, NAMES_PAGE_MAX))
         found = self._store.scan(start, end, limit=limit + 1)
-        rows = [(_text(key[len(NAMES) :]), data) for key, data in found[:limit]]
-        names, entries = tuple(n for n, _ in rows if n), tuple(data for n, data in rows if n)
-        return NamesPage(names, entries, more=len(found) > limit)
+        rows = [(_decode_name(key[len(NAMES) :]), data) for key, data in found[:limit]]
+        return NamesPage(
+            names=tuple(name for name, _ in rows if name),
+            entries=tuple(entry for name, entry in rows if name),
+            more=len(found) > limit,
+        )
 
-    def _row(self, key: bytes) -> AcceptorRow:
+    def _get_row(self, key: bytes) -> AcceptorRow:
         known = self._cached.get(key)
         if known is not None:
             return known
-        row = decode_row(key, self._rows.get(key))
+        row = decode_row(key, self._writes.get(key))
         self._cache(key, row)
         return row
 
     def _cache(self, key: bytes, row: AcceptorRow) -> None:
-        """Keep the newest row that was handed to the store, unless it is a large one."""
+        """Cache the newest version of a row, unless its value is large."""
         if len(self._cached) >= ROWS_CACHED_MAX:
             self._cached.clear()
         if len(row.value) <= CACHED_BYTES_MAX:
@@ -272,113 +306,119 @@ class AcceptorRows:
 
 
 class _PendingWrites:
-    """The store as it will be when all submitted batches are durable.
+    """A view of a store that also shows the writes that are still being synced to disk.
 
-    A row must be read with the changes that are still being synced. A value leaves this buffer when
-    its batch is durable, unless a newer one replaced it; that of a cancelled caller stays until
-    then, since cancelling does not withdraw a batch.
+    An acceptor must see its own latest promise, even before that promise is durable. A write stays
+    buffered if its caller is cancelled, because cancelling does not withdraw it from the store.
     """
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._ahead: dict[bytes, tuple[int, bytes | None]] = {}
-        self._batches = 0
+        self._pending: dict[bytes, tuple[int, bytes | None]] = {}
+        self._batch_count = 0
 
     def get(self, key: bytes) -> bytes | None:
-        """The newest value that was submitted, durable or not yet."""
-        ahead = self._ahead.get(key)
-        return ahead[1] if ahead is not None else self._store.get(key)
+        """Return the value that was last written for `key`, even if it is not yet on disk."""
+        pending = self._pending.get(key)
+        return pending[1] if pending is not None else self._store.get(key)
 
     async def commit(self, writes: Sequence[Write]) -> None:
-        """Submit a batch to the store; visible here at once, durable when this returns."""
-        self._batches = batch = self._batches + 1
+        """Write a batch to the store, and wait until it is durable. `get` sees it immediately."""
+        self._batch_count += 1
+        batch = self._batch_count
         for key, value in writes:
-            self._ahead[key] = batch, value
+            self._pending[key] = batch, value
         await self._store.commit(writes)
         for key, _ in writes:
-            if self._ahead.get(key, (0,))[0] == batch:
-                del self._ahead[key]
+            # A later batch may have overwritten the key, and is not durable yet.
+            if self._pending.get(key, (0,))[0] == batch:
+                del self._pending[key]
 
 
 @lru_cache(ENTRIES_CACHED_MAX)
-def _encoded(entry: NameEntry) -> bytes:
+def _encode_entry(entry: NameEntry) -> bytes:
     return encode(entry)
 
 
 def encode_row(key: bytes, row: AcceptorRow) -> bytes:
-    """Encode a row for the store: the CRC-32s of its ballots and value, then ballots and value."""
+    """Serialize an acceptor's row, with separate CRC-32 checksums for its ballots and its value.
+
+    The first checksum also covers `key`, so that a row is never mistaken for another register's.
+    """
     ballots = encode((row.promised, row.accepted))
-    head = _HEAD.pack(crc32(ballots, crc32(key)), crc32(row.value), len(ballots))
-    return b"".join((head, ballots, row.value))
+    header = _HEADER.pack(crc32(ballots, crc32(key)), crc32(row.value), len(ballots))
+    return b"".join((header, ballots, row.value))
 
 
 def decode_row(key: bytes, data: bytes | None) -> AcceptorRow:
-    """Decode and verify the row that was stored under a key.
+    """Deserialize and verify the row stored under `key`. Missing data yields a blank row.
 
-    Raises BadMessage when the ballots are corrupt: one wrong bit could break a promise. A corrupt
-    value is replaced by one that cannot be decoded, so that the next agreed value replaces it.
+    Raises BadMessage if the ballots are corrupt, because one wrong bit could break a promise. If
+    only the value is corrupt, it is returned as CORRUPT, and the next write replaces it.
     """
     if data is None:
         return acceptor.BLANK
-    if len(data) < _HEAD.size:
+    if len(data) < _HEADER.size:
         raise BadMessage("the row is truncated")
-    ballots_check, value_check, size = _HEAD.unpack_from(data)
-    ballots, value = data[_HEAD.size : _HEAD.size + size], data[_HEAD.size + size :]
+    ballots_check, value_check, size = _HEADER.unpack_from(data)
+    ballots = data[_HEADER.size : _HEADER.size + size]
+    value = data[_HEADER.size + size :]
     if crc32(ballots, crc32(key)) != ballots_check:
         raise BadMessage("wrong checksum of the ballots")
     promised, accepted = decode(ballots, tuple[Ballot, Ballot])
     return AcceptorRow(promised, accepted, value if crc32(value) == value_check else CORRUPT)
 
 
-def _readable(key: bytes, data: bytes) -> AcceptorRow | None:
+def _decode_or_none(key: bytes, data: bytes) -> AcceptorRow | None:
     try:
         return decode_row(key, data)
     except BadMessage:
         return None
 
 
-def _apply(row: AcceptorRow, ask: Prepare | Accept) -> tuple[AcceptorRow, AcceptorResponse]:
-    if isinstance(ask, Prepare):
-        return acceptor.prepare(row, ask)
-    return acceptor.accept(row, ask)
+def _apply(row: AcceptorRow, request: Prepare | Accept) -> tuple[AcceptorRow, AcceptorResponse]:
+    if isinstance(request, Prepare):
+        return acceptor.prepare(row, request)
+    return acceptor.accept(row, request)
 
 
-def start_of(partition: int) -> bytes:
-    """The beginning of the storage keys of a partition."""
+def _partition_prefix(partition: int) -> bytes:
     return ROWS + partition.to_bytes(2, "big") + b"/"
 
 
-def _number(key: bytes) -> int:
-    """The partition of a row, by its storage key."""
+def _parse_partition(key: bytes) -> int:
+    """Return the partition number in a row's storage key."""
     return int.from_bytes(key[len(ROWS) : len(ROWS) + 2], "big")
 
 
-def _name_in(key: bytes) -> str:
-    """The register's name in a row's storage key; empty when the key is corrupt."""
-    name = _text(key[len(start_of(0)) :])
-    return name if partition_of_name(name) == _number(key) else ""
+def _parse_name(key: bytes) -> str:
+    """Return the register name in a row's storage key, or an empty string if the key is corrupt."""
+    name = _decode_name(key[len(_partition_prefix(0)) :])
+    return name if partition_of_name(name) == _parse_partition(key) else ""
 
 
-def _text(name: bytes) -> str:
+def _decode_name(name: bytes) -> str:
     try:
         return name.decode()
     except UnicodeDecodeError:
         return ""
 
 
-def _next_start(partitions: Sequence[int], after: bytes) -> bytes:
-    """Where the rows of partitions continue after a storage key; empty at the end.
+def _find_next_start(partitions: Sequence[int], after: bytes) -> bytes:
+    """Return the first storage key after `after` that can belong to one of `partitions`.
 
-    Other partitions in between are skipped, except for the rest of a page.
+    The result is empty if `after` is beyond the last of these partitions.
     """
-    place = bisect.bisect_left(partitions, _number(after))
-    return max(start_of(partitions[place]), after + b"\0") if place < len(partitions) else b""
+    index = bisect.bisect_left(partitions, _parse_partition(after))
+    return (
+        max(_partition_prefix(partitions[index]), after + b"\0") if index < len(partitions) else b""
+    )
 
 
 @lru_cache(KEYS_CACHED_MAX)
 def row_key(name: str) -> bytes:
-    """The storage key of a register; raises BadMessage for an invalid name."""
+    """Return the key under which a register is stored. Raises BadMessage for an invalid name."""
     encoded = name.encode()
     if not 0 < len(encoded) <= NAME_BYTES_MAX:
         raise BadMessage(f"invalid register name: expected 1 to {NAME_BYTES_MAX} bytes")
-    return start_of(partition_of_name(name)) + encoded
+    return _partition_prefix(partition_of_name(name)) + encoded

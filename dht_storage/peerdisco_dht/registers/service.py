@@ -1,7 +1,7 @@
-"""The register service that every node offers to its peers.
+"""The remote methods through which a node serves its registers to its peers.
 
-Four methods: be an acceptor, propose operations, list names, list the registers of partitions (for
-handovers). Expected failures travel inside the responses.
+A peer can use the node as an acceptor, ask it to propose operations, and list its registers by name
+or by partition. Expected failures are reported inside the responses.
 """
 
 from __future__ import annotations
@@ -29,21 +29,21 @@ PARTITIONS = Method("dht/register/partitions", PartitionsRequest, PartitionsPage
 
 
 def serve_registers(context: StorageContext, rows: AcceptorRows, proposer: Proposer) -> None:
-    """Serve this node's rows and its proposer to its peers."""
+    """Register the RPC handlers that let peers use this node's acceptor and proposer."""
 
-    async def accept(_peer: NodeId, asks: AcceptorRequests) -> AcceptorResponses:
-        return AcceptorResponses(await rows.respond(asks.items))
+    async def accept(_peer: NodeId, requests: AcceptorRequests) -> AcceptorResponses:
+        return AcceptorResponses(await rows.respond(requests.items))
 
     async def submit(_peer: NodeId, request: Submits) -> SubmitResponses:
         timeout_s = TIMEOUT_SHARE * context.config.call_timeout_s
         return SubmitResponses(await proposer.respond(request.items, timeout_s))
 
     async def names(_peer: NodeId, request: NamesRequest) -> NamesPage:
-        rows.check()
-        return rows.names(request)
+        rows.check_current()
+        return rows.list_names(request)
 
     async def partitions(_peer: NodeId, request: PartitionsRequest) -> PartitionsPage:
-        return await rows.partitions(request)
+        return await rows.list_partitions(request)
 
     context.epochs.serve(ACCEPT, accept)
     context.epochs.serve(SUBMIT, submit)

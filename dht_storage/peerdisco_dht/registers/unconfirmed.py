@@ -1,7 +1,8 @@
-"""Reading thousands of registers with a few calls to each node, for display only.
+"""Reads thousands of registers with a few calls to each node, for display only.
 
-A value counts if a majority of its replicas have it. It has every acknowledged change, and may have
-one that is still undone, so nothing must be decided by it.
+A value is returned if a majority of the register's replicas have it. It then contains every
+acknowledged write, but it may also contain a write that will still be undone. No decision may be
+based on such a value.
 """
 
 from __future__ import annotations
@@ -22,38 +23,49 @@ from peerdisco_dht.registers.messages import AcceptorRequests, Peek
 
 PEEKS_PER_CALL = 64
 BYTES_MAX = 32 << 20
-"""No further call is made once the responses have this total size."""
+"""No further call is made once the responses exceed this total size."""
 
 
 async def read_unconfirmed(context: StorageContext, names: Sequence[str]) -> dict[str, bytes]:
-    """Read the encoded values of many registers; those left out must be read one by one."""
-    alive, epoch = dict.fromkeys(context.members.alive()), context.epochs.epoch
-    asks: dict[NodeId, list[Peek]] = {}
-    lacking: dict[str, int] = {}
+    """Read many registers cheaply, and return their encoded values by name.
+
+    The values may include uncommitted writes. A register is omitted if its replicas disagree, do
+    not respond or are being moved, or if the result grows too large. The caller must read such
+    registers individually.
+    """
+    alive = dict.fromkeys(context.members.alive())
+    epoch = context.epochs.epoch
+    peeks_by_node: dict[NodeId, list[Peek]] = {}
+    votes_needed: dict[str, int] = {}
     async for name in in_steps(names):
-        replicas, *earlier = context.layouts.quorum_sets(partition_of_name(name))
-        if not earlier:
-            lacking[name], peek = len(replicas) // 2 + 1, Peek(name)
-            for node in [one for one in replicas if one in alive][: lacking[name]]:
-                asks.setdefault(node, []).append(peek)
+        replicas, *earlier_sets = context.layouts.quorum_sets(partition_of_name(name))
+        if earlier_sets:
+            continue
+        majority = len(replicas) // 2 + 1
+        votes_needed[name] = majority
+        peek = Peek(name)
+        live_replicas = [node for node in replicas if node in alive]
+        for node in live_replicas[:majority]:
+            peeks_by_node.setdefault(node, []).append(peek)
     values: dict[str, bytes] = {}
     received_bytes = 0
 
-    async def ask(node: NodeId) -> None:
+    async def read_from(node: NodeId) -> None:
         nonlocal received_bytes
+        timeout_s = context.config.call_timeout_s
         with suppress(OSError, StaleEpoch, BadMessage):
-            for start in range(0, len(asks[node]), PEEKS_PER_CALL):
+            for start in range(0, len(peeks_by_node[node]), PEEKS_PER_CALL):
                 if received_bytes > BYTES_MAX:
                     return
-                peeks = tuple(asks[node][start : start + PEEKS_PER_CALL])
-                timeout_s = context.config.call_timeout_s
-                found = await context.epochs.call(
+                peeks = tuple(peeks_by_node[node][start : start + PEEKS_PER_CALL])
+                reply = await context.epochs.call(
                     node, ACCEPT, AcceptorRequests(peeks), timeout_s=timeout_s, epoch=epoch
                 )
-                for peek, held in zip(peeks, complete(node, found.items, peeks), strict=True):
-                    received_bytes += len(held.value)
-                    if held.granted and values.setdefault(peek.name, held.value) == held.value:
-                        lacking[peek.name] -= 1
+                for peek, response in zip(peeks, complete(node, reply.items, peeks), strict=True):
+                    value = response.value
+                    received_bytes += len(value)
+                    if response.granted and values.setdefault(peek.name, value) == value:
+                        votes_needed[peek.name] -= 1
 
-    await each(list(asks), ask)
-    return {name: value for name, value in values.items() if not lacking[name]}
+    await each(list(peeks_by_node), read_from)
+    return {name: value for name, value in values.items() if not votes_needed[name]}

@@ -1,9 +1,12 @@
-"""How operations change a register's value: pure, and each operation at most once.
+"""Pure rules for applying operations to a register's value, each at most once.
 
-The proposer decodes a value once, applies a batch of operations to it and encodes it again. A
-`Kind` says what the actions of a kind of register mean; retries are recognised here, for all kinds
-alike, by session and sequence number kept in the value itself, so that every proposer knows
-them.
+The proposer decodes a value, applies a batch of operations and encodes the result. A `Kind` defines
+what the actions mean for one kind of register, such as tags.
+
+A sender that receives no response repeats its operation, possibly through another proposer. So each
+operation has an ID, made of a session name and a sequence number, and the value itself records the
+results of recent IDs. The record is committed together with the change, so every proposer that sees
+the change also recognizes the retry.
 """
 
 from __future__ import annotations
@@ -26,29 +29,29 @@ from peerdisco_dht.registers.messages import (
 )
 
 READ = b""
-"""The read action of every kind of register; returns the RegisterValue without sessions."""
+"""The action that reads any kind of register. It returns the RegisterValue without its sessions."""
 
 SESSIONS_KEPT = 64
-"""Sessions that a register always remembers; beyond them those idle for IDLE_S are dropped."""
+"""A register always remembers this many sessions. Further ones are dropped after IDLE_S seconds."""
 IDLE_S = 3600
 SESSIONS_MAX = 1024
-"""Sessions that a register remembers at most; the least recently used one is forgotten first."""
+"""A register never remembers more sessions than this, even if they are all active."""
 RECENT_MAX = 128
-"""How many successful operations of a session are remembered, to recognise their retries."""
+"""How many successful operations of a session are remembered, to recognize their retries."""
 REASON_CHARACTERS_MAX = 80
-"""Maximum length of the stored reason of a refusal."""
+"""Maximum length of the stored reason for a refusal."""
 REFUSALS_MAX = 32
-"""How many refusals of a session are remembered, to recognise their retries."""
+"""How many refused operations of a session are remembered, to recognize their retries."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """The action changes the content.
+    """The decision that an action replaces the register's content.
 
     Attributes:
-        content: The new content, or None to delete it.
-        output: What the operation returns.
-        quiet: True when users cannot see the change, so that the version stays.
+        content: The new content, or None to delete the register.
+        output: The data to return to the caller.
+        quiet: True if users cannot see the change, in which case the version is not incremented.
     """
 
     content: object | None
@@ -58,17 +61,17 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class NoChange:
-    """The action succeeds without changing anything."""
+    """The decision that an action succeeds and returns `output`, without changing the register."""
 
     output: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
 class Refuse:
-    """The action's condition does not hold.
+    """The decision that an action is rejected, for example because its precondition is false.
 
     Attributes:
-        permanent: Whether the condition can never hold again, so the refusal need not be stored.
+        permanent: True if every retry would be rejected too, so the refusal need not be stored.
     """
 
     reason: str
@@ -79,167 +82,186 @@ Decision = Change | NoChange | Refuse
 
 
 def is_past(expected: int, version: int) -> bool:
-    """Whether a register of this version can never have the expected one again.
+    """Return True if a write that expects version `expected`, and has failed, can never succeed.
 
-    Versions only grow, but 0 stands for a register that does not exist, which can recur.
+    `version` is the register's current version, which only grows. An expected version of 0 means
+    "does not exist", which can become true again after a deletion.
     """
     return 0 < expected <= version
 
 
 class Kind(Protocol):
-    """What the content and the actions of one kind of register mean. Pure."""
+    """The content format and the actions of one kind of register. All methods must be pure."""
 
     def load(self, data: bytes) -> object:
-        """Decode a content."""
+        """Decode a register's content from bytes."""
 
     def dump(self, content: object) -> bytes:
-        """Encode a content."""
+        """Encode a register's content as bytes."""
 
     def is_hidden(self, content: object) -> bool:
-        """Whether the register does not exist for its users although it has this content."""
+        """Return True if users should see a register with this content as deleted."""
 
     def first_version(self, forgotten: int) -> int:
-        """The least version of a register without content, if forgotten ones had at most this."""
+        """Return the version from which a newly created register starts counting.
+
+        `forgotten` is the highest version of any deleted register whose tombstone was removed.
+        """
 
     def apply(self, content: object | None, version: int, action: bytes) -> Decision:
-        """Decide what an action does to the content; raises BadMessage for an unknown action."""
+        """Decide whether an encoded action changes the content, leaves it alone or is refused.
+
+        `content` is None if the register does not exist. Raises BadMessage for an invalid action.
+        """
 
 
 @dataclass(frozen=True, slots=True)
 class DecodedValue:
-    """A register's value with its content decoded."""
+    """A register's version, decoded content and record of recent operations."""
 
     version: int
     content: object | None
     sessions: tuple[Session, ...]
 
 
-def open_value(data: bytes, kind: Kind) -> DecodedValue:
-    """Decode what acceptors hold; empty bytes stand for a register that was never written."""
+def decode_value(data: bytes, kind: Kind) -> DecodedValue:
+    """Decode a value that an acceptor has stored. Empty `data` means that it was never written."""
     value = decode(data, RegisterValue) if data else RegisterValue()
-    held = value.hidden if value.data is None else value.data
-    content = kind.load(held) if held is not None else None
+    encoded_content = value.hidden if value.data is None else value.data
+    content = kind.load(encoded_content) if encoded_content is not None else None
     return DecodedValue(value.version, content, value.sessions)
 
 
-def close_value(opened: DecodedValue, kind: Kind) -> bytes:
-    """Encode a value for acceptors."""
-    if opened.content is None:
-        return encode(RegisterValue(opened.version, None, opened.sessions))
-    dumped = kind.dump(opened.content)
-    data, hidden = (None, dumped) if kind.is_hidden(opened.content) else (dumped, None)
-    return encode(RegisterValue(opened.version, data, opened.sessions, hidden))
+def encode_value(value: DecodedValue, kind: Kind) -> bytes:
+    """Encode a register's value in the form that acceptors store."""
+    if value.content is None:
+        return encode(RegisterValue(version=value.version, sessions=value.sessions))
+    content = kind.dump(value.content)
+    if kind.is_hidden(value.content):
+        return encode(RegisterValue(version=value.version, sessions=value.sessions, hidden=content))
+    return encode(RegisterValue(version=value.version, data=content, sessions=value.sessions))
 
 
 def perform(
-    opened: DecodedValue, operation: Operation, kind: Kind
+    value: DecodedValue, operation: Operation, kind: Kind
 ) -> tuple[DecodedValue, OperationResponse]:
-    """Apply one operation, unless it was applied before."""
+    """Apply one operation to a register's value, and return the new value and the response.
+
+    A retry of an earlier operation changes nothing, and receives the recorded result.
+    """
     if operation.action == READ:
-        seen = close_value(DecodedValue(opened.version, opened.content, ()), kind)
-        return opened, OperationResponse(Result.KEPT, opened.version, seen)
+        output = encode_value(DecodedValue(value.version, value.content, sessions=()), kind)
+        return value, OperationResponse(Result.KEPT, value.version, output)
     if operation.session:
-        earlier = _recall(opened.sessions, operation)
+        earlier = _find_earlier_response(value.sessions, operation)
         if earlier is not None:
-            return opened, earlier
-    decision = _judge(opened, operation, kind)
-    version, content, output = opened.version, opened.content, b""
-    match decision:
+            return value, earlier
+    version = value.version
+    content = value.content
+    match _decide(value, operation, kind):
         case Refuse(reason, permanent):
             reason = reason[:REASON_CHARACTERS_MAX]
-            sessions = opened.sessions
+            sessions = value.sessions
+            # The caller will be told that the operation failed. A delayed duplicate must fail too,
+            # even if its condition has become true by then.
             if not permanent:
-                sessions = _remember(sessions, operation, version, reason)
-            refused = DecodedValue(version, content, sessions)
-            return refused, OperationResponse(Result.REFUSED, version, reason.encode())
+                sessions = _record_result(sessions, operation, version, reason)
+            response = OperationResponse(Result.REFUSED, version, reason.encode())
+            return DecodedValue(version, content, sessions), response
         case NoChange(output):
             result = Result.KEPT
         case Change(content, output, quiet):
             version = version if quiet else version + 1
             result = Result.APPLIED
-    sessions = _remember(opened.sessions, operation, version)
+    sessions = _record_result(value.sessions, operation, version)
     return DecodedValue(version, content, sessions), OperationResponse(result, version, output)
 
 
-def _judge(opened: DecodedValue, operation: Operation, kind: Kind) -> Decision:
+def _decide(value: DecodedValue, operation: Operation, kind: Kind) -> Decision:
     try:
-        decision = kind.apply(opened.content, opened.version, operation.action)
+        decision = kind.apply(value.content, value.version, operation.action)
     except BadMessage as error:
         return Refuse(str(error))
     if operation.session and not isinstance(decision, Refuse) and decision.output:
-        # Outputs may be long, and are not kept for a retry.
+        # Outputs may be long and are not recorded, so a retry could not return the same output.
         return Refuse("an operation with an output must not have a session", permanent=True)
     return decision
 
 
-def _recall(sessions: tuple[Session, ...], operation: Operation) -> OperationResponse | None:
-    """The response to a retry, or None when the operation is new."""
+def _find_earlier_response(
+    sessions: tuple[Session, ...], operation: Operation
+) -> OperationResponse | None:
+    """Return the response for an operation that is a retry, or None if the operation is new."""
     for session in sessions:
         if session.name != operation.session:
             continue
         if operation.sequence in session.sequences:
-            place = session.sequences.index(operation.sequence)
-            return OperationResponse(Result.APPLIED, session.versions[place])
+            index = session.sequences.index(operation.sequence)
+            return OperationResponse(Result.APPLIED, session.versions[index])
         for refusal in session.refusals:
             if refusal.sequence == operation.sequence:
                 return OperationResponse(Result.REFUSED, refusal.version, refusal.reason.encode())
+        # The operation may be one whose record was dropped, so applying it could repeat it.
         if operation.sequence <= session.floor:
-            return OperationResponse(Result.FORGOTTEN, 0)
+            return OperationResponse(Result.FORGOTTEN, version=0)
     return None
 
 
-def _remember(
-    sessions: tuple[Session, ...], operation: Operation, version: int, refused: str = ""
+def _record_result(
+    sessions: tuple[Session, ...], operation: Operation, version: int, refusal_reason: str = ""
 ) -> tuple[Session, ...]:
-    """Record the result of an operation: a late duplicate must get the same result."""
+    """Return `sessions` with the operation's result added, so that retries can be recognized."""
     if not operation.session:
         return sessions
-    mine = Session(operation.session, 0, (), ())
+    current = Session(name=operation.session, floor=0, sequences=(), versions=())
     others = []
     for session in sessions:
         if session.name == operation.session:
-            mine = session
+            current = session
         else:
             others.append(session)
-    if refused:
-        mine = _with_refusal(mine, Refusal(operation.sequence, refused, version))
+    if refusal_reason:
+        current = _add_refusal(current, Refusal(operation.sequence, refusal_reason, version))
     else:
-        mine = _with(mine, operation.sequence, version)
-    mine = msgspec.structs.replace(mine, used=operation.at)
-    return (*_retained(others, operation.at), mine)
+        current = _add_success(current, operation.sequence, version)
+    current = msgspec.structs.replace(current, used=operation.at)
+    return (*_evict_sessions(others, operation.at), current)
 
 
-def _retained(sessions: Sequence[Session], now: int) -> Sequence[Session]:
-    """The sessions to keep when another is added; those with refusals only are dropped first.
-
-    Many clients that lose a race must not displace the session that won it.
-    """
+def _evict_sessions(sessions: Sequence[Session], now: int) -> Sequence[Session]:
+    """Make room for one more session, and return the sessions that remain."""
     excess = len(sessions) - SESSIONS_KEPT + 1
     if excess <= 0:
         return sessions
-    places = sorted(range(len(sessions)), key=lambda place: bool(sessions[place].sequences))
+    # Sessions that have only refusals go first, and then the least recently used. Many clients that
+    # lose a race must not displace the session that won it.
+    by_priority = sorted(range(len(sessions)), key=lambda index: bool(sessions[index].sequences))
     over_limit = len(sessions) - SESSIONS_MAX + 1
-    idle = [
-        place
-        for rank, place in enumerate(places)
-        if rank < over_limit or not now or now - sessions[place].used >= IDLE_S
+    evictable = [
+        index
+        for rank, index in enumerate(by_priority)
+        if rank < over_limit or not now or now - sessions[index].used >= IDLE_S
     ]
-    gone = set(idle[:excess])
-    return [session for place, session in enumerate(sessions) if place not in gone]
+    evicted = set(evictable[:excess])
+    return [session for index, session in enumerate(sessions) if index not in evicted]
 
 
-def _with_refusal(session: Session, refusal: Refusal) -> Session:
+def _add_refusal(session: Session, refusal: Refusal) -> Session:
     refusals = (*session.refusals, refusal)
-    forgotten, refusals = refusals[:-REFUSALS_MAX], refusals[-REFUSALS_MAX:]
-    floor = max([session.floor, *(each.sequence for each in forgotten)])
-    return msgspec.structs.replace(session, floor=floor, refusals=refusals)
+    dropped = refusals[:-REFUSALS_MAX]
+    floor = max([session.floor, *(old.sequence for old in dropped)])
+    return msgspec.structs.replace(session, floor=floor, refusals=refusals[-REFUSALS_MAX:])
 
 
-def _with(session: Session, sequence: int, version: int) -> Session:
-    """The session with one more operation; the lowest are forgotten when there are too many."""
-    place = bisect(session.sequences, sequence)
-    sequences = (*session.sequences[:place], sequence, *session.sequences[place:])
-    versions = (*session.versions[:place], version, *session.versions[place:])
-    forgotten, sequences = sequences[:-RECENT_MAX], sequences[-RECENT_MAX:]
-    floor = max(session.floor, *forgotten) if forgotten else session.floor
-    return Session(session.name, floor, sequences, versions[-RECENT_MAX:], session.refusals)
+def _add_success(session: Session, sequence: int, version: int) -> Session:
+    index = bisect(session.sequences, sequence)
+    sequences = (*session.sequences[:index], sequence, *session.sequences[index:])
+    versions = (*session.versions[:index], version, *session.versions[index:])
+    dropped = sequences[:-RECENT_MAX]
+    return Session(
+        name=session.name,
+        floor=max(session.floor, *dropped) if dropped else session.floor,
+        sequences=sequences[-RECENT_MAX:],
+        versions=versions[-RECENT_MAX:],
+        refusals=session.refusals,
+    )

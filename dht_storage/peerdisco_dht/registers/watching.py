@@ -1,8 +1,8 @@
-"""`Watch`: the registers of some kind of which this node is a replica, kept in memory.
+"""`Watch`: an in-memory view of the registers that this node stores under a prefix.
 
-It serves queries such as "which jobs are active" without a call and without reading all rows
-again. A majority has every change, so the watches of all live nodes together miss nothing. One
-alone may be outdated, if its node missed a change: `refresh` corrects that.
+A watch answers questions such as "which jobs are active?" without a remote call or a scan of the
+disk. Every committed change is on a majority, so the watches of all live nodes together miss
+nothing. A single watch is outdated if its node has missed a change, which `refresh` corrects.
 """
 
 from __future__ import annotations
@@ -25,13 +25,15 @@ T = TypeVar("T")
 
 
 class Watch(Generic[T]):
-    """Follows the registers whose names begin with a prefix.
+    """A local, possibly outdated view of the registers whose names begin with a prefix.
+
+    The view contains only registers of which this node is a replica.
 
     Args:
-        select: What to keep of a register's content; None for a register of no interest.
+        select: Converts a register's content to what the view keeps, or returns None to omit it.
 
     Attributes:
-        is_complete: Whether the rows from before this node's start have been read.
+        is_complete: True once `load` has read the registers that were already on disk.
     """
 
     def __init__(
@@ -45,49 +47,51 @@ class Watch(Generic[T]):
         self._found: dict[str, T] = {}
         self._changed: dict[str, None] = {}
         """Changed registers; they are decoded on the next access, so that writes do not wait."""
-        rows.subscribe(self._accepted)
+        rows.subscribe(self._on_change)
 
     @property
     def found(self) -> Mapping[str, T]:
-        """The results of `select`, by register name without the prefix."""
-        changed, self._changed = self._changed, {}
+        """A mapping from each register's name, without the prefix, to the data selected from it."""
+        changed = self._changed
+        self._changed = {}
         for name in changed:
-            self._read(name)
+            self._load_row(name)
         return self._found
 
     async def load(self) -> None:
-        """Read the rows that are there already, a few at a time."""
+        """Add the registers that are already on disk to the view, one page at a time."""
         after = ""
         while not self.is_complete:
-            page = self._rows.names(NamesRequest(self._prefix, after, SCAN_ROWS))
+            page = self._rows.list_names(NamesRequest(self._prefix, after, SCAN_ROWS))
             for name in page.names:
-                self._read(name)
+                self._load_row(name)
             self.is_complete = not (page.more and page.names)
             after = max(page.names, default="")
             await asyncio.sleep(0)
 
     async def refresh(self, key: str) -> None:
-        """Replace the local value by that of a majority, if one responds."""
+        """Update one entry of the view with a quorum read. If the read fails, the entry is kept."""
         before = self.found.get(key)
         try:
             value = await self._router.read(self._prefix + key)
         except (StorageError, OSError) as error:
             logger.debug(f"event=refresh_failed register={self._prefix}{key} {error=}")
             return
-        if self.found.get(key) is before:  # else this node has accepted a change meanwhile
-            self._note(key, value)
+        # A change that this node accepted during the read may be newer than the result.
+        if self.found.get(key) is before:
+            self._update(key, value)
 
-    def _accepted(self, name: str) -> None:
+    def _on_change(self, name: str) -> None:
         if name.startswith(self._prefix):
             self._changed[name] = None
 
-    def _read(self, name: str) -> None:
-        with suppress(BadMessage):  # the other replicas know what a corrupt row held
-            data = self._rows.value(name)
+    def _load_row(self, name: str) -> None:
+        with suppress(BadMessage):  # A corrupt row is covered by the other replicas' watches.
+            data = self._rows.get(name).value
             value = decode(data, RegisterValue) if data else RegisterValue()
-            self._note(name.removeprefix(self._prefix), value)
+            self._update(name.removeprefix(self._prefix), value)
 
-    def _note(self, key: str, value: RegisterValue) -> None:
+    def _update(self, key: str, value: RegisterValue) -> None:
         selected = None
         with suppress(BadMessage):
             selected = None if value.data is None else self._select(value.data)

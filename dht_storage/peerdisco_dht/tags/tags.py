@@ -554,7 +554,9 @@ class Tags:
 
     async def _write(self, name: str, action: Message, op_id: OpId | None) -> TagInfo:
         encoded, at = encode(action), int(self._context.wall_time())
-        operation = Operation(encoded, *op_id, at) if op_id else self._router.numbered(encoded, at)
+        operation = (
+            Operation(encoded, *op_id, at) if op_id else self._router.make_operation(encoded, at)
+        )
         response = await self._router.submit(PREFIX + name, operation)
         _raise_refusal(name, response)
         return TagInfo(name, response.version)

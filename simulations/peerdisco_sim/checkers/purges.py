@@ -50,7 +50,7 @@ class PurgeChecker:
 
         node.storage.on_forgetting(self._excuse_all)
         taps.around_async(node.coordination.jobs, "purge_all", purge)
-        taps.before(node.storage.blobs._disowner, "_release", lambda one: self._free(name, one))
+        taps.before(node.storage.blobs._pin_releaser, "_release", lambda one: self._free(name, one))
 
     def _excuse_all(self) -> None:
         for freed in self._freed.values():

@@ -64,7 +64,7 @@ class RegisterChecker:
         rows = node.storage._rows
         taps.around_async(rows, "respond", asked)
         taps.before(rows, "rewrite", rewriting)
-        taps.before(rows, "wipe", wiping)
+        taps.before(rows, "wipe_if_outdated", wiping)
 
     def _granted(self, me: str, ask: AcceptorRequest) -> None:
         if isinstance(ask, Prepare):

@@ -10,7 +10,7 @@ from peerdisco_dht.blobs.messages import BlobRow, Keep, Trashed, Verdict, Where
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.blobs.putting import BlobInfo, Putter, _Results
 from peerdisco_dht.collection import rules
-from peerdisco_dht.collection.rules import Finding, Terms
+from peerdisco_dht.collection.rules import Decision, Generation
 from peerdisco_dht.repair.coverage import ScarceBlobs
 from peerdisco_sim.planted.bug import bug, focused, put, with_work
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
@@ -69,30 +69,34 @@ def _collecting(seed: int) -> Schedule:
 def live_blob_collected() -> None:
     """Garbage collection honours only the trash period, and ignores tags and leases."""
 
-    def judge(row: BlobRow, terms: Terms, *, is_replica: bool, **known: bool) -> Finding:
+    def decide(
+        row: BlobRow, generation: Generation, *, is_replica: bool, **known: bool
+    ) -> Decision:
         del known
         if row.where is Where.NOWHERE or not is_replica:
-            return Finding(Verdict.KEEP, "not here", row.trashed)
+            return Decision(Verdict.KEEP, "not here", row.trashed)
         if row.trashed is None:
-            trashed = Trashed(terms.number, terms.began)
-            return Finding(Verdict.TRASH, "planted", trashed)
-        if row.trashed.generation < terms.number:
-            return Finding(Verdict.REMOVE, "planted")
-        return Finding(Verdict.KEEP, "in the trash", row.trashed)
+            trashed = Trashed(generation.number, generation.began)
+            return Decision(Verdict.TRASH, "planted", trashed)
+        if row.trashed.generation < generation.number:
+            return Decision(Verdict.REMOVE, "planted")
+        return Decision(Verdict.KEEP, "in the trash", row.trashed)
 
-    put(rules, "judge", judge)
+    put(rules, "decide", decide)
 
 
 @bug("B6", "B1", schedule=with_work("turnover"))
 def marks_ignored() -> None:
     """The garbage collection removes blobs that a tag names once their lease has expired."""
-    original = rules.judge
+    original = rules.decide
 
-    def judge(row: BlobRow, terms: Terms, *, named: bool, **known: bool) -> Finding:
-        del named
-        return original(row, terms, named=False, **known)
+    def decide(
+        row: BlobRow, generation: Generation, *, is_referenced: bool, **known: bool
+    ) -> Decision:
+        del is_referenced
+        return original(row, generation, is_referenced=False, **known)
 
-    put(rules, "judge", judge)
+    put(rules, "decide", decide)
 
 
 def _lacking_third_copies(seed: int) -> Schedule:

@@ -35,7 +35,7 @@ def stale_read() -> None:
             raise Unavailable("the layout is changing") from error
         if not held:
             raise Unavailable(f"no replica of {name} responds")
-        return router._value(name, held[min(held)].value)
+        return router._decode(name, held[min(held)].value)
 
     put(router.Router, "read", read)
 
@@ -47,13 +47,13 @@ def lost_append() -> None:
     def newest(responses: Mapping[str, AcceptorResponse]) -> AcceptorResponse:
         return responses[min(responses)]
 
-    put(quorum, "newest", newest)
+    put(quorum, "find_newest", newest)
 
 
 @bug("B5", "R8", schedule=with_work("tags"))
 def no_deduplication() -> None:
     """An append that is repeated after a lost response is applied twice."""
-    put(value, "_recall", lambda _sessions, _operation: None)
+    put(value, "_find_earlier_response", lambda _sessions, _operation: None)
 
 
 @bug("T1", "B5", "R7", schedule=with_work("tags"))

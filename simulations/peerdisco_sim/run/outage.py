@@ -48,11 +48,11 @@ def _needed(arena: Arena, node: Node, zone: Sequence[str]) -> str:
     """Name a register, a Raft group or a blob that depends on these machines, if there is one."""
     left = {arena.id_of(name) for name in arena.up if name not in zone}
     for partition in range(PARTITIONS):
-        if not quorum.reached(left, node.storage._layouts.quorum_sets(partition)):
+        if not quorum.is_reached(left, node.storage._layouts.quorum_sets(partition)):
             return f"partition {partition}"
     for one in filter(None, map(arena.node, arena.up)):
         for group in filter(None, map(one.groups.get, one.groups.names())):
-            if group.is_leader and not quorum.reached(left, (group.voters,)):
+            if group.is_leader and not quorum.is_reached(left, (group.voters,)):
                 return f"group {group.name}"
     damaged = corrupt_copies(arena)
     for name in zone:

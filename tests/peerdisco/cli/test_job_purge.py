@@ -444,7 +444,7 @@ def test_a_purged_name_is_refused_until_it_is_forgotten_and_then_is_a_new_job(mo
     def forget():
         node = nodes[0]
         for _ in range(2):
-            node.do(node.node.storage.tombstone_collector.forget, node.node.layout_group.change)
+            node.do(node.node.storage.tombstone_collector.collect, node.node.layout_group.change)
 
     def result(word, node):
         job = Job("same", connect(node.address)).run(input=[f"raw://{word}"], map=echo)
