@@ -1,8 +1,8 @@
-"""Raft for many small groups in one process.
+"""Raft consensus for many small groups in one process.
 
-A node runs `Groups`; the users of one group have a `Group`; `Core` is the pure protocol below. The
-caller provides what a group replicates (a `StateMachine`) and how frames are sent (`Links`,
-`Datagrams`). Start reading with the README beside this package.
+Each node runs one `Groups`, which hands out a `Group` for every group that the node belongs to.
+`Core` is the protocol itself. The caller provides the replicated state (`StateMachine`) and the
+transport (`Links`, `Datagrams`). Start with the README beside this package.
 """
 
 from peerdisco_election.config import RaftConfig

@@ -1,9 +1,23 @@
-"""The candidate, and the pre-candidate, which only asks whether it would win. Pure.
+"""`Candidate`: the role of a member that is trying to become the leader (Raft paper, section 5.2).
 
-A pre-candidate changes no state. A candidate's requests are sent when its own vote is durable:
-after a crash a node must not get votes for a log or a term that it no longer has. Requests to
-voters that do not respond are repeated with backoff, since a candidate may be cut off from a
-majority. Next: `leader.py`.
+An election has two rounds. In the pre-vote (Ongaro's thesis, section 9.6), the member asks whether
+a majority would vote for it, and nobody's term or vote changes. Only then does it start a new term
+and ask for real votes. Without the first round, a member that was cut off would keep raising its
+term, and would depose a healthy leader on its return.
+
+Suppose that A led A, B and C in term 1 and has crashed. B's timer expires first:
+
+    B -> C   VoteRequest(term=2, pre=True)    B stays in term 1.
+    C -> B   granted                          C has lost A too, and B's log is up to date.
+             B and C are a majority. B moves to term 2, and writes its own vote to disk.
+    B -> C   VoteRequest(term=2)              C moves to term 2, and writes its vote to disk.
+    C -> B   granted                          B has two votes of three, and becomes the leader.
+
+If C had still been hearing from A, it would have ignored the first request, and nothing would have
+changed. If the votes are split, each candidate tries again after a random timeout. Unanswered
+requests are repeated at growing intervals.
+
+This module is pure. Read `leader.py` next.
 """
 
 from __future__ import annotations
@@ -26,15 +40,15 @@ from peerdisco_election.status import Cause, Role
 if TYPE_CHECKING:
     from peerdisco_election.core import Core
 
-URGENT_CAUSES = (Cause.FAILURE_HINT, Cause.DISOWNED)
+URGENT_CAUSES = (Cause.FAILURE_HINT, Cause.LEADER_RESIGNED)
 """Causes that show that the leader is gone, so that there is no reason to wait."""
 
 TIMEOUT_DOUBLINGS_MAX = 4
-"""The vote timeout doubles at most this often: up to half a minute, enough for slow disks."""
+"""How many times the vote timeout may double. It then allows even very slow disks to vote."""
 
 
 class Candidate:
-    """A member that collects votes."""
+    """The Raft role of a member that is collecting votes, or pre-votes if `pre` is true."""
 
     def __init__(
         self,
@@ -51,16 +65,18 @@ class Candidate:
         self._pre = pre
         self._transfer = transfer
         self._votes: dict[str, bool] = {}
-        self._own_vote = 0
+        self._own_vote_persist = 0
+        """The number of the Persist that stores this node's own vote, while it is pending."""
         self._attempt = attempt
         self._give_up_at = now + self._vote_timeout()
         pause = core.config.resend_interval
         if cause in URGENT_CAUSES:
-            # Voters protect the leader until they have a failure hint themselves, which is soon.
+            # Voters ignore us until they learn of the failure too. That will be soon, so retry
+            # early.
             pause = min(pause, core.config.evidence_delay_max / 4)
         pause = min(pause * 2.0 ** min(attempt, 10), core.config.election_timeout)
         self._resends = Backoff(pause, core.config.election_timeout)
-        self._ask_again_at = now + self._resends.next()
+        self._resend_at = now + self._resends.next()
         # A lone first candidate need not wait for its vote to be durable, which saves a sync: no
         # other member can know of a vote that is lost in a crash.
         self._first_and_alone = core.is_alone and core.log.last == 0 and core.term <= 1
@@ -68,48 +84,51 @@ class Candidate:
 
     @property
     def deadline(self) -> float:
-        return min(self._give_up_at, self._ask_again_at)
+        return min(self._give_up_at, self._resend_at)
 
-    def open(self, now: float) -> None:
-        """Vote for this node and ask the others, unless they vote without a request."""
+    def start(self, now: float) -> None:
+        """Vote for this node, and request the other members' votes."""
         core = self._core
         if self._pre or self._first_and_alone:
             self._votes[core.me] = True
         else:
-            self._own_vote = core.next_persist
+            # Our vote counts only once it is on disk. Otherwise we could win, crash, and then vote
+            # for another candidate in the same term.
+            self._own_vote_persist = core.next_persist
+        # In a group that was created with this node as its candidate, the others vote unasked.
         if self._cause is not Cause.CREATED_FOR:
-            self._ask()
-        self._count(now)
+            self._request_votes()
+        self._count_votes(now)
 
     def tick(self, now: float) -> None:
-        """Ask again, or start over in case the vote was split (section 5.2)."""
+        """Repeat unanswered vote requests, or start a new election if this one has timed out."""
         if now >= self._give_up_at:
             cause = self._cause if self._cause in URGENT_CAUSES else Cause.TIMEOUT
-            self._core.stand(cause, now, attempt=self._attempt + 1)
-        elif now >= self._ask_again_at:
-            self._ask_again_at = now + self._resends.next()
-            self._ask()
+            self._core.start_election(cause, now, attempt=self._attempt + 1)
+        elif now >= self._resend_at:
+            self._resend_at = now + self._resends.next()
+            self._request_votes()
 
-    def persisted(self, number: int, now: float) -> None:
-        """Count this node's own vote, once it is durable."""
-        if self._own_vote and number >= self._own_vote:
-            self._own_vote = 0
+    def on_persisted(self, number: int, now: float) -> None:
+        """Count this node's vote for itself, if the disk write `number` has stored it."""
+        if self._own_vote_persist and number >= self._own_vote_persist:
+            self._own_vote_persist = 0
             self._votes[self._core.me] = True
-            self._count(now)
+            self._count_votes(now)
 
     def protects_leader(self, now: float) -> bool:  # noqa: ARG002 - part of a role's interface
         return False
 
-    def reconfigured(self, now: float) -> None:
-        """Nothing to do: the votes are counted by the new configuration when the next arrives."""
+    def on_configuration_changed(self, now: float) -> None:
+        """Do nothing, because the next vote is counted under the new configuration anyway."""
 
-    def settle(self, now: float) -> None:
-        """Step down if this node is no longer a voter."""
+    def finish_input(self, now: float) -> None:
+        """Abandon the election if a configuration change has removed this node from the voters."""
         if not self._core.is_voter:
             self._core.become_follower(self._core.term, None, now)
 
     def step(self, sender: str, message: GroupMessage, now: float) -> None:
-        """Handle a message of this term, or a granted pre-vote for the next term."""
+        """Count a vote, or become a follower if another member has already won this term."""
         core = self._core
         match message:
             case Append() | Heartbeat() | SnapshotChunk():
@@ -117,51 +136,58 @@ class Candidate:
                 core.role.step(sender, message, now)
             case VoteResponse(pre=self._pre):
                 core.learn_commit(message.commit, message.commit_term, now)
-                expected = core.term + 1 if self._pre and message.granted else core.term
-                if message.term == expected and core.is_voter:
+                expected_term = core.term + 1 if self._pre and message.granted else core.term
+                if message.term == expected_term and core.is_voter:
                     self._votes[sender] = message.granted
                     if not (message.granted or self._pre):
-                        # There are other candidates, and the missing votes may never arrive.
+                        # A refusal suggests a split vote, so do not wait long for the rest.
                         self._give_up_at = min(self._give_up_at, now + core.election_timeout())
-                    self._count(now)
+                    self._count_votes(now)
             case _:
                 # Responses for a role that this member no longer has.
                 pass
 
     def _vote_timeout(self) -> float:
-        """How long to wait for votes.
+        """Return how many seconds to wait for votes before starting another election.
 
-        When the leader is known to be gone, a split vote is likelier than a slow voter, so the
-        timeout is short. For real votes it doubles with each attempt: a vote takes two syncs, and
-        with slow disks every attempt would time out.
+        If the leader is known to be gone, a split vote is likelier than a slow voter, so the
+        timeout is short. For real votes, it doubles with each attempt. A vote takes two disk syncs,
+        so with slow disks a fixed timeout could expire every time.
         """
-        core, config = self._core, self._core.config
-        longer = 1.0 if self._pre else 2.0 ** min(self._attempt, TIMEOUT_DOUBLINGS_MAX)
+        core = self._core
+        config = core.config
+        backoff_factor = 1.0 if self._pre else 2.0 ** min(self._attempt, TIMEOUT_DOUBLINGS_MAX)
         if self._cause not in URGENT_CAUSES:
-            return longer * core.election_timeout()
-        soon = config.evidence_delay_max * 2.0 ** min(self._attempt, 10)
-        return longer * min(soon, config.election_timeout) * (1 + core.rng.random())
+            return backoff_factor * core.election_timeout()
+        urgent_timeout = config.evidence_delay_max * 2.0 ** min(self._attempt, 10)
+        return (
+            backoff_factor * min(urgent_timeout, config.election_timeout) * (1 + core.rng.random())
+        )
 
-    def _ask(self) -> None:
+    def _request_votes(self) -> None:
         core = self._core
         term = core.term + 1 if self._pre else core.term
+        commit, commit_term = core.known_commit
         request = VoteRequest(
-            term,
-            core.log.last,
-            core.log.last_term,
-            self._pre,
-            self._transfer,
-            *core.known_commit,
+            term=term,
+            last_index=core.log.last,
+            last_term=core.log.last_term,
+            pre=self._pre,
+            transfer=self._transfer,
+            commit=commit,
+            commit_term=commit_term,
         )
-        for voter in quorum.electorate(core.configuration):
+        for voter in quorum.all_voters(core.configuration):
             if voter == core.me or self._votes.get(voter, False):
                 continue
             if self._pre:
+                # A voter that refused a pre-vote may change its mind, so it is asked again.
                 core.send(voter, request)
             elif voter not in self._votes:
-                core.promise(voter, request)
+                # The request describes our log, which must not be lost in a crash afterwards.
+                core.send_when_durable(voter, request)
 
-    def _count(self, now: float) -> None:
+    def _count_votes(self, now: float) -> None:
         core = self._core
         match quorum.tally(core.configuration, self._votes):
             case Vote.WON if self._pre:
@@ -171,7 +197,7 @@ class Candidate:
             case Vote.LOST:
                 follower = core.become_follower(core.term, None, now)
                 if not self._pre and self._cause in URGENT_CAUSES:
-                    # A split vote although all know that the leader is gone: no reason to wait.
+                    # The vote was split, and the leader is known to be gone, so try again soon.
                     follower.suspect(now, self._cause, soon=True)
             case Vote.PENDING:
                 pass

@@ -1,8 +1,9 @@
-"""All limits and intervals of Raft, in one frozen value. Pure.
+"""`RaftConfig`: the timeouts and size limits of Raft.
 
-Times are seconds, sizes are bytes. The defaults suit machines on one network; tests and the
-simulator shrink them. Nothing here may differ between the members of a group in a way that
-affects safety: these are only about speed and memory.
+Times are in seconds, and sizes in bytes. The defaults suit machines on one network. These settings
+affect only speed and memory use, so it is safe for the members of a group to have different values.
+
+This module is pure.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class RaftConfig:
-    """Timeouts and intervals in seconds, and size limits.
+    """The timeouts (in seconds) and size limits (in bytes) of a node's Raft groups.
 
     Attributes:
         election_timeout: How long a leader may be silent; an election begins after one to two times

@@ -1,8 +1,10 @@
-"""The actions that a core requests from its driver, in order. Pure.
+"""The effects: actions that a Raft core asks its driver to perform, in order.
 
-`Persist` does not block the core. A `Send` that depends on it has its number in `after`, and is
-sent when the driver has reported `persisted(number)`; all other effects are performed at once. The
-driver writes persists in order, so that a later one implies the earlier ones.
+The core does not wait for a `Persist`. Instead, a `Send` that depends on the write carries its
+number, and the driver holds that message until the write is durable. All other effects are
+performed at once. Writes complete in order, so a later one implies all earlier ones.
+
+This module is pure.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from peerdisco_election.messages import (
 
 @dataclass(frozen=True, slots=True)
 class Persist:
-    """Make this durable, atomically, after all earlier ones.
+    """An instruction to write Raft state to disk atomically, after all earlier writes.
 
     Attributes:
         number: The number of this persist; each core counts from 1.
@@ -39,10 +41,10 @@ class Persist:
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Send a message on the link; it may be lost.
+    """An instruction to send a Raft message to another member. Delivery is not guaranteed.
 
     Attributes:
-        after: Number of the persist that must be durable before; 0 for at once.
+        after: The number of the `Persist` that must be on disk first, or 0 to send at once.
     """
 
     to: str
@@ -52,7 +54,7 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Proposed:
-    """The first `count` of the proposed commands are in the log now, from `index` on."""
+    """A report that the first `count` proposed commands were appended to the log at `index`."""
 
     index: int
     term: int
@@ -61,21 +63,24 @@ class Proposed:
 
 @dataclass(frozen=True, slots=True)
 class Apply:
-    """Feed these committed entries to the state machine."""
+    """An instruction to apply these committed log entries to the state machine, in order."""
 
     entries: tuple[Entry, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """Replace the state machine's state by this snapshot."""
+    """An instruction to replace the state machine's whole state with this snapshot."""
 
     snapshot: Snapshot
 
 
 @dataclass(frozen=True, slots=True)
 class ReadReady:
-    """A quorum confirmed the leadership: reads up to `token` may see state from `index` on."""
+    """A report that a majority has confirmed the leader, so the reads up to `token` may proceed.
+
+    They must see a state in which at least the log entries up to `index` have been applied.
+    """
 
     token: int
     index: int
@@ -83,26 +88,26 @@ class ReadReady:
 
 @dataclass(frozen=True, slots=True)
 class ReadFailed:
-    """The leadership ended: reads up to `token` must be retried on another node."""
+    """A report that this node no longer leads, so the reads up to `token` must be retried."""
 
     token: int
 
 
 @dataclass(frozen=True, slots=True)
 class Changed:
-    """A quorum of the new members has persisted the change: the old members may leave."""
+    """A report that a membership change is complete, so removed members may delete their data."""
 
     configuration: Configuration
 
 
 @dataclass(frozen=True, slots=True)
 class LeaderChanged:
-    """The leader has changed, as far as this node knows.
+    """An event that reports a new leader of a Raft group, or that this node knows of none.
 
     Attributes:
-        leader: None while none is known.
-        term: The term in which `leader` leads, or in which none is known.
-        group: The group's name, filled in by the driver.
+        leader: The leader's node ID, or None if it is unknown.
+        term: This node's current term.
+        group: The group's name, which the driver fills in.
     """
 
     leader: str | None

@@ -1,4 +1,7 @@
-"""The errors of proposals, reads and recoveries, and what each of them left unchanged. Pure."""
+"""The errors of Raft operations, which tell the caller whether a retry is safe.
+
+This module is pure.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,10 @@ class RaftError(Exception):
 
 
 class NotLeader(RaftError):
-    """This node does not lead the group; `leader` does, as far as known. Nothing was proposed."""
+    """Raised when a node that is not the leader receives a request. The request had no effect.
+
+    `leader` is the ID of the node to try instead, or None if it is unknown.
+    """
 
     def __init__(self, leader: str | None) -> None:
         super().__init__(f"this node is not the leader; the leader is {leader or 'unknown'}")
@@ -16,7 +22,7 @@ class NotLeader(RaftError):
 
 
 class Dropped(RaftError):
-    """The proposal will never be committed: repeating it is safe."""
+    """Raised when a request was refused or will never be committed. It is safe to retry."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -24,7 +30,10 @@ class Dropped(RaftError):
 
 
 class Unknown(RaftError):
-    """The proposal was sent, and it is unknown whether it is or will be committed."""
+    """Raised when the outcome of a request is unknown, for example after a timeout.
+
+    A proposal may still be committed, so retry it only if the state machine detects duplicates.
+    """
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -32,7 +41,7 @@ class Unknown(RaftError):
 
 
 class CorruptLog(RaftError):
-    """The stored data of a group is damaged. Nothing was changed."""
+    """Raised when a Raft group's data on disk is damaged. The data is left as it is."""
 
     def __init__(self, group: str, reason: str) -> None:
         super().__init__(f"group {group!r}: {reason}")

@@ -1,9 +1,10 @@
-"""The follower: accepts the leader's messages, and starts an election when the leader is gone.
+"""`Follower`: the role of a member that copies the leader's log, and waits for the leader to fail.
 
-Under a driver that watches the leader's node (`Core.watched`) a follower that knows a leader has
-no timer at all; `suspect` gives it one and ends the protection of the leader. Next: `candidate.py`.
+A follower either trusts or suspects its leader. While it trusts the leader, it ignores candidates.
+If the driver monitors the leader's node (`Core.watched`), a trusting follower needs no timer at
+all. `suspect` starts the timer, and an election begins when it expires.
 
-This module is pure.
+`leader.py` shows how a follower's log is repaired. This module is pure. Read `candidate.py` next.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ if TYPE_CHECKING:
     from peerdisco_election.core import Core
 
 
-SPREAD = 0.3
-"""When heartbeats are missing, the voters' elections are spread over this share of a timeout."""
+ELECTION_SPREAD = 0.3
+"""After missed heartbeats, voters start elections within this fraction of an election timeout."""
 
 
 @dataclass(slots=True)
 class IncomingSnapshot:
-    """A snapshot of which the first bytes have arrived."""
+    """The part of the leader's snapshot that a follower has received so far."""
 
     index: int
     term: int
@@ -43,7 +44,7 @@ class IncomingSnapshot:
 
 
 class Follower:
-    """A passive member. Holds the election timer and the suspicion of the leader."""
+    """The Raft role of a member that accepts the leader's entries and runs the election timer."""
 
     name = Role.FOLLOWER
 
@@ -55,63 +56,68 @@ class Follower:
         self._incoming: IncomingSnapshot | None = None
         self.deadline: float | None = None
 
-    def rest(self, now: float) -> None:
-        """Set the usual election timer.
+    def reset_timer(self, now: float) -> None:
+        """Restart the election timer, or stop it if it is not needed.
 
-        There is none if this node may not start an election, or trusts a leader that the driver
-        monitors. The only member of a group starts one at once.
+        No timer is needed if this node may not start elections, or if it trusts a leader that the
+        driver monitors. The only member of a group starts an election at once.
         """
         core = self._core
-        trusts = core.leader is not None and self._suspicion is None
-        if core.may_stand and core.is_alone:
+        trusts_leader = core.leader is not None and self._suspicion is None
+        if core.may_start_election and core.is_alone:
             self.deadline = now
-        elif not core.may_stand or (core.watched and trusts):
+        elif not core.may_start_election or (core.watched and trusts_leader):
             self.deadline = None
         else:
             self.deadline = now + core.election_timeout()
 
-    def heard(self, now: float) -> None:
-        """Note a message from the leader, and trust the leader again.
+    def _on_leader_message(self, now: float) -> None:
+        """Treat a message from the leader as a sign of life, which ends any suspicion of it.
 
-        A message shortly after a failure hint restores no trust: it may predate the failure.
+        A message that arrives just after a failure hint is an exception, because it may have been
+        sent before the failure.
         """
         self._heard_at = now
-        hold = self._core.config.evidence_delay_max
-        if self._suspicion is not Cause.FAILURE_HINT or now >= self._suspected_at + hold:
-            self.relieve(now)
+        hold_s = self._core.config.evidence_delay_max
+        if self._suspicion is not Cause.FAILURE_HINT or now >= self._suspected_at + hold_s:
+            self.trust_leader(now)
 
-    def relieve(self, now: float) -> None:
-        """Trust the leader again."""
+    def trust_leader(self, now: float) -> None:
+        """Stop suspecting the leader, and reset the election timer."""
         self._suspicion = None
-        self.rest(now)
+        self.reset_timer(now)
 
     def suspect(self, now: float, cause: Cause, *, soon: bool) -> None:
-        """Stop protecting the leader, and schedule an election after a short or a long wait."""
-        core, config = self._core, self._core.config
-        self._suspicion = cause
-        self._suspected_at = now
-        if not core.may_stand:
-            return
-        if soon:
-            wait = self._turn_to_stand(config.evidence_delay_min, config.evidence_delay_max)
-        else:
-            # Heartbeats have been missing for one timeout already; this wait is added to it.
-            wait = self._turn_to_stand(0.0, SPREAD * config.election_timeout)
-        self.deadline = min(self.deadline or now + wait, now + wait)
+        """Stop ignoring candidates and schedule an election, because the leader may have failed.
 
-    def _turn_to_stand(self, first: float, last: float) -> float:
-        """How long to wait, when all voters get a failure hint at about the same time.
-
-        Each voter has its own time slot, so that they do not split the vote. The order of the slots
-        differs between groups and terms.
+        With `soon`, the election starts after a short delay that suits a definite sign of failure.
         """
         core = self._core
-        others = [one for one in quorum.electorate(core.configuration) if one != core.leader]
-        place = (others.index(core.me) + core.salt + core.term) % len(others)
-        return first + (last - first) / len(others) * (place + core.rng.random() / 4)
+        config = core.config
+        self._suspicion = cause
+        self._suspected_at = now
+        if not core.may_start_election:
+            return
+        if soon:
+            wait = self._staggered_delay(config.evidence_delay_min, config.evidence_delay_max)
+        else:
+            # Heartbeats have been missing for one timeout already; this wait is added to it.
+            wait = self._staggered_delay(0.0, ELECTION_SPREAD * config.election_timeout)
+        self.deadline = min(self.deadline or now + wait, now + wait)
 
-    def voted(self, now: float, *, pre: bool) -> None:
-        """Delay this node's own election after granting a vote, in order not to split the vote."""
+    def _staggered_delay(self, first: float, last: float) -> float:
+        """Return a delay between `first` and `last` seconds before this voter starts an election.
+
+        All voters notice a failed leader at about the same time. Each has its own time slot, so
+        that they do not split the vote. The order of the slots differs between groups and terms.
+        """
+        core = self._core
+        others = [voter for voter in quorum.all_voters(core.configuration) if voter != core.leader]
+        slot = (others.index(core.me) + core.salt + core.term) % len(others)
+        return first + (last - first) / len(others) * (slot + core.rng.random() / 4)
+
+    def on_vote_granted(self, now: float, *, pre: bool) -> None:
+        """Postpone this node's own election, so that it does not compete with the candidate."""
         if self.deadline is None:
             return
         config = self._core.config
@@ -122,7 +128,7 @@ class Follower:
             self.deadline = now + self._core.election_timeout()
 
     def protects_leader(self, now: float) -> bool:
-        """Whether candidates are ignored because the leader seems to be alive (section 6)."""
+        """Return True if vote requests should be ignored, because the leader seems to be alive."""
         core = self._core
         if core.leader is None or self._suspicion is not None or not core.config.check_quorum:
             return False
@@ -131,80 +137,104 @@ class Follower:
     def tick(self, now: float) -> None:
         if self.deadline is not None and now >= self.deadline:
             self.deadline = None
-            self._core.stand(self._suspicion or Cause.TIMEOUT, now)
+            self._core.start_election(self._suspicion or Cause.TIMEOUT, now)
 
-    def persisted(self, number: int, now: float) -> None:
-        """Nothing waits here: the driver sends the held responses."""
+    def on_persisted(self, number: int, now: float) -> None:
+        """Do nothing, because the driver itself sends the responses that waited for the disk."""
 
-    def reconfigured(self, now: float) -> None:
-        """Update the timer, which only voters have."""
+    def on_configuration_changed(self, now: float) -> None:
+        """Reset the election timer, because this node may have become or ceased to be a voter."""
         if self._suspicion is None:
-            self.rest(now)
+            self.reset_timer(now)
 
-    def settle(self, now: float) -> None:
-        """Set a timer if this input completed the log, so that this node may start an election."""
+    def finish_input(self, now: float) -> None:
+        """Start the election timer, if this node has just caught up enough to be a candidate."""
         if self.deadline is None:
-            self.rest(now)
+            self.reset_timer(now)
 
     def step(self, sender: str, message: GroupMessage, now: float) -> None:
         core = self._core
         if isinstance(message, Append | Heartbeat | SnapshotChunk):
             if core.leader not in (None, sender):
+                # A term has only one leader, so no correct peer can have sent this.
                 core.refused += 1
                 return
             core.leader = sender
-            self.heard(now)
+            self._on_leader_message(now)
         match message:
             case Append():
-                self._append(sender, message, now)
+                self._on_append(sender, message, now)
             case Heartbeat():
                 core.commit_to(min(message.commit, core.log.last), now)
                 core.send(sender, HeartbeatResponse(core.term, message.context, core.log.committed))
             case SnapshotChunk():
-                self._receive(sender, message, now)
+                self._on_snapshot_chunk(sender, message, now)
             case TimeoutNow():
-                core.stand(Cause.TRANSFER, now, transfer=True)
+                core.start_election(Cause.TRANSFER, now, transfer=True)
             case _:
                 # Responses for a role that this member no longer has.
                 pass
 
-    def _append(self, sender: str, message: Append, now: float) -> None:
-        """Handle AppendEntries (figure 2); a rejection has a hint where the logs may agree."""
-        core, log = self._core, self._core.log
+    def _on_append(self, sender: str, message: Append, now: float) -> None:
+        """Store the leader's entries if they continue our log, and reply (Raft's AppendEntries)."""
+        core = self._core
+        log = core.log
         if message.previous_index < log.committed:
+            # Committed entries are certain to match, and may be compacted. Let the leader skip
+            # them.
             response = AppendResponse(core.term, log.committed, commit=log.committed)
         elif log.term(message.previous_index) != message.previous_term:
-            hint = log.agree_below(message.previous_index, message.previous_term)
-            response = AppendResponse(core.term, message.previous_index, True, *hint, log.committed)
+            # Logs that share an entry's index and term are identical up to it (section 5.3). Ours
+            # does not share this one, so the leader must try further back.
+            hint_index, hint_term = log.find_possible_match(
+                message.previous_index, message.previous_term
+            )
+            response = AppendResponse(
+                term=core.term,
+                index=message.previous_index,
+                rejected=True,
+                hint_index=hint_index,
+                hint_term=hint_term,
+                commit=log.committed,
+            )
         else:
-            conflict = log.conflict(message.entries)
+            # Overwrite only from the first real conflict. A delayed duplicate must not cut off
+            # later entries that we have already acknowledged.
+            conflict = log.find_conflict(message.entries)
             if conflict is not None:
                 core.write(message.entries[conflict.index - message.previous_index - 1 :])
             last = message.previous_index + len(message.entries)
+            # Beyond `last`, our log may still hold another leader's entries, which must not commit.
             core.commit_to(min(message.commit, last), now)
             response = AppendResponse(core.term, last, commit=log.committed)
-        core.promise(sender, response)
+        core.send_when_durable(sender, response)
 
-    def _receive(self, sender: str, chunk: SnapshotChunk, now: float) -> None:
-        """Handle a chunk of InstallSnapshot (figure 13), and install the snapshot once complete."""
-        core, log = self._core, self._core.log
+    def _on_snapshot_chunk(self, sender: str, chunk: SnapshotChunk, now: float) -> None:
+        """Collect one piece of the leader's snapshot, and install the snapshot once complete."""
+        core = self._core
+        log = core.log
         if chunk.index > log.committed:
-            if not self._collect(chunk):
+            if not self._add_chunk(chunk):
                 received = len(self._incoming.data) if self._incoming else 0
                 core.send(sender, SnapshotResponse(core.term, chunk.index, received))
                 return
             assert self._incoming is not None
-            data, self._incoming = bytes(self._incoming.data), None
+            data = bytes(self._incoming.data)
+            self._incoming = None
             if log.term(chunk.index) == chunk.index_term:
+                # We already have the snapshot's entries. Installing it would discard the later
+                # ones, which we may have acknowledged (section 7).
                 core.commit_to(chunk.index, now)
             else:
                 core.restore(
                     Snapshot(chunk.index, chunk.index_term, chunk.configuration, data), now
                 )
-        core.promise(sender, AppendResponse(core.term, log.committed, commit=log.committed))
+        core.send_when_durable(
+            sender, AppendResponse(core.term, log.committed, commit=log.committed)
+        )
 
-    def _collect(self, chunk: SnapshotChunk) -> bool:
-        """Add a chunk to the incoming snapshot; return whether the snapshot is complete."""
+    def _add_chunk(self, chunk: SnapshotChunk) -> bool:
+        """Add a chunk to the incoming snapshot, and return True if the snapshot is now complete."""
         incoming = self._incoming
         if incoming is None or (incoming.index, incoming.term) != (chunk.index, chunk.index_term):
             incoming = self._incoming = IncomingSnapshot(chunk.index, chunk.index_term)

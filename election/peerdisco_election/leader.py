@@ -1,9 +1,28 @@
-"""The leader: replicates its log, counts acknowledgements, confirms reads. Pure.
+"""`Leader`: the role that replicates the log, commits entries and confirms reads.
 
-Appends leave before the leader's own entries are durable; its own acknowledgement is
-`Core.persisted`. Everything lost is repeated by the reminder timer, which under a driver that
-watches nodes runs only while an active follower lags or a read waits. `Progress` is what it knows
-of one follower, `Reads` its queue of reads; `membership.py` computes configurations.
+The leader tracks each follower in a `Progress`. It sends new entries while it is still writing them
+to its own disk, and counts its own copy only once that write has completed (Ongaro's thesis,
+section 10.2.1). An entry of the leader's term is committed when a majority has stored it. Lost
+messages are not tracked. Instead, the leader sends heartbeats to a follower that is behind, and
+each response triggers another Append.
+
+A follower's log may end in entries from earlier leaders that were never committed. The leader
+repairs it by finding the last entry on which they agree, and overwriting the rest (Raft paper,
+section 5.3). Here are the terms of the entries just after an election in term 6:
+
+    index      1  2  3  4  5  6  7  8
+    leader     1  1  4  4  5  5  6
+    follower   1  1  2  2  2  3  3  3
+
+1. The leader sends entry 7, and says that it follows entry 6 of term 5.
+2. The follower's entry 6 has term 3, so it rejects the Append, with the hint (index 6, term 3).
+3. Terms never decrease along a log, so none of the follower's first six entries has a term above 3.
+   The leader's entries 3 to 6 all do, and cannot match. It skips them in one step.
+4. The leader sends entries 3 to 7, and says that they follow entry 2 of term 1.
+5. That matches. The follower replaces its entries 3 to 8, and acknowledges index 7.
+
+If the entries that a follower needs have been compacted, it receives a snapshot instead. `core.py`
+explains why a deposed leader cannot commit. This module is pure.
 """
 
 from __future__ import annotations
@@ -40,14 +59,14 @@ if TYPE_CHECKING:
 
 
 class Leader:
-    """The member that a quorum elected for this term."""
+    """The Raft role of the member that won the current term's election and replicates the log."""
 
     name = Role.LEADER
 
     def __init__(self, core: Core, now: float) -> None:
         self._core = core
         self._progress: dict[str, Progress] = {}
-        self._reads = Reads()
+        self._reads = ReadQueue()
         self._transferee: str | None = None
         self._transfer_until = 0.0
         # An unfinished change of a predecessor may be anywhere in the log.
@@ -56,64 +75,78 @@ class Leader:
             len(entry.data)
             for entry in core.log.slice(core.log.committed + 1, core.log.last, 1 << 62, 1 << 62)
         )
-        self._left_joint = False
-        self._settling = False
-        self._open_at: float | None = None
-        self._remind_at: float | None = None
+        self._has_left_joint = False
+        self._is_finishing_change = False
+        self._first_entry_at: float | None = None
+        self._heartbeat_at: float | None = None
         self._notify_at: float | None = None
-        self._check_at = now + core.config.election_timeout
+        self._quorum_check_at = now + core.config.election_timeout
 
-    def open(self, now: float) -> None:
-        """Start with an empty entry: it commits what predecessors left (sections 5.4.2 and 8).
+    def start(self, now: float) -> None:
+        """Begin the term by appending an empty entry, whose commit also commits all older entries.
 
-        A group's first leader has no predecessors, so it waits a moment for a command instead.
+        A group's first leader has no older entries, so it waits briefly for a real command instead.
         """
-        self._meet_members(now)
+        self._update_followers(now)
         if self._core.log.last == 0 and self._core.config.first_entry_delay:
-            self._open_at = now + self._core.config.first_entry_delay
+            self._first_entry_at = now + self._core.config.first_entry_delay
         else:
             self._append_empty()
 
-    def close(self) -> None:
-        """Fail the waiting reads, since the leadership has ended."""
+    def stop(self) -> None:
+        """Fail all pending reads, because this node is no longer the leader."""
         if self._reads.last:
             self._core.emit(ReadFailed(self._reads.last))
 
     def match(self) -> dict[str, int]:
-        """The index up to which each member, this one included, is known to be durable."""
+        """Return the last log index that each member, including this one, has stored on disk."""
         matched = {peer: progress.match for peer, progress in self._progress.items()}
         return {self._core.me: self._core.log.stable, **matched}
 
     def followers(self) -> tuple[str, ...]:
-        """The peers that have acknowledged an entry, and were not unreachable since."""
-        progress = self._progress.items()
-        return tuple(peer for peer, one in progress if one.match and one.phase is not Phase.PROBE)
+        """Return the peers that have acknowledged an entry and have stayed reachable since."""
+        return tuple(
+            peer
+            for peer, progress in self._progress.items()
+            if progress.match and progress.phase is not Phase.PROBE
+        )
 
     @property
     def is_changing(self) -> bool:
-        """Whether a change of members is under way; at first it may be a predecessor's."""
+        """True if a membership change may be in progress.
+
+        A new leader assumes so until the entries that it inherited are committed.
+        """
         core = self._core
         return bool(core.configuration.outgoing) or self._change_index > core.log.committed
 
     # Inputs.
 
     def propose(self, commands: Sequence[bytes], now: float) -> None:  # noqa: ARG002 - as the others
-        """Append as many of the commands as the backlog allows."""
+        """Append as many commands as the limit on uncommitted bytes allows, and send them out.
+
+        Raises Dropped if none fit, or if a leadership transfer is in progress.
+        """
         if self._transferee is not None:
+            # New entries would keep the successor from ever catching up.
             raise Dropped("leadership transfer in progress")
         free_bytes = self._core.config.uncommitted_bytes_max - self._uncommitted
-        taken: list[tuple[EntryKind, bytes]] = []
+        accepted: list[tuple[EntryKind, bytes]] = []
         for command in commands:
             free_bytes -= len(command)
             if free_bytes < 0:
                 break
-            taken.append((EntryKind.COMMAND, command))
-        if not taken:
+            accepted.append((EntryKind.COMMAND, command))
+        if not accepted:
             raise Dropped("too many uncommitted bytes")
-        self._propose(taken)
+        self._propose(accepted)
 
     def change(self, voters: Sequence[str], learners: Sequence[str], now: float) -> None:  # noqa: ARG002
-        """Enter a joint configuration. One change at a time, or majorities might not overlap."""
+        """Start a membership change by proposing a configuration with both old and new voters.
+
+        Raises Dropped if another change is in progress, since the majorities of overlapping changes
+        might have no member in common.
+        """
         core = self._core
         if self._transferee is not None:
             raise Dropped("leadership transfer in progress")
@@ -124,44 +157,49 @@ class Leader:
         self._propose_configuration(enter_joint(core.configuration, voters, learners))
 
     def transfer(self, to: str, now: float) -> None:
-        """Bring the voter up to date, then ask it to campaign. Abort after an election timeout."""
+        """Bring the voter `to` up to date, and then ask it to start an election.
+
+        The transfer is abandoned if it takes longer than an election timeout.
+        """
         core = self._core
-        if to not in self._progress or to not in quorum.electorate(core.configuration):
+        if to not in self._progress or to not in quorum.all_voters(core.configuration):
             raise Dropped("leadership can only be transferred to another voter")
         self._transferee = to
         self._transfer_until = now + core.config.election_timeout
-        if not self._hand_over(to):
+        if not self._try_transfer(to):
             self._send(to, force=True)
 
     def read(self, token: int, now: float) -> None:  # noqa: ARG002 - as the others
-        """Ask a quorum to confirm a read, or postpone it until this term has a committed entry."""
+        """Start a linearizable read, which completes when a majority confirms this leader."""
         core = self._core
         if core.log.term(core.log.committed) != core.term:
+            # Until it has committed an entry of its own, a new leader may not know everything that
+            # its predecessors committed (section 8).
             self._reads.postpone(token)
-            if self._open_at is not None:
+            if self._first_entry_at is not None:
                 self._append_empty()
             return
         self._reads.add(token, core.log.committed)
-        self._ask_quorum()
+        self._confirm_leadership()
 
     def tick(self, now: float) -> None:
-        """Send reminders, check the quorum, abort a transfer, detect a stuck disk."""
+        """Handle the leader's expired timers, such as those for heartbeats and a stuck disk."""
         core = self._core
         if self._transferee is not None and now >= self._transfer_until:
             self._transferee = None
         if self._disk_deadline is not None and now >= self._disk_deadline:
             core.become_follower(core.term, None, now)
             return
-        if self._open_at is not None and now >= self._open_at:
+        if self._first_entry_at is not None and now >= self._first_entry_at:
             self._append_empty()
         if self._notify_at is not None and now >= self._notify_at:
             self._notify_at = None
             self._broadcast(notify=True)
-        if self._remind_at is not None and now >= self._remind_at:
-            self._remind_at = None
-            self._remind()
-        if not core.watched and now >= self._check_at:
-            self._check_at = now + core.config.election_timeout
+        if self._heartbeat_at is not None and now >= self._heartbeat_at:
+            self._heartbeat_at = None
+            self._send_heartbeats()
+        if not core.watched and now >= self._quorum_check_at:
+            self._quorum_check_at = now + core.config.election_timeout
             for progress in self._progress.values():
                 if now - progress.heard_at >= core.config.election_timeout:
                     progress.active = False
@@ -169,68 +207,73 @@ class Leader:
 
     @property
     def deadline(self) -> float | None:
-        times = [self._open_at, self._notify_at, self._remind_at, self._disk_deadline]
+        times = [self._first_entry_at, self._notify_at, self._heartbeat_at, self._disk_deadline]
         if self._transferee is not None:
             times.append(self._transfer_until)
         if not self._core.watched:
-            times.append(self._check_at)
+            times.append(self._quorum_check_at)
         return min((time for time in times if time is not None), default=None)
 
-    def persisted(self, number: int, now: float) -> None:  # noqa: ARG002 - as the other roles
-        """Count this node's own acknowledgement, now that its entries are durable."""
-        self._advance(now)
+    def on_persisted(self, number: int, now: float) -> None:  # noqa: ARG002 - as the other roles
+        """Advance the commit index if possible, now that more of our own log is on disk."""
+        self._advance_commit(now)
 
     def protects_leader(self, now: float) -> bool:  # noqa: ARG002 - as the other roles
-        """Whether candidates are ignored: always, unless `check_quorum` is off."""
+        """Return True if this leader ignores vote requests, as it does with `check_quorum` on."""
         return self._core.config.check_quorum
 
-    def unreachable(self, peer: str) -> None:
-        """Go back to probing a peer, since the messages in flight to it may be lost."""
+    def on_peer_unreachable(self, peer: str) -> None:
+        """Fall back to one Append at a time for `peer`, because those in flight may be lost."""
         progress = self._progress.get(peer)
         if progress is not None and progress.phase is Phase.REPLICATE:
             progress.become_probe()
 
-    def silent(self, peer: str, now: float) -> None:
-        """Do not count the peer, and send nothing more until it is heard."""
+    def on_peer_silent(self, peer: str, now: float) -> None:
+        """Stop sending to a peer that has timed out, and step down if no majority is left."""
         progress = self._progress.get(peer)
         if progress is not None:
             progress.active = False
-            self.unreachable(peer)
+            self.on_peer_unreachable(peer)
             self._check_quorum(now)
 
-    def audible(self, peer: str, now: float) -> None:
-        """Resume sending to a peer that was silent."""
+    def on_peer_heard(self, peer: str, now: float) -> None:
+        """Resume replication to a peer that had timed out and has now sent a message."""
         progress = self._progress.get(peer)
         if progress is not None and not progress.active:
-            self._heard(progress, now)
+            self._mark_active(progress, now)
             progress.paused = False
             self._send(peer, force=True)
 
-    def reconfigured(self, now: float) -> None:
-        """Track the members of a new configuration, and start sending to the new ones."""
-        self._left_joint = not self._core.configuration.outgoing
-        for peer in self._meet_members(now):
+    def on_configuration_changed(self, now: float) -> None:
+        """Start replicating to newly added members, and stop tracking removed ones."""
+        self._has_left_joint = not self._core.configuration.outgoing
+        for peer in self._update_followers(now):
             self._send(peer, force=True)
 
-    def settle(self, now: float) -> None:
-        """Leave a joint configuration, step down when not needed, keep the reminder armed."""
+    def finish_input(self, now: float) -> None:
+        """Advance any membership change, and set the heartbeat timer if needed, after each input.
+
+        A change has three steps, and each waits until the previous one is committed: the joint
+        configuration, the new configuration, and an empty entry.
+        """
         core = self._core
         if core.configuration.outgoing and self._change_index <= core.log.committed:
-            self._propose_configuration(leave_joint(core.configuration), quiet=True)
-        if self._left_joint:
-            # Append an empty entry: a member that has it has also persisted that the change is
-            # committed (see "Membership" in the README).
-            self._left_joint, self._settling = False, True
+            self._propose_configuration(leave_joint(core.configuration), is_automatic=True)
+        if self._has_left_joint:
+            # A member that stores this empty entry also stores that the change is committed. Once a
+            # majority has, the old members are not needed even after a restart.
+            self._has_left_joint = False
+            self._is_finishing_change = True
             self._change_index = core.log.last + 1
             self._append_empty()
-        if self._settling and self._change_index <= core.log.committed:
-            self._settling = False
+        if self._is_finishing_change and self._change_index <= core.log.committed:
+            self._is_finishing_change = False
             core.emit(Changed(core.configuration))
             if not core.is_voter:
-                self._retire(now)
+                self._step_down_after_removal(now)
                 return
-        if self._remind_at is None and (not core.watched or self._unsettled()):
-            self._remind_at = now + core.config.heartbeat_interval
+        if self._heartbeat_at is None and (not core.watched or self._needs_heartbeats()):
+            self._heartbeat_at = now + core.config.heartbeat_interval
 
     def step(self, sender: str, message: GroupMessage, now: float) -> None:
         progress = self._progress.get(sender)
@@ -238,16 +281,16 @@ class Leader:
             return
         match message:
             case AppendResponse() if message.index <= self._core.log.last:
-                self._heard(progress, now)
+                self._mark_active(progress, now)
                 self._on_append_response(sender, progress, message, now)
             case HeartbeatResponse():
-                self._heard(progress, now)
+                self._mark_active(progress, now)
                 self._on_heartbeat_response(sender, progress, message)
             case SnapshotResponse():
-                self._heard(progress, now)
+                self._mark_active(progress, now)
                 self._on_snapshot_response(sender, progress, message)
             case AppendResponse() | Append() | Heartbeat() | SnapshotChunk():
-                # An entry that we never had, or a second leader in one term.
+                # No correct peer acknowledges an entry that we lack, or leads in our term.
                 self._core.refused += 1
             case _:
                 # Late votes, and requests that the core handles.
@@ -260,32 +303,35 @@ class Leader:
     ) -> None:
         progress.commit = max(progress.commit, response.commit)
         if response.rejected:
-            # Up to hint_index the follower has no term above hint_term: skip our newer entries.
+            # Up to hint_index, the follower has no term above hint_term. Our entries with higher
+            # terms cannot match, so skip them all instead of one per round trip.
             hint = response.hint_index
             if response.hint_term:
-                hint, _ = self._core.log.agree_below(response.hint_index, response.hint_term)
+                hint, _ = self._core.log.find_possible_match(
+                    response.hint_index, response.hint_term
+                )
             if progress.reject(response.index, hint):
                 self._send(peer, force=True)
             return
-        news = progress.acknowledge(response.index)
+        has_advanced = progress.acknowledge(response.index)
         if progress.phase is Phase.PROBE or progress.has_snapshot():
             progress.become_replicate()
-        if news:
-            self._advance(now)
-        self._fill(peer, notify=self._notify_at is None)
+        if has_advanced:
+            self._advance_commit(now)
+        self._fill_window(peer, notify=self._notify_at is None)
         if self._transferee == peer:
-            self._hand_over(peer)
+            self._try_transfer(peer)
 
     def _on_heartbeat_response(
         self, peer: str, progress: Progress, response: HeartbeatResponse
     ) -> None:
-        # A follower that restarted may know less than before: its commit index was not persisted.
+        # This may decrease, because a restarted follower may not have stored its commit index.
         progress.commit = response.commit
         progress.confirmed = max(progress.confirmed, response.context)
         progress.paused = False
-        if self._lags(progress):
-            # Appends, or their acknowledgements, may be lost. An Append after the last one sent
-            # finds out: it is acknowledged, or rejected, and then `progress` starts over.
+        if self._is_behind(progress):
+            # Appends or their acknowledgements may have been lost. Another Append finds out: the
+            # follower either acknowledges everything, or rejects it so that we back up.
             progress.commit_sent = progress.commit
             self._send(peer, force=True)
         self._confirm_reads()
@@ -296,14 +342,18 @@ class Leader:
         if progress.phase is not Phase.SNAPSHOT or progress.snapshot is None:
             return
         snapshot = progress.snapshot
-        # A response without progress is a duplicate or a refusal: the reminder retries.
-        moves = response.received != progress.snapshot_offset
-        if moves and response.index == snapshot.index and response.received <= len(snapshot.data):
+        # A response without progress is a duplicate or a refusal. The next heartbeat retries.
+        has_moved = response.received != progress.snapshot_offset
+        if (
+            has_moved
+            and response.index == snapshot.index
+            and response.received <= len(snapshot.data)
+        ):
             progress.snapshot_offset = response.received
             progress.paused = False
             self._send(peer)
 
-    def _heard(self, progress: Progress, now: float) -> None:
+    def _mark_active(self, progress: Progress, now: float) -> None:
         progress.heard_at = now
         progress.active = True
 
@@ -311,27 +361,30 @@ class Leader:
 
     def _broadcast(self, *, notify: bool = False) -> None:
         for peer in self._progress:
-            self._fill(peer, notify=notify)
+            self._fill_window(peer, notify=notify)
 
     def _notify_commit(self, now: float) -> None:
-        """Notify the followers of a commit: at once, or together with the next entries."""
+        """Send followers the new commit index, after a short wait for entries to go with it."""
         delay = self._core.config.notice_delay
         if not delay:
             self._broadcast(notify=True)
         elif self._notify_at is None:
             self._notify_at = now + delay
 
-    def _fill(self, peer: str, *, notify: bool) -> None:
-        """Send Appends to a follower until its window is full or nothing is left to send."""
+    def _fill_window(self, peer: str, *, notify: bool) -> None:
+        """Send Appends to a follower until all entries are sent or too many are unacknowledged."""
         while self._send(peer, notify=notify) and self._progress[peer].phase is Phase.REPLICATE:
             pass
 
     def _send(self, peer: str, *, force: bool = False, notify: bool = False) -> bool:
-        """Send the next Append to a peer; return whether anything was sent.
+        """Send the next Append or snapshot chunk to a peer, and return True if anything was sent.
 
-        Without entries it is sent only to `notify` of a new commit index, or when forced.
+        An Append without entries is sent only if `force` is set, or if `notify` is set and the peer
+        lacks the current commit index.
         """
-        core, log, progress = self._core, self._core.log, self._progress.get(peer)
+        core = self._core
+        log = core.log
+        progress = self._progress.get(peer)
         if progress is None or not progress.active or not progress.may_send():
             return False
         previous = progress.next - 1
@@ -350,11 +403,11 @@ class Leader:
         core.send(peer, Append(core.term, previous, previous_term, log.committed, entries))
         progress.commit_sent = max(progress.commit_sent, commit_sent)
         last = entries[-1].index if entries else 0
-        progress.sent(last, sum(len(entry.data) for entry in entries))
+        progress.note_sent(last, sum(len(entry.data) for entry in entries))
         return True
 
     def _send_chunk(self, peer: str, progress: Progress) -> bool:
-        """Send the next piece of the snapshot that the follower is given (section 7)."""
+        """Send the next piece of a snapshot to a follower that needs entries we have compacted."""
         core = self._core
         if progress.snapshot is None:
             assert core.snapshot is not None, "the log is cut only after a snapshot"
@@ -363,41 +416,45 @@ class Leader:
         assert snapshot is not None
         offset = progress.snapshot_offset
         chunk = SnapshotChunk(
-            core.term,
-            snapshot.index,
-            snapshot.term,
-            snapshot.configuration,
-            len(snapshot.data),
-            offset,
-            snapshot.data[offset : offset + core.config.snapshot_chunk_bytes],
+            term=core.term,
+            index=snapshot.index,
+            index_term=snapshot.term,
+            configuration=snapshot.configuration,
+            size=len(snapshot.data),
+            offset=offset,
+            data=snapshot.data[offset : offset + core.config.snapshot_chunk_bytes],
         )
         core.send(peer, chunk)
         progress.paused = True
         return True
 
-    def _remind(self) -> None:
+    def _send_heartbeats(self) -> None:
         core = self._core
         for peer, progress in self._progress.items():
-            if not core.watched or (progress.active and (self._reads or self._lags(progress))):
+            if not core.watched or (progress.active and (self._reads or self._is_behind(progress))):
                 self._send_heartbeat(peer, progress)
 
     def _send_heartbeat(self, peer: str, progress: Progress) -> None:
-        # A commit index beyond match might name an entry that the follower has differently.
+        # Beyond `match`, the follower may hold another leader's entries, and would commit those.
         commit = min(progress.match, self._core.log.committed)
         self._core.send(peer, Heartbeat(self._core.term, commit, self._reads.latest))
 
-    def _lags(self, progress: Progress) -> bool:
+    def _is_behind(self, progress: Progress) -> bool:
         log = self._core.log
         return progress.match < log.last or progress.commit < log.committed
 
-    def _unsettled(self) -> bool:
+    def _needs_heartbeats(self) -> bool:
         return bool(self._reads) or any(
-            progress.active and self._lags(progress) for progress in self._progress.values()
+            progress.active and self._is_behind(progress) for progress in self._progress.values()
         )
 
     @property
     def _disk_deadline(self) -> float | None:
-        """When to step down for a member with a faster disk, if there is one."""
+        """The time at which to step down because our disk write is stuck, or None.
+
+        The leader steps down only if a follower has stored more than it has. If all disks are
+        equally slow, a new leader would not help.
+        """
         core = self._core
         if core.writing_since is None or core.is_alone or not core.config.check_quorum:
             return None
@@ -418,36 +475,45 @@ class Leader:
         self._broadcast()
 
     def _append(self, items: Sequence[tuple[EntryKind, bytes]]) -> None:
-        core, self._open_at = self._core, None
+        core = self._core
+        self._first_entry_at = None
         first = core.log.last + 1
-        core.write([Entry(first + at, core.term, *item) for at, item in enumerate(items)])
+        core.write([Entry(first + offset, core.term, *item) for offset, item in enumerate(items)])
         self._uncommitted += sum(len(data) for _, data in items)
 
-    def _propose_configuration(self, configuration: Configuration, *, quiet: bool = False) -> None:
+    def _propose_configuration(
+        self, configuration: Configuration, *, is_automatic: bool = False
+    ) -> None:
         core = self._core
         self._change_index = core.log.last + 1
         entry = configuration_entry(self._change_index, core.term, configuration)
-        if not quiet:
+        if not is_automatic:
             core.emit(Proposed(entry.index, entry.term, 1))
         self._append([(entry.kind, entry.data)])
         self._broadcast()
 
-    def _advance(self, now: float) -> None:
-        """Commit what a quorum holds, but count only for entries of this term (section 5.4.2)."""
-        core, log = self._core, self._core.log
-        before = log.committed
+    def _advance_commit(self, now: float) -> None:
+        """Commit the entries that a majority has stored, if the last of them is from this term."""
+        core = self._core
+        log = core.log
+        old_commit = log.committed
+        # Committing a configuration changes what a majority is, so count again after each commit.
         while True:
-            index = quorum.agreed(core.configuration, self.match())
+            index = quorum.quorum_value(core.configuration, self.match())
+            # An entry from an earlier term is not safe merely because a majority has it: a
+            # candidate whose log ends in a later term could still win and overwrite it. It commits
+            # only together with an entry of our term (section 5.4.2 and figure 8).
             if index <= log.committed or log.term(index) != core.term:
                 break
             self._uncommitted -= core.commit_to(index, now)
-        if log.committed > before:
+        if log.committed > old_commit:
             self._notify_commit(now)
             if self._reads.begin(log.committed):
-                self._ask_quorum()
+                self._confirm_leadership()
 
-    def _ask_quorum(self) -> None:
-        for peer in quorum.electorate(self._core.configuration):
+    def _confirm_leadership(self) -> None:
+        """Send heartbeats to all voters, whose responses confirm the pending reads."""
+        for peer in quorum.all_voters(self._core.configuration):
             if peer in self._progress:
                 self._send_heartbeat(peer, self._progress[peer])
         self._confirm_reads()
@@ -456,43 +522,48 @@ class Leader:
         core = self._core
         confirmed = {peer: progress.confirmed for peer, progress in self._progress.items()}
         confirmed[core.me] = self._reads.latest
-        finished = self._reads.confirm(quorum.agreed(core.configuration, confirmed))
+        finished = self._reads.confirm(quorum.quorum_value(core.configuration, confirmed))
         if finished is not None:
             core.emit(ReadReady(*finished))
 
     # Members.
 
-    def _meet_members(self, now: float) -> list[str]:
-        """Keep one `Progress` for each other member; returns those that are new."""
+    def _update_followers(self, now: float) -> list[str]:
+        """Keep one `Progress` for each other member of the group, and return the new members."""
         core = self._core
-        members = [peer for peer in quorum.everyone(core.configuration) if peer != core.me]
-        fresh = [peer for peer in members if peer not in self._progress]
+        members = [peer for peer in quorum.all_members(core.configuration) if peer != core.me]
+        new_peers = [peer for peer in members if peer not in self._progress]
         for peer in [peer for peer in self._progress if peer not in members]:
             # Tell the peer the commit index that removes it. Losing this message is harmless.
             self._send(peer, notify=True)
             del self._progress[peer]
             if self._transferee == peer:
                 self._transferee = None
-        for peer in fresh:
-            self._progress[peer] = Progress(core.log.last + 1, now)
-        return fresh
+        for peer in new_peers:
+            self._progress[peer] = Progress(next=core.log.last + 1, heard_at=now)
+        return new_peers
 
     def _check_quorum(self, now: float) -> None:
+        """Step down if no majority is reachable, so that clients look for another leader.
+
+        Safety does not depend on this, because a leader without a majority cannot commit anyway
+        (Ongaro's thesis, section 6.2).
+        """
         core = self._core
-        here = {peer: progress.active for peer, progress in self._progress.items()}
-        here[core.me] = True
-        if core.config.check_quorum and not quorum.present(core.configuration, here):
+        is_active = {peer: progress.active for peer, progress in self._progress.items()}
+        is_active[core.me] = True
+        if core.config.check_quorum and not quorum.has_quorum(core.configuration, is_active):
             core.become_follower(core.term, None, now)
 
-    def _hand_over(self, peer: str) -> bool:
-        """Ask the voter to start an election, if it has all entries."""
+    def _try_transfer(self, peer: str) -> bool:
+        """Ask `peer` to start an election if it has our whole log. Returns True if it was asked."""
         if self._progress[peer].match < self._core.log.last:
             return False
         self._core.send(peer, TimeoutNow(self._core.term))
         return True
 
-    def _retire(self, now: float) -> None:
-        """Step down after removing this node (section 6), naming the best successor."""
+    def _step_down_after_removal(self, now: float) -> None:
+        """Step down after being removed from the group, and ask the best voter to take over."""
         core = self._core
         voters = [peer for peer in core.configuration.voters if self._progress[peer].active]
         if voters:
@@ -502,7 +573,7 @@ class Leader:
 
 
 class Phase(enum.Enum):
-    """How the leader sends to a follower."""
+    """The way in which a Raft leader is currently bringing one follower up to date."""
 
     PROBE = "probe"
     """It is unknown where the logs agree: send one Append at a time."""
@@ -514,22 +585,22 @@ class Phase(enum.Enum):
 
 @dataclass(slots=True)
 class Progress:
-    """One follower, as its leader sees it.
+    """A Raft leader's record of how much of the log one follower has, and what is in flight to it.
 
-    Invariant: 0 <= match < next. The three phases are those of etcd/raft.
+    It always holds that 0 <= match < next. The three phases are those of etcd/raft.
 
     Attributes:
-        next: The next entry to send.
+        next: The index of the next entry to send.
         heard_at: When the follower's last message arrived.
-        match: The last entry known to be durable there and equal to ours.
-        paused: Whether a probe or a snapshot chunk awaits its response.
-        active: Whether a message arrived within an election timeout.
+        match: The index up to which the follower is known to have our log on disk.
+        paused: True while a probe or a snapshot chunk awaits its response.
+        active: False once the follower has been silent for an election timeout.
         commit: The follower's commit index, as last reported.
-        confirmed: The latest read context that it acknowledged.
-        commit_sent: The commit index in the latest Append, as far as the follower could use it.
-        snapshot: The snapshot being sent.
+        confirmed: The latest read token that the follower has acknowledged.
+        commit_sent: The highest commit index that our Appends have allowed the follower to adopt.
+        snapshot: The snapshot that is being sent.
         snapshot_offset: How many bytes of the snapshot have arrived.
-        inflight: Last index and size of each unacknowledged Append.
+        inflight: The last index and the size of each unacknowledged Append.
         inflight_bytes: The total size of the unacknowledged Appends.
     """
 
@@ -548,18 +619,21 @@ class Progress:
     inflight_bytes: int = 0
 
     def may_send(self) -> bool:
-        """Whether anything may be sent before earlier messages are acknowledged."""
+        """Return False while the leader must wait for the response to a probe or snapshot chunk."""
         return self.phase is Phase.REPLICATE or not self.paused
 
     def has_window(self, config: RaftConfig) -> bool:
-        """Whether another Append with entries fits into what may be in flight."""
+        """Return True if the limits on unacknowledged Appends allow another one to be sent."""
         return (
             len(self.inflight) < config.inflight_appends_max
             and self.inflight_bytes < config.inflight_bytes_max
         )
 
-    def sent(self, last: int, size: int) -> None:
-        """Record an Append that was sent; `last` is 0 when it carried no entries."""
+    def note_sent(self, last: int, size: int) -> None:
+        """Record that an Append with `size` bytes of entries was sent to the follower.
+
+        `last` is the index of its last entry, or 0 if it had none.
+        """
         if self.phase is Phase.PROBE:
             self.paused = True
         elif last:
@@ -568,18 +642,22 @@ class Progress:
             self.inflight_bytes += size
 
     def acknowledge(self, index: int) -> bool:
-        """Record that the follower agrees up to `index`; return whether `match` advanced."""
+        """Record that the follower has stored the log up to `index`. Returns True if it is news."""
         while self.inflight and self.inflight[0][0] <= index:
             self.inflight_bytes -= self.inflight.popleft()[1]
-        news = index > self.match
-        if news:
+        has_advanced = index > self.match
+        if has_advanced:
             self.match = index
             self.paused = False
         self.next = max(self.next, index + 1)
-        return news
+        return has_advanced
 
     def reject(self, rejected: int, hint: int) -> bool:
-        """Back off, as the follower lacks entry `rejected`; return False for a stale response."""
+        """Move `next` back, because the follower's log did not match ours at index `rejected`.
+
+        `hint` is the highest index at which the logs may still match. Returns False, and changes
+        nothing, if the rejection answers an outdated Append.
+        """
         if self.phase is Phase.REPLICATE:
             # Entries up to match are certainly there: an older response overtook a newer one.
             if rejected <= self.match:
@@ -596,22 +674,22 @@ class Progress:
         return True
 
     def become_probe(self) -> None:
-        """Start again from the last agreed entry, one Append at a time."""
+        """Go back to the last acknowledged entry, and send only one Append at a time from there."""
         self._reset(Phase.PROBE)
         self.next = self.match + 1
 
     def become_replicate(self) -> None:
-        """Start streaming Appends, now that the logs agree."""
+        """Start sending Appends without waiting for each response, now that the logs match."""
         self._reset(Phase.REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, snapshot: Snapshot) -> None:
-        """Send this snapshot, from its beginning; a newer one does not replace it."""
+        """Start sending `snapshot` to the follower, and keep to it even if a newer one is taken."""
         self._reset(Phase.SNAPSHOT)
         self.snapshot = snapshot
 
     def has_snapshot(self) -> bool:
-        """Whether the snapshot that was being sent has been installed."""
+        """Return True if the follower has installed the snapshot that was being sent to it."""
         return self.snapshot is not None and self.match >= self.snapshot.index
 
     def _reset(self, phase: Phase) -> None:
@@ -623,17 +701,18 @@ class Progress:
         self.inflight_bytes = 0
 
 
-class Reads:
-    """Reads that wait until a quorum has confirmed the leadership (paper, section 8).
+class ReadQueue:
+    """Linearizable reads that wait for a majority to confirm that this node is still the leader.
 
-    A leader may not trust its own state: a newer leader may have committed more. Each read notes
-    the commit index, then a quorum must acknowledge a heartbeat round that carries its token.
-    Tokens grow, so that one response confirms all reads before it. There are no leases: elections
-    are started by failure hints, which would break a lease.
+    A leader cannot simply read its own state, because a newer leader may have committed more (Raft
+    paper, section 8). So each read records the commit index, and waits until a majority has
+    answered a heartbeat that carries the read's token. Tokens increase, so one response also
+    confirms all earlier reads. Leases are not an option, because a failure hint can start an
+    election before a lease expires.
     """
 
     def __init__(self) -> None:
-        self._early: list[int] = []
+        self._postponed: list[int] = []
         self._waiting: deque[tuple[int, int]] = deque()
 
     def __bool__(self) -> bool:
@@ -641,23 +720,23 @@ class Reads:
 
     @property
     def latest(self) -> int:
-        """The token that the next heartbeat should carry; 0 when no read waits for one."""
+        """The token of the newest read that awaits a majority's confirmation, or 0 if none does."""
         return self._waiting[-1][0] if self._waiting else 0
 
     @property
     def last(self) -> int:
-        """The latest token of all waiting reads, including those that wait for a first commit."""
-        return self._early[-1] if self._early else self.latest
+        """The token of the newest pending read, even a postponed one, or 0 if there is none."""
+        return self._postponed[-1] if self._postponed else self.latest
 
     def postpone(self, token: int) -> None:
-        """Keep a read until the leader has committed an entry of its own term."""
-        self._early.append(token)
+        """Hold back a read until the leader has committed an entry in its own term."""
+        self._postponed.append(token)
 
     def begin(self, commit: int) -> bool:
-        """Start the postponed reads, now that the term has a commit; False if there are none."""
-        begun = [(token, commit) for token in self._early]
+        """Queue the postponed reads at commit index `commit`. Returns True if there were any."""
+        begun = [(token, commit) for token in self._postponed]
         self._waiting.extend(begun)
-        self._early.clear()
+        self._postponed.clear()
         return bool(begun)
 
     def add(self, token: int, commit: int) -> None:
@@ -665,7 +744,10 @@ class Reads:
         self._waiting.append((token, commit))
 
     def confirm(self, token: int) -> tuple[int, int] | None:
-        """Finish the reads up to `token`; return the last one's token and index, or None."""
+        """Remove the reads up to `token`, which a majority has confirmed.
+
+        Returns the token and the commit index of the last removed read, or None if there was none.
+        """
         finished = None
         while self._waiting and self._waiting[0][0] <= token:
             finished = self._waiting.popleft()

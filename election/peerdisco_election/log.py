@@ -1,10 +1,14 @@
-"""The entries of one group that are not yet compacted into a snapshot. Pure.
+"""`Log`: the entries of one Raft group that have not been compacted into a snapshot.
 
-All of them are in memory; the store has the same ones, after a delay. Three indexes advance:
-`committed` (a quorum has it), `offered` (handed to a `Persist`) and `stable` (durable here).
+All entries are kept in memory, and reach the disk a little later. Three indexes track their
+progress:
 
-Invariants: first - 1 <= committed <= last; stable <= offered <= last. Nothing up to `committed`
-is ever replaced. `driver/storage.py` describes the rows.
+- `submitted`: the last entry that was handed to the driver for writing.
+- `stable`: the last entry that is on this node's disk.
+- `committed`: the last entry that a majority is known to have. Entries up to it are never replaced.
+
+It always holds that first - 1 <= committed <= last, and that stable <= submitted <= last.
+`driver/storage.py` describes the format on disk. This module is pure.
 """
 
 from __future__ import annotations
@@ -24,15 +28,15 @@ from peerdisco_election.messages import (
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """The persisted state of a member, or the initial state of a new one.
+    """The state with which a Raft member starts: loaded from disk, or empty for a new member.
 
     Attributes:
-        start: Index and term of the entry before the first of `entries`.
+        start: The index and term of the entry just before the first of `entries`.
         entries: The consecutive entries of the log.
-        snapshot: The latest snapshot, if any; its index is not beyond the last entry.
-        configuration: The configuration in effect after the snapshot, or before entry 1.
-        recoveries: How often the group was force-recovered.
-        floor: Index and term of an entry that was committed when this node joined.
+        snapshot: The latest snapshot, if any. Its index is not beyond the last entry.
+        configuration: The members as of the snapshot, or before entry 1 if there is no snapshot.
+        recoveries: How many forced recoveries the group has had.
+        floor: The index and term of an entry that was already committed when this node joined.
         recovery: The latest forced recovery that kept this member.
     """
 
@@ -47,7 +51,14 @@ class Recovered:
 
 
 class Log:
-    """A list of entries that begins after an entry of which only index and term are known."""
+    """The in-memory Raft log of one member, without the entries that were compacted.
+
+    Args:
+        start: The index and term of the entry just before the first of `entries`.
+        entries: The consecutive entries, all of which are already on disk.
+        committed: The index of the last entry that is known to be committed.
+        floor: The index and term of an entry that was already committed when this node joined.
+    """
 
     def __init__(
         self,
@@ -60,13 +71,13 @@ class Log:
         self.floor = floor
         self._entries = list(entries)
         self.committed = committed
-        self.stable = self.offered = self.last
+        self.stable = self.submitted = self.last
         self._erase: tuple[int, int] | None = None
-        self._marker: Entry | None = None
+        self._cut_marker: Entry | None = None
 
     @property
     def first(self) -> int:
-        """Index of the oldest entry still here, or where it would be."""
+        """The index of the oldest entry in the log, or of the next entry if the log is empty."""
         return self._start_index + 1
 
     @property
@@ -78,7 +89,7 @@ class Log:
         return self._entries[-1].term if self._entries else self._start_term
 
     def term(self, index: int) -> int | None:
-        """The term of an entry; None when it is compacted or does not exist yet."""
+        """Return the term of the entry at `index`, or None if it is compacted or nonexistent."""
         if index == self._start_index:
             return self._start_term
         if self._start_index < index <= self.last:
@@ -86,7 +97,10 @@ class Log:
         return None
 
     def slice(self, low: int, high: int, bytes_max: int, count_max: int) -> tuple[Entry, ...]:
-        """Entries low to high inclusive, within the limits, but at least one if there is one."""
+        """Return the entries from index `low` to `high` inclusive, up to a total size and count.
+
+        The first entry is returned even if it alone exceeds `bytes_max`.
+        """
         taken: list[Entry] = []
         size = 0
         end = min(high, low + count_max - 1)
@@ -99,28 +113,29 @@ class Log:
 
     @property
     def reaches_floor(self) -> bool:
-        """Whether the log has everything that was committed when this node joined."""
+        """True if the log has caught up with what was already committed when this node joined."""
         index, term = self.floor
         return (self.last_term, self.last) >= (term, index)
 
-    def up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Whether a log with this end is at least as complete as this one (section 5.4.1).
+    def is_up_to_date(self, last_index: int, last_term: int) -> bool:
+        """Return True if a candidate's log, which ends at this index and term, is not behind ours.
 
-        It must also have everything that was committed when this node joined: a node that was a
-        member before, and deleted its log, must not help to undo that.
+        The later last term wins, and with equal terms the longer log (Raft paper, section 5.4.1).
+        The candidate must also have what was committed when this node joined. This node may be a
+        former member that deleted its log, and must not help to undo a commit that relied on it.
         """
         index, term = self.floor
         return (last_term, last_index) >= max((term, index), (self.last_term, self.last))
 
-    def conflict(self, entries: Sequence[Entry]) -> Entry | None:
-        """The first of these entries that is not here with the same term (section 5.3)."""
+    def find_conflict(self, entries: Sequence[Entry]) -> Entry | None:
+        """Return the first of `entries` that is missing here or has a different term, or None."""
         return next((entry for entry in entries if self.term(entry.index) != entry.term), None)
 
-    def agree_below(self, index: int, term: int) -> tuple[int, int]:
-        """The greatest index up to `index` whose term is at most `term`, and its term.
+    def find_possible_match(self, index: int, term: int) -> tuple[int, int]:
+        """Find the last entry that could match another log, whose entry at `index` has `term`.
 
-        A log whose entry `index` has `term` cannot agree with ours beyond it. When our entries
-        there are compacted, the term is 0: unknown.
+        That is our last entry up to `index` whose term is at most `term`. Returns its index and its
+        term, or 0 as the term if the entry was compacted.
         """
         index = min(index, self.last)
         while index > self._start_index and self._entries[index - self.first].term > term:
@@ -128,7 +143,7 @@ class Log:
         return index, self.term(index) or 0
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Add consecutive entries; from the first one's index on they replace what was here."""
+        """Add consecutive entries, first discarding existing entries at their indexes or later."""
         if not entries:
             return
         first = entries[0].index
@@ -138,7 +153,7 @@ class Log:
         self._entries.extend(entries)
 
     def compact(self, index: int) -> None:
-        """Forget entries before `index`; of `index` itself the term remains."""
+        """Discard the entries up to and including `index`, remembering only the last one's term."""
         term = self.term(index)
         assert term is not None
         assert index <= self.committed
@@ -147,30 +162,37 @@ class Log:
         assert self._erase is None, "one erasure in one step"
         self._erase = (max(self._start_index, 1), index - 1)
         del self._entries[: index - self._start_index]
-        self._start_index, self._start_term = index, term
+        self._start_index = index
+        self._start_term = term
 
     def reset(self, snapshot: Snapshot) -> None:
-        """Replace everything by a snapshot."""
-        self._erase = (max(self._start_index, 1), self.offered)
-        # The row at the cut keeps the term, as after `compact`.
-        self._marker = Entry(snapshot.index, snapshot.term, EntryKind.EMPTY, b"")
+        """Discard all entries, so that the log continues after the last entry of `snapshot`."""
+        self._erase = (max(self._start_index, 1), self.submitted)
+        # On disk, the first row records the index and term at which the log was cut.
+        self._cut_marker = Entry(snapshot.index, snapshot.term, EntryKind.EMPTY, b"")
         self._entries.clear()
-        self._start_index, self._start_term = snapshot.index, snapshot.term
-        self.committed = self.offered = snapshot.index
+        self._start_index = snapshot.index
+        self._start_term = snapshot.term
+        self.committed = self.submitted = snapshot.index
         self.stable = 0
 
-    def offer(self) -> tuple[tuple[int, int] | None, tuple[Entry, ...]]:
-        """Return the index range to erase and the entries to write, and mark them as offered."""
-        erase, self._erase = self._erase, None
-        fresh = tuple(self._entries[max(self.offered - self._start_index, 0) :])
-        if self._marker is not None:
-            fresh, self._marker = (self._marker, *fresh), None
-        self.offered = self.last
-        return erase, fresh
+    def take_pending_writes(self) -> tuple[tuple[int, int] | None, tuple[Entry, ...]]:
+        """Return the changes that must be written to disk since the last call.
+
+        They are the inclusive range of indexes to erase, or None, and the entries to write.
+        """
+        erase = self._erase
+        self._erase = None
+        unwritten = tuple(self._entries[max(self.submitted - self._start_index, 0) :])
+        if self._cut_marker is not None:
+            unwritten = (self._cut_marker, *unwritten)
+            self._cut_marker = None
+        self.submitted = self.last
+        return erase, unwritten
 
     def _truncate(self, first: int) -> None:
-        if first <= self.offered:
-            self._erase = (first, self.offered)
+        if first <= self.submitted:
+            self._erase = (first, self.submitted)
         del self._entries[first - self.first :]
-        self.offered = min(self.offered, first - 1)
+        self.submitted = min(self.submitted, first - 1)
         self.stable = min(self.stable, first - 1)

@@ -1,6 +1,11 @@
-"""Configurations: transitions between them, and checks of what peers send (section 6).
+"""Builds the configurations of a membership change, and validates the entries that peers send.
 
-Pure functions. When a configuration takes effect is decided in `core.py`: when it is committed.
+Members cannot all switch to a new set of voters at the same moment, so the old and the new voters
+could each elect a leader. A change therefore passes through a joint configuration, in which every
+decision needs a majority of both sets (Raft paper, section 6). Unlike in the paper, a configuration
+takes effect when it is committed. The README explains why that is safe.
+
+This module is pure.
 """
 
 from __future__ import annotations
@@ -20,40 +25,44 @@ from peerdisco_election.messages import (
 def configuration(
     voters: Iterable[str], outgoing: Iterable[str] = (), learners: Iterable[str] = ()
 ) -> Configuration:
-    """A configuration in its one canonical form: sorted, distinct, no voting learner."""
-    kept = sorted(set(voters))
-    learning = sorted(set(learners) - set(kept))
-    return Configuration(tuple(kept), tuple(sorted(set(outgoing))), tuple(learning))
+    """Build a `Configuration` with sorted, distinct members. Voters are dropped from `learners`."""
+    sorted_voters = sorted(set(voters))
+    sorted_learners = sorted(set(learners) - set(sorted_voters))
+    return Configuration(tuple(sorted_voters), tuple(sorted(set(outgoing))), tuple(sorted_learners))
 
 
 def enter_joint(
     current: Configuration, voters: Iterable[str], learners: Iterable[str]
 ) -> Configuration:
-    """From a simple configuration to the joint one that leads to the given members."""
+    """Return the joint configuration that starts a change from `current` to the given members."""
     assert not current.outgoing, "another membership change is in progress"
     return configuration(voters, current.voters, learners)
 
 
 def leave_joint(current: Configuration) -> Configuration:
-    """From a joint configuration to the new members alone."""
+    """Return the configuration that ends a membership change, by dropping the outgoing voters."""
     return configuration(current.voters, (), current.learners)
 
 
 def configuration_entry(index: int, term: int, value: Configuration) -> Entry:
-    """An entry that puts a configuration into effect."""
+    """Build the log entry that changes the group's members to `value` when it is committed."""
     return Entry(index, term, EntryKind.CONFIGURATION, encode(value))
 
 
 def configuration_of(entry: Entry) -> Configuration:
-    """The configuration in an entry of that kind; raises BadMessage."""
+    """Decode the members in a configuration entry. Raises BadMessage if the entry is invalid."""
     value = decode(entry.data, Configuration)
     if not value.voters:
         raise BadMessage("a group needs at least one voter")
     return value
 
 
-def well_formed(message: GroupMessage) -> bool:
-    """Whether a message obeys the rules that types cannot express, as those of correct peers do."""
+def is_well_formed(message: GroupMessage) -> bool:
+    """Return False for an Append whose entries no correct leader could have sent.
+
+    The entries must have consecutive indexes, terms that neither decrease nor exceed the message's
+    term, and valid configurations. All other kinds of message pass.
+    """
     if not isinstance(message, Append):
         return True
     term = message.previous_term
@@ -61,12 +70,12 @@ def well_formed(message: GroupMessage) -> bool:
         if entry.index != index or not term <= entry.term <= message.term:
             return False
         term = entry.term
-        if entry.kind is EntryKind.CONFIGURATION and not _readable(entry):
+        if entry.kind is EntryKind.CONFIGURATION and not _has_valid_configuration(entry):
             return False
     return True
 
 
-def _readable(entry: Entry) -> bool:
+def _has_valid_configuration(entry: Entry) -> bool:
     try:
         configuration_of(entry)
     except BadMessage:

@@ -1,10 +1,10 @@
-"""The messages of Raft between nodes, and its records on disk. Pure.
+"""The messages that Raft members exchange, and the records that they store on disk.
 
-Every value is a frozen Struct, encoded as a CBOR array: append fields with a default, and never
-reorder them. `encode` and `decode` are the only way in and out, and the only error is `BadMessage`.
+Every value is encoded as a CBOR array, so never reorder fields. Add new fields at the end, with a
+default. Decoding raises only `BadMessage`.
 
-Messages include neither their sender, which the link has authenticated, nor their group, which is
-in the `Envelope`. The protocol is in `core.py` and the three roles.
+A message names neither its sender, which the link has authenticated, nor its group, which is in the
+`Envelope`. `core.py` and the three roles implement the protocol. This module is pure.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ class EntryKind(enum.IntEnum):
 
 
 class Entry(Message, frozen=True, array_like=True):
-    """One entry of the log.
+    """One entry of a Raft log, which its index and term identify uniquely.
 
     Attributes:
-        index: The position in the log, from 1.
-        term: The term of the leader that created it; index and term together identify it.
-        data: The command, the encoded configuration, or nothing.
+        index: The position in the log, starting at 1.
+        term: The term of the leader that created the entry.
+        data: The command, the encoded configuration, or nothing, depending on `kind`.
     """
 
     index: Count
@@ -49,12 +49,12 @@ class Entry(Message, frozen=True, array_like=True):
 
 
 class Configuration(Message, frozen=True, array_like=True):
-    """The members of a group (paper, section 6).
+    """The members of a Raft group.
 
     Attributes:
-        voters: Members that vote and count for the quorum. Sorted and distinct.
-        outgoing: While joint, the voters that are being replaced; else empty.
-        learners: Members that receive the log but never count.
+        voters: The members that vote and count towards a majority, sorted and distinct.
+        outgoing: The previous voters while a membership change is in progress, and otherwise empty.
+        learners: The members that receive the log but do not vote.
     """
 
     voters: tuple[str, ...]
@@ -63,13 +63,13 @@ class Configuration(Message, frozen=True, array_like=True):
 
 
 class HardState(Message, frozen=True, array_like=True):
-    """The state that a member must persist before it responds.
+    """The term, vote and commit index that a Raft member stores on disk to survive a crash.
 
     Attributes:
-        term: The latest term it has seen.
-        vote: The candidate that it voted for in that term.
-        commit: The commit index when this was written. It is always written together with the
-            entries of the same message: see "Membership" in the README for why.
+        term: The latest term that the member has seen.
+        vote: The candidate that the member voted for in that term.
+        commit: The commit index at the time of writing. It is written atomically with the log
+            entries, which makes membership changes safe (see "Membership" in the README).
     """
 
     term: Count = 0
@@ -78,11 +78,12 @@ class HardState(Message, frozen=True, array_like=True):
 
 
 class Snapshot(Message, frozen=True, array_like=True):
-    """The state machine and the configuration after an entry was applied.
+    """A copy of the replicated state, which replaces the log entries up to `index`.
 
     Attributes:
-        index: The last entry that it contains.
-        term: The term of that last entry.
+        index: The last log entry that was applied to this state.
+        term: The term of that entry.
+        configuration: The group's members as of that entry.
         data: The result of `StateMachine.snapshot`.
     """
 
@@ -93,12 +94,12 @@ class Snapshot(Message, frozen=True, array_like=True):
 
 
 class Descriptor(Message, frozen=True, array_like=True):
-    """The state of a group when this node joined it.
+    """The record that a node stores when it creates or joins a Raft group.
 
     Attributes:
-        configuration: The members before the first entry.
-        recoveries: How often the group was force-recovered; see `recovery.py`.
-        floor: Index and term of an entry that was committed already; zeros for a new group.
+        configuration: The members before the first log entry.
+        recoveries: How many forced recoveries the group has had (see `recovery.py`).
+        floor: The index and term of an entry that was already committed, or zeros for a new group.
     """
 
     name: str
@@ -108,12 +109,12 @@ class Descriptor(Message, frozen=True, array_like=True):
 
 
 class Recovery(Message, frozen=True, array_like=True):
-    """The record of a forced recovery.
+    """Describes a forced recovery, in which one member continues a group that lost its majority.
 
     Attributes:
-        number: Counts the forced recoveries of the group.
-        index: The last entry that was kept.
-        term: The term of that last entry.
+        number: How many forced recoveries the group has had, including this one.
+        index: The last log entry that was kept.
+        term: The term of that entry.
         committed: The commit index before the recovery.
         lost: The members that were removed.
     """
@@ -126,14 +127,14 @@ class Recovery(Message, frozen=True, array_like=True):
 
 
 class VoteRequest(Message, frozen=True, array_like=True, tag="vote?"):
-    """A candidate asks for a vote (section 5.2), or whether it would get one (pre-vote, 9.6).
+    """A candidate's request for a vote (Raft's RequestVote).
 
     Attributes:
-        term: The term of the election; for a pre-vote, of the one that would follow.
-        pre: Whether this is a pre-vote, which binds no voter.
-        transfer: Whether the leader asked for the election, so that voters do not protect it.
+        term: The term of the election. For a pre-vote, it is the term that the sender would start.
+        pre: True for a pre-vote, which only asks whether the receiver would grant its vote.
+        transfer: True if the leader asked for this election, so voters must not ignore it.
         commit: The candidate's commit index.
-        commit_term: The term of that entry; 0 when it is compacted.
+        commit_term: The term of the entry at `commit`, or 0 if that entry was compacted.
     """
 
     term: Count
@@ -146,10 +147,11 @@ class VoteRequest(Message, frozen=True, array_like=True, tag="vote?"):
 
 
 class VoteResponse(Message, frozen=True, array_like=True, tag="vote"):
-    """The response to a `VoteRequest`, with the voter's term or that of a granted pre-vote.
+    """A voter's answer to a `VoteRequest`.
 
-    Like the request it has a commit index: otherwise, two members with different configurations
-    could refuse each other forever, such as a removed member with a longer log.
+    `term` is the voter's term, or the requested term if the vote is granted. `commit` and
+    `commit_term` identify the voter's last committed entry. They let a candidate learn of a
+    membership change that it has missed.
     """
 
     term: Count
@@ -160,11 +162,13 @@ class VoteResponse(Message, frozen=True, array_like=True, tag="vote"):
 
 
 class Append(Message, frozen=True, array_like=True, tag="append"):
-    """The leader's entries after a given one (section 5.3).
+    """The leader's request that a follower add entries to its log (Raft's AppendEntries).
 
     Attributes:
-        previous_index: The entry before the first of `entries`.
-        entries: Consecutive entries; may be empty, to probe or to send `commit`.
+        previous_index: The index of the entry just before `entries`. The follower accepts the
+            request only if its own entry there has the term `previous_term`.
+        commit: The leader's commit index.
+        entries: Consecutive entries. There may be none, to probe the log or to announce `commit`.
     """
 
     term: Count
@@ -175,13 +179,13 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
 
 
 class AppendResponse(Message, frozen=True, array_like=True, tag="appended"):
-    """How far the follower's durable log agrees with the leader's.
+    """A follower's answer to an `Append`, which says how far its log on disk matches the leader's.
 
     Attributes:
-        index: The index up to which the logs agree; when rejected, the mismatched `previous_index`.
-        rejected: The follower has no such previous entry.
-        hint_index: When rejected: the two logs cannot agree beyond this index.
-        hint_term: The follower's term at `hint_index`; 0 when unknown.
+        index: The index up to which the logs match, or the request's `previous_index` if rejected.
+        rejected: True if the follower lacks the entry that precedes the new ones.
+        hint_index: In a rejection, the highest index at which the logs may still match.
+        hint_term: The term of the follower's entry at `hint_index`, or 0 if unknown.
     """
 
     term: Count
@@ -193,11 +197,11 @@ class AppendResponse(Message, frozen=True, array_like=True, tag="appended"):
 
 
 class Heartbeat(Message, frozen=True, array_like=True, tag="beat"):
-    """The leader's heartbeat in one group.
+    """A message by which the leader of one group asserts its leadership and asks for a response.
 
     Attributes:
-        commit: The commit index, as far as the follower is known to have the entries.
-        context: The latest read that waits for a quorum (section 8); 0 for none.
+        commit: The commit index, limited to the entries that the follower is known to have.
+        context: The token of the latest read that awaits confirmation, or 0 if there is none.
     """
 
     term: Count
@@ -206,7 +210,7 @@ class Heartbeat(Message, frozen=True, array_like=True, tag="beat"):
 
 
 class HeartbeatResponse(Message, frozen=True, array_like=True, tag="beaten"):
-    """Acknowledges a heartbeat and its context; `commit` is the follower's."""
+    """A follower's answer to a `Heartbeat`, with the same `context` and its own commit index."""
 
     term: Count
     context: Count = 0
@@ -214,13 +218,13 @@ class HeartbeatResponse(Message, frozen=True, array_like=True, tag="beaten"):
 
 
 class SnapshotChunk(Message, frozen=True, array_like=True, tag="chunk"):
-    """A piece of the leader's snapshot for a follower that lags too far (section 7).
+    """A piece of the leader's snapshot, for a follower that needs entries that were compacted.
 
     Attributes:
-        index: The snapshot's last entry.
-        index_term: The term of that last entry.
-        size: Bytes of the whole snapshot.
-        offset: Where `data` belongs.
+        index: The last log entry that the snapshot covers.
+        index_term: The term of that entry.
+        size: The size of the whole snapshot in bytes.
+        offset: The position of `data` within the snapshot.
     """
 
     term: Count
@@ -233,7 +237,7 @@ class SnapshotChunk(Message, frozen=True, array_like=True, tag="chunk"):
 
 
 class SnapshotResponse(Message, frozen=True, array_like=True, tag="chunked"):
-    """The follower holds the first `received` bytes of the snapshot at `index`."""
+    """A follower's report that it has the first `received` bytes of the snapshot at `index`."""
 
     term: Count
     index: Count
@@ -241,7 +245,7 @@ class SnapshotResponse(Message, frozen=True, array_like=True, tag="chunked"):
 
 
 class TimeoutNow(Message, frozen=True, array_like=True, tag="now"):
-    """The leader asks a voter to stand for election at once (leadership transfer, 3.10)."""
+    """The leader's request that a voter start an election at once, to take over the leadership."""
 
     term: Count
 
@@ -261,7 +265,7 @@ GroupMessage = (
 
 
 class Envelope(Message, frozen=True, array_like=True, tag="to"):
-    """A message of one group, with the sender's recovery generation of it."""
+    """Wraps a Raft message with its group's name and that group's count of forced recoveries."""
 
     group: str
     message: GroupMessage
@@ -269,12 +273,12 @@ class Envelope(Message, frozen=True, array_like=True, tag="to"):
 
 
 class NodeHeartbeat(Message, frozen=True, array_like=True, tag="pair?"):
-    """The heartbeat between two nodes, with a digest of the groups that the sender leads.
+    """One heartbeat for all the Raft groups in which the sending node leads the receiving node.
 
     Attributes:
-        generation: Counts the sender's starts.
-        number: Repeated in the response.
-        digest: A hash of all (group, term) that the sender leads with the receiver as a member.
+        generation: How many times the sender has started.
+        number: A sequence number, which the response repeats.
+        digest: A hash of the names and terms of those groups.
     """
 
     generation: Count
@@ -283,16 +287,21 @@ class NodeHeartbeat(Message, frozen=True, array_like=True, tag="pair?"):
 
 
 class NodeHeartbeatResponse(Message, frozen=True, array_like=True, tag="pair"):
-    """The response to a `NodeHeartbeat`; unless `agreed`, the leader sends its `LedGroups`."""
+    """The answer to a `NodeHeartbeat`, which says whether both nodes agree on who leads what.
+
+    If `agreed` is false, the heartbeat's sender follows up with its full list, `LedGroups`.
+    """
 
     number: Count
     agreed: bool
 
 
 class LedGroups(Message, frozen=True, array_like=True, tag="leads"):
-    """The full list of groups that the sender leads with the receiver as a member.
+    """The full list of Raft groups in which the sending node leads the receiving node.
 
-    `groups` are names and terms; `recoveries` lists those that were ever force-recovered.
+    Attributes:
+        groups: The name and the term of each group.
+        recoveries: The name and the number of forced recoveries of each group that has had any.
     """
 
     generation: Count
@@ -305,12 +314,12 @@ PairMessage = NodeHeartbeat | NodeHeartbeatResponse
 
 
 class Datagram(Message, frozen=True, array_like=True):
-    """The content of a datagram between two nodes."""
+    """The payload of a UDP packet between two nodes: a node heartbeat or the response to one."""
 
     part: PairMessage
 
 
 class Frame(Message, frozen=True, array_like=True):
-    """All messages from one node to another in one turn of its loop."""
+    """A batch of Raft messages from one node to another, which may belong to different groups."""
 
     parts: tuple[Envelope | NodeHeartbeat | NodeHeartbeatResponse | LedGroups, ...]

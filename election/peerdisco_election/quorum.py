@@ -1,7 +1,10 @@
-"""The arithmetic of majorities, also of two at once (paper, sections 5.2, 5.4 and 6).
+"""Counts majorities, for elections and for commits.
 
-Pure functions over a `Configuration`. While a configuration is joint, everything needs a majority
-of the incoming voters and a majority of the outgoing ones. Learners never count.
+Raft's safety rests on the fact that any two majorities of the same voters share a member. During a
+membership change, a quorum is a majority of the new voters together with a majority of the old ones
+(Raft paper, section 6). Learners never count.
+
+This module is pure.
 """
 
 from __future__ import annotations
@@ -13,60 +16,65 @@ from peerdisco_election.messages import Configuration
 
 
 class Vote(enum.Enum):
-    """The state of an election."""
+    """The result of an election so far: won, lost, or still undecided."""
 
     WON = "won"
     LOST = "lost"
     PENDING = "pending"
 
 
-def size(voters: tuple[str, ...]) -> int:
-    """How many of these voters make a majority."""
+def majority_size(voters: tuple[str, ...]) -> int:
+    """Return the smallest number of `voters` that is more than half of them."""
     return len(voters) // 2 + 1
 
 
-def halves(configuration: Configuration) -> tuple[tuple[str, ...], ...]:
-    """The sets of voters that must each agree: one, or two while joint."""
+def voter_sets(configuration: Configuration) -> tuple[tuple[str, ...], ...]:
+    """Return the sets of voters that each need a majority: one, or two during a change."""
     if configuration.outgoing:
         return (configuration.voters, configuration.outgoing)
     return (configuration.voters,)
 
 
-def everyone(configuration: Configuration) -> tuple[str, ...]:
-    """All voters, incoming and outgoing, and all learners, sorted."""
-    return tuple(sorted({*electorate(configuration), *configuration.learners}))
+def all_members(configuration: Configuration) -> tuple[str, ...]:
+    """Return the sorted IDs of all members: current voters, outgoing voters and learners."""
+    return tuple(sorted({*all_voters(configuration), *configuration.learners}))
 
 
-def electorate(configuration: Configuration) -> tuple[str, ...]:
-    """All voters, incoming and outgoing, sorted."""
+def all_voters(configuration: Configuration) -> tuple[str, ...]:
+    """Return the sorted IDs of all voters, including those that a membership change is removing."""
     return tuple(sorted({*configuration.voters, *configuration.outgoing}))
 
 
-def agreed(configuration: Configuration, values: Mapping[str, int]) -> int:
-    """The greatest value that a quorum has reached; missing members have reached 0."""
+def quorum_value(configuration: Configuration, values: Mapping[str, int]) -> int:
+    """Return the greatest value that a majority of the voters has reached or exceeded.
+
+    For example, if three voters have stored the log up to 9, 7 and 4, the result is 7. A voter that
+    is missing from `values` counts as 0. During a membership change, both the old and the new
+    voters need a majority.
+    """
     reached = []
-    for voters in halves(configuration):
+    for voters in voter_sets(configuration):
         ordered = sorted((values.get(voter, 0) for voter in voters), reverse=True)
-        reached.append(ordered[size(voters) - 1] if ordered else 0)
+        reached.append(ordered[majority_size(voters) - 1] if ordered else 0)
     return min(reached)
 
 
 def tally(configuration: Configuration, votes: Mapping[str, bool]) -> Vote:
-    """The state of an election after these votes."""
-    results = [_tally_half(voters, votes) for voters in halves(configuration)]
+    """Return whether an election is won, lost or undecided, given the votes received so far."""
+    results = [_tally_voter_set(voters, votes) for voters in voter_sets(configuration)]
     if Vote.LOST in results:
         return Vote.LOST
     return Vote.PENDING if Vote.PENDING in results else Vote.WON
 
 
-def present(configuration: Configuration, here: Mapping[str, bool]) -> bool:
-    """Whether the members in `here` form a quorum."""
-    return tally(configuration, here) is Vote.WON
+def has_quorum(configuration: Configuration, is_active: Mapping[str, bool]) -> bool:
+    """Return True if the members that `is_active` maps to True form a majority of the voters."""
+    return tally(configuration, is_active) is Vote.WON
 
 
-def _tally_half(voters: tuple[str, ...], votes: Mapping[str, bool]) -> Vote:
+def _tally_voter_set(voters: tuple[str, ...], votes: Mapping[str, bool]) -> Vote:
     granted = sum(votes.get(voter, False) for voter in voters)
     missing = sum(voter not in votes for voter in voters)
-    if voters and granted >= size(voters):
+    if voters and granted >= majority_size(voters):
         return Vote.WON
-    return Vote.PENDING if granted + missing >= size(voters) else Vote.LOST
+    return Vote.PENDING if granted + missing >= majority_size(voters) else Vote.LOST

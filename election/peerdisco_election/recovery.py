@@ -1,13 +1,14 @@
-"""Forced recovery: one member of a group that lost its majority becomes the whole group. Pure.
+"""Forced recovery: makes one member the whole group, after the majority has been lost for good.
 
-Raft has no such operation, and with reason: entries that only the lost members had are gone, and a
-lost majority that comes back would continue on its own. So only an operator can start it
-(`Groups.recover`), it is recorded in the store, and it begins a new recovery generation of the
-group: the number of its `recoveries`. Members of different generations ignore each other's
-messages. Removed members notice the new generation when they contact the remaining one; they
-resign, and may join again as new members.
+Raft has no such operation, because it is unsafe. Entries that only the lost members had are gone,
+and if those members come back, they could continue as a separate group. So only an operator can
+start a recovery (`Groups.recover`), and it is recorded on disk.
 
-`plan` says what is kept and what may be lost before anything happens.
+Each recovery raises the group's `recoveries` count, called its recovery generation. Members of
+different generations ignore each other's messages. A removed member that contacts the survivor sees
+the new generation and resigns. It may then join again as a new member.
+
+This module is pure.
 """
 
 from __future__ import annotations
@@ -23,33 +24,44 @@ from peerdisco_election.messages import Recovery
 
 
 def plan(core: Core, recoveries: int) -> Recovery:
-    """What a recovery from this member would keep. Raises Dropped when it is not allowed."""
+    """Return what a forced recovery from this member would keep and lose, as a dry run.
+
+    Raises Dropped if the group has a leader, or if this node is not a voter or is the only member.
+    """
     if core.leader is not None:
         raise Dropped(f"the group has a leader ({core.leader}) and needs no recovery")
     if not core.is_voter:
         raise Dropped("this node is not a voter of the group, so its log may be incomplete")
     if core.is_alone:
         raise Dropped("this node is already the only member of the group")
-    lost = tuple(one for one in quorum.everyone(core.configuration) if one != core.me)
-    return Recovery(recoveries + 1, core.log.last, core.log.last_term, core.log.committed, lost)
+    lost = tuple(member for member in quorum.all_members(core.configuration) if member != core.me)
+    return Recovery(
+        number=recoveries + 1,
+        index=core.log.last,
+        term=core.log.last_term,
+        committed=core.log.committed,
+        lost=lost,
+    )
 
 
 def describe(recovery: Recovery, name_of: Callable[[str], str] = str) -> str:
-    """What is kept and what may be lost, as a message; `name_of` returns the names of members."""
-    doubtful = recovery.index - recovery.committed
+    """Explain to an operator which log entries a forced recovery keeps, and which it may lose.
+
+    `name_of` converts a node ID to the name to display.
+    """
+    unconfirmed = recovery.index - recovery.committed
     kept = f"keeps all entries up to {recovery.index} (term {recovery.term})"
-    if doubtful:
-        one = doubtful == 1
-        entries = "1 entry that was" if one else f"{doubtful} entries that were"
+    if unconfirmed:
+        entries = "1 entry that was" if unconfirmed == 1 else f"{unconfirmed} entries that were"
         kept += f", including {entries} never confirmed as committed"
     lost = ", ".join(map(name_of, recovery.lost))
     return f"{kept}; loses any later entries that only {lost} had"
 
 
 def force(core: Core, now: float) -> list[Effect]:
-    """Make this member the whole group, with its log as it is.
+    """Make this node the only member of its group, without the consent of a majority.
 
-    All its entries become committed, including those whose state was unknown.
+    Its whole log becomes committed, including entries that were never confirmed.
     """
     core.log.floor = (0, 0)  # entries missing here are lost with the members that had them
     core.become_follower(core.term + 1, None, now)
@@ -60,7 +72,7 @@ def force(core: Core, now: float) -> list[Effect]:
 
 
 def resign(core: Core, now: float) -> list[Effect]:
-    """Stop taking part in the group: do not vote, start elections or lead."""
+    """Stop leading or standing for election, because the group was recovered without this node."""
     core.become_follower(core.term, None, now)
-    core.adopt(configuration([]), now)
+    core.apply_configuration(configuration([]), now)
     return core.finish(now)

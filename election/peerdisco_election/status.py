@@ -1,4 +1,4 @@
-"""The status of a group, for operators: plain values, made on demand. Pure."""
+"""Read-only descriptions of a Raft group's state, for operators and tests. This module is pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from peerdisco_election.messages import Configuration, Recovery
 
 
 class Role(enum.StrEnum):
-    """What a member does in its term (paper, figure 4)."""
+    """The part that a Raft member currently plays: follower, pre-candidate, candidate or leader."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -27,16 +27,16 @@ class Cause(enum.StrEnum):
     """The other voters vote for the candidate without a request."""
     TIMEOUT = "heartbeats missing"
     FAILURE_HINT = "failure hint about the leader"
-    DISOWNED = "the leader's node no longer leads"
+    LEADER_RESIGNED = "the leader's node no longer leads"
     TRANSFER = "leadership transfer"
 
 
 @dataclass(frozen=True, slots=True)
 class Election:
-    """The latest election that a member started.
+    """The reason, term and start time of an election that this member started.
 
     Attributes:
-        at: When it began, on the loop's clock.
+        at: The event loop time at which the election began.
     """
 
     cause: Cause
@@ -46,17 +46,17 @@ class Election:
 
 @dataclass(frozen=True, slots=True)
 class CoreStatus:
-    """A member of a group, as it sees itself.
+    """A snapshot of one Raft member's role, term and log positions.
 
     Attributes:
-        first: Oldest entry in its log.
-        last: Newest entry.
-        stable: Newest durable entry.
-        commit: Newest committed entry.
-        snapshot: Last entry in its snapshot.
-        match: On a leader, what each peer is known to hold durably.
+        first: The index of the oldest entry in the log.
+        last: The index of the newest entry.
+        stable: The index of the newest entry on disk.
+        commit: The index of the newest committed entry.
+        snapshot: The index of the last entry that the snapshot covers.
+        match: On a leader, the last index that each member is known to have on disk.
         election: The latest election that this member started.
-        refused: Invalid messages that were dropped.
+        refused: The number of invalid messages that were dropped.
     """
 
     me: str
@@ -77,14 +77,14 @@ class CoreStatus:
 
 @dataclass(frozen=True, slots=True)
 class GroupStatus:
-    """A group on this node, for `raft list` and `raft show`.
+    """The state of one Raft group on this node, as shown by `raft list` and `raft show`.
 
     Attributes:
-        applied: Last entry that the state machine has seen.
-        waiting: Proposals of this node whose outcome is pending.
-        removed: This node was a member and is not any more.
-        recoveries: How often the group was force-recovered: its recovery generation.
-        superseded: The group was force-recovered without this node, which is no longer a member.
+        applied: The index of the last entry that was applied to the state machine.
+        waiting: The number of this node's proposals that have no outcome yet.
+        removed: True if the group's current configuration does not include this node.
+        recoveries: How many forced recoveries the group has had.
+        superseded: True if a forced recovery has continued the group without this node.
         recovery: The latest forced recovery that kept this node.
     """
 

@@ -153,7 +153,7 @@ class Player:
         for send in held:
             yield write(self.me, send.to, send.message)
         if written:
-            yield from self._said(self.core.persisted(written, self._now))
+            yield from self._said(self.core.on_persisted(written, self._now))
 
 
 def replay(text):

@@ -87,7 +87,7 @@ class Oracle:
             me: other.durable_from >= entry.index or other.durable.get(entry.index) == entry.term
             for me, other in self.cluster.members.items()
         }
-        assert any(quorum.present(one, here) for one in seen), (
+        assert any(quorum.has_quorum(one, here) for one in seen), (
             f"entry {entry.index} is committed but durable only at "
             f"{[me for me, durable in here.items() if durable]}"
         )

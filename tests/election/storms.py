@@ -107,7 +107,7 @@ class Storm:
         members = configuration_of(last)
         if members.outgoing or last.index == oracle.top:
             return []
-        return [name for name in self.cluster.members if name not in quorum.everyone(members)]
+        return [name for name in self.cluster.members if name not in quorum.all_members(members)]
 
     def _try(self, member, act):
         try:
@@ -140,11 +140,13 @@ class Storm:
         leader = self.cluster.leader
         if leader is None or leader.core.configuration.outgoing:
             return False
-        logs = [self.cluster[name].core.log for name in quorum.everyone(leader.core.configuration)]
+        logs = [
+            self.cluster[name].core.log for name in quorum.all_members(leader.core.configuration)
+        ]
         return all(log.committed == log.last == leader.core.log.last for log in logs)
 
     def _same(self):
         leader = self.cluster.leader
         assert leader is not None
-        for name in quorum.everyone(leader.core.configuration):
+        for name in quorum.all_members(leader.core.configuration):
             assert leader.applied == self.cluster[name].applied, "equal state after the storm"

@@ -128,17 +128,17 @@ class Scribe:
             case "suspect", []:
                 member.run(lambda: core.suspect(now, Cause.FAILURE_HINT, soon=True))
             case "unreachable", [peer]:
-                member.run(lambda: core.unreachable(peer, now))
+                member.run(lambda: core.on_peer_unreachable(peer, now))
             case "silent", [peer]:
-                member.run(lambda: core.silent(peer, now))
+                member.run(lambda: core.on_peer_silent(peer, now))
             case "forget", []:
                 member.run(lambda: core.forget_leader(now))
             case "force", []:
                 self.cluster.oracle.judging = False
                 member.run(lambda: force(core, now))
             case "audible", [peer]:
-                member.run(lambda: core.silent(peer, now))
-                member.run(lambda: core.audible(peer, now))
+                member.run(lambda: core.on_peer_silent(peer, now))
+                member.run(lambda: core.on_peer_heard(peer, now))
             case "change", [voters]:
                 member.run(lambda: core.change(voters, now))
             case "change", [voters, "learners", learners]:

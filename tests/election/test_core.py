@@ -36,7 +36,7 @@ def test_10_2_1_a_leaders_appends_leave_before_its_own_write_and_acknowledgement
     assert [number] == [effect.after for effect in effects if isinstance(effect, Send)]
 
 
-def test_a_completion_that_is_stale_makes_nothing_look_durable():
+def test_completed_write_does_not_mark_replaced_entries_durable():
     """An entry is replaced while it is being written: the old write vouches for nothing."""
     cluster = Cluster()
     cluster.elect("a")
@@ -49,12 +49,12 @@ def test_a_completion_that_is_stale_makes_nothing_look_durable():
     first = b.step("a", old)
     b.step("c", new)
     number = next(effect.number for effect in first if isinstance(effect, Persist))
-    b.core.persisted(number, cluster.now)
+    b.core.on_persisted(number, cluster.now)
     assert 1 == b.core.log.stable
-    b.core.persisted(number, cluster.now)
-    b.core.persisted(number + 99, cluster.now)
+    b.core.on_persisted(number, cluster.now)
+    b.core.on_persisted(number + 99, cluster.now)
     assert 1 == b.core.log.stable
-    b.core.persisted(number + 1, cluster.now)
+    b.core.on_persisted(number + 1, cluster.now)
     assert 2 == b.core.log.stable
 
 
@@ -80,7 +80,7 @@ def test_a_leader_whose_disk_is_stuck_steps_down():
     assert not a.leads
 
 
-def test_a_candidate_that_nobody_answers_asks_less_and_less_often():
+def test_unanswered_vote_requests_back_off():
     """A node that is cut off for long must not keep itself and others busy with its requests."""
     cluster = Cluster()
     cluster.elect("a")
@@ -148,7 +148,7 @@ def test_an_impossible_message_is_dropped_and_counted():
     assert a.leads
 
 
-def test_a_watched_group_sleeps_when_all_is_said():
+def test_idle_watched_group_has_no_timers():
     """No timer anywhere: the driver watches the nodes."""
     cluster = Cluster(watched=True)
     a = cluster.elect("a")
@@ -171,21 +171,21 @@ def test_a_watched_leader_repeats_what_was_lost_until_all_know_the_commit_index(
     assert a.core.deadline is None
 
 
-def test_a_watched_leader_stops_sending_to_the_silent_and_takes_up_again():
+def test_watched_leader_pauses_for_a_silent_peer_and_resumes():
     """One silent voter of three costs nothing; two end the leadership."""
     cluster = Cluster(watched=True)
     a = cluster.elect("a")
     cluster.isolate("c")
-    a.run(lambda: a.core.silent("c", cluster.now))
+    a.run(lambda: a.core.on_peer_silent("c", cluster.now))
     command = cluster.propose(a)
     cluster.run(0.5)
     assert a.core.deadline is None
     cluster.heal()
-    a.run(lambda: a.core.audible("c", cluster.now))
+    a.run(lambda: a.core.on_peer_heard("c", cluster.now))
     cluster.run(0.5)
     assert cluster["c"].applied == command
-    a.run(lambda: a.core.silent("c", cluster.now))
-    a.run(lambda: a.core.silent("b", cluster.now))
+    a.run(lambda: a.core.on_peer_silent("c", cluster.now))
+    a.run(lambda: a.core.on_peer_silent("b", cluster.now))
     assert not a.leads
 
 
@@ -199,7 +199,7 @@ def test_entries_are_applied_in_pieces_and_in_order():
     assert [1, 1, 1] == [len(piece.entries) for piece in pieces]
 
 
-def test_a_leader_that_stepped_down_is_not_protected_from_itself():
+def test_followers_accept_a_vote_request_from_their_own_leader():
     """Its followers, who do not know yet, elect it again."""
     cluster = Cluster(watched=True)
     a = cluster.elect("a")
@@ -216,8 +216,8 @@ def test_a_leader_that_stepped_down_is_not_protected_from_itself():
     assert a.leads
 
 
-def test_a_group_is_led_although_all_its_disks_are_slower_than_an_election_timeout():
-    """Each vote takes two syncs, and came in a term that was over."""
+def test_election_succeeds_with_disks_slower_than_the_election_timeout():
+    """Regression: a vote takes two syncs, so each one arrived after its term had ended."""
     cluster = Cluster()
     cluster.disk_delay = (1.5 * QUICK.election_timeout, 2.0 * QUICK.election_timeout)
     cluster.run_until(lambda: cluster.leader is not None, limit=100 * QUICK.election_timeout)
@@ -230,7 +230,7 @@ def test_a_group_is_led_although_all_its_disks_are_slower_than_an_election_timeo
 
 
 def test_a_follower_that_comes_back_with_older_data_is_caught_up():
-    """Its disk lied, or somebody restored a copy: it was sent the same message without end."""
+    """Regression: a follower that had lost acknowledged entries got the same Append forever."""
     cluster = Cluster(watched=True)
     a, c = cluster.elect("a"), cluster["c"]
     cluster.propose(a)
@@ -244,7 +244,7 @@ def test_a_follower_that_comes_back_with_older_data_is_caught_up():
     c.boot()
     lines: list[str] = []
     cluster.trace = lines.append
-    a.run(lambda: a.core.unreachable("c", cluster.now))
+    a.run(lambda: a.core.on_peer_unreachable("c", cluster.now))
     cluster.propose(a)
     cluster.run(3 * QUICK.election_timeout)
     assert c.core.log.last == a.core.log.last

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.quick
 MakeNet = Callable[..., Net]
 
 
-async def test_a_group_that_lost_its_majority_goes_on_when_it_is_forced_to(
+async def test_forced_recovery_revives_a_group_without_a_majority(
     make_net,
 ):
     """With all that the kept node has; the others may join again, as new members."""
@@ -57,7 +57,7 @@ async def test_a_group_that_lost_its_majority_goes_on_when_it_is_forced_to(
         assert [1, 1] == [groups[name].status().recoveries for name in "bc"]
 
 
-async def test_an_old_majority_that_comes_back_does_not_touch_the_kept_member(
+async def test_returning_old_majority_does_not_affect_the_recovered_member(
     make_net,
 ):
     """It leads itself until it learns of the recovery; entries from before and after never mix."""
@@ -81,7 +81,7 @@ async def test_an_old_majority_that_comes_back_does_not_touch_the_kept_member(
             await groups["c"].propose(b"older", timeout=9)
 
 
-async def test_a_member_that_was_given_up_joins_again_before_it_knows(make_net):
+async def test_member_removed_by_recovery_can_rejoin_before_it_learns_of_it(make_net):
     """It replaces its copy from before the recovery."""
     net = make_net()
     async with net.running("abc"):
@@ -102,7 +102,7 @@ async def test_a_member_that_was_given_up_joins_again_before_it_knows(make_net):
         await net.until(lambda: net.machines["c", "g"].words == [b"kept", b"together"])
 
 
-async def test_a_change_of_members_that_was_lost_is_not_taken_for_a_later_one(
+async def test_overwritten_membership_change_is_not_confused_with_a_later_one(
     make_net,
 ):
     """Its entry gave way to another leader's; the same node leads again, and changes members."""
@@ -124,7 +124,7 @@ async def test_a_change_of_members_that_was_lost_is_not_taken_for_a_later_one(
         assert ("b", "c") == groups["c"].voters
 
 
-async def test_proposals_that_lost_their_place_here_are_unknown_when_it_is_taken(
+async def test_proposal_is_unknown_when_its_log_index_is_reused(
     make_net,
 ):
     """Another member might have kept the entry, and might still be elected."""
@@ -153,7 +153,7 @@ async def test_proposals_that_lost_their_place_here_are_unknown_when_it_is_taken
             await lost[3]
 
 
-async def test_a_node_that_joins_votes_for_nobody_who_lacks_what_is_committed(
+async def test_joining_node_refuses_candidates_that_lack_committed_entries(
     make_net,
 ):
     """What it knows of that is durable, and ends with a recovery."""
@@ -167,9 +167,9 @@ async def test_a_node_that_joins_votes_for_nobody_who_lacks_what_is_committed(
         net.kill("d")
         group = net.start("d").open("g", net.machine("d"))
         log = group.core.log
-        assert [False, True] == [log.up_to_date(1, 1), log.up_to_date(2, 1)]
-        assert group.admits(1)
-        assert log.up_to_date(0, 0)
+        assert [False, True] == [log.is_up_to_date(1, 1), log.is_up_to_date(2, 1)]
+        assert group.accepts_generation(1)
+        assert log.is_up_to_date(0, 0)
 
 
 async def test_7_snapshots_are_taken_when_the_log_has_outgrown_the_last_one(

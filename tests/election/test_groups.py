@@ -43,7 +43,7 @@ async def test_a_group_of_one_leads_when_it_is_created_with_one_commit(make_net)
         assert 2 == len(commits)
 
 
-async def test_new_voters_elect_the_candidate_with_the_sync_that_makes_them_members(make_net):
+async def test_new_voters_store_their_vote_in_their_first_sync(make_net):
     net = make_net()
     async with net.running("abc"):
         commits = []
@@ -142,7 +142,7 @@ async def test_no_election_happens_while_all_is_well(make_net, lost):
         assert groups["c"].is_leader
 
 
-async def test_a_restarted_leader_that_leads_no_more_is_found_out(make_net):
+async def test_followers_notice_that_a_restarted_leader_no_longer_leads(make_net):
     """Nobody told its followers; its node sends no more heartbeats, or lists what it leads."""
     net = make_net()
     async with net.running("abc"):
@@ -264,7 +264,7 @@ async def test_the_leader_removes_itself(make_net):
         assert 1 == await leader.propose(b"x", timeout=9)
 
 
-async def test_invitations_that_come_while_an_outdated_copy_is_deleted_form_one_group(
+async def test_concurrent_creates_during_deletion_of_an_outdated_copy_form_one_group(
     make_net,
 ):
     net = make_net()
@@ -279,7 +279,7 @@ async def test_invitations_that_come_while_an_outdated_copy_is_deleted_form_one_
         assert first.recoveries == 1
 
 
-async def test_who_gives_up_forming_a_group_leaves_no_bug_to_report(make_net):
+async def test_cancelled_create_leaves_no_unhandled_exception(make_net):
     class Stuck(BrokenStore):
         async def commit(self, writes):
             await asyncio.get_running_loop().create_future()

@@ -9,7 +9,7 @@ from tests.election.world import Cluster
 pytestmark = pytest.mark.quick
 
 
-def test_who_gets_the_whole_log_with_the_leaders_last_message_stands_when_it_is_gone():
+def test_joining_node_starts_an_election_after_the_leaders_last_append():
     """It had no timer before, and no further message gives it one."""
     cluster = Cluster()
     a = cluster.elect("a")
@@ -27,7 +27,7 @@ def test_who_gets_the_whole_log_with_the_leaders_last_message_stands_when_it_is_
     assert b.core.role.name is Role.PRE_CANDIDATE
 
 
-def test_doubts_about_the_leader_are_kept_until_the_log_is_whole():
+def test_suspicion_of_the_leader_is_kept_while_a_joining_node_catches_up():
     """Its last messages may still be on their way when there is a failure hint."""
     cluster = Cluster(watched=True)
     a = cluster.elect("a")
@@ -43,7 +43,7 @@ def test_doubts_about_the_leader_are_kept_until_the_log_is_whole():
     assert b.core.role.name is Role.PRE_CANDIDATE
 
 
-async def test_a_recovery_by_force_needs_nothing_that_was_lost(
+async def test_forced_recovery_does_not_need_the_entries_committed_before_joining(
     make_net,
 ):
     """Of what was committed when it joined, the member that is kept may have nothing."""

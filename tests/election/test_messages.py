@@ -107,7 +107,7 @@ def test_junk_is_a_bad_message(junk):
 
 
 @given(st.binary(max_size=64))
-def test_no_bytes_raise_anything_else(data):
+def test_decoding_raises_only_bad_message(data):
     """A peer can never raise in us."""
     for kind in (Frame, Datagram, Entry, HardState, Snapshot):
         try:

@@ -26,11 +26,11 @@ SEEDS = 300
 
 
 def votes_without_looking_at_the_log(patch):
-    patch.setattr(Log, "up_to_date", lambda self, last_index, last_term: True)
+    patch.setattr(Log, "is_up_to_date", lambda self, last_index, last_term: True)
 
 
 def acknowledges_before_it_is_durable(patch):
-    patch.setattr(core.Core, "promise", core.Core.send)
+    patch.setattr(core.Core, "send_when_durable", core.Core.send)
 
 
 def answers_reads_without_a_quorum(patch):
@@ -39,16 +39,20 @@ def answers_reads_without_a_quorum(patch):
         if finished is not None:
             self._core.emit(ReadReady(*finished))
 
-    patch.setattr(leader.Leader, "_ask_quorum", ask)
+    patch.setattr(leader.Leader, "_confirm_leadership", ask)
 
 
 def counts_one_too_few(patch):
-    patch.setattr(quorum, "size", lambda voters: max(1, len(voters) // 2))
+    patch.setattr(quorum, "majority_size", lambda voters: max(1, len(voters) // 2))
 
 
 def commits_by_one_half_of_a_joint_configuration(patch):
-    real = quorum.agreed
-    patch.setattr(quorum, "agreed", lambda one, values: real(Configuration(one.voters), values))
+    real = quorum.quorum_value
+    patch.setattr(
+        quorum,
+        "quorum_value",
+        lambda configuration, values: real(Configuration(configuration.voters), values),
+    )
 
 
 def elects_by_one_half_of_a_joint_configuration(patch):
@@ -59,8 +63,8 @@ def elects_by_one_half_of_a_joint_configuration(patch):
             return getattr(quorum, name)
 
         @staticmethod
-        def tally(one, votes):
-            return real(Configuration(one.voters), votes)
+        def tally(configuration, votes):
+            return real(Configuration(configuration.voters), votes)
 
     patch.setattr(candidate, "quorum", Half())
 
@@ -74,33 +78,33 @@ def heartbeats_commit_past_what_matches(patch):
 
 
 def a_pre_vote_raises_terms(patch):
-    real = core.Core._meet_newer_term
+    real = core.Core._on_newer_term
 
     def meet(self, sender, message, now):
         if isinstance(message, VoteRequest) and message.pre:
             self.become_follower(message.term, None, now)
         return real(self, sender, message, now)
 
-    patch.setattr(core.Core, "_meet_newer_term", meet)
+    patch.setattr(core.Core, "_on_newer_term", meet)
 
 
 def accepts_acknowledgements_of_old_terms(patch):
-    real = core.Core._admit_term
+    real = core.Core._check_term
 
     def admit(self, sender, message, now):
         if isinstance(message, AppendResponse) and message.term < self.term:
             return True
         return real(self, sender, message, now)
 
-    patch.setattr(core.Core, "_admit_term", admit)
+    patch.setattr(core.Core, "_check_term", admit)
 
 
 def begins_a_term_without_an_empty_entry(patch):
     def begin(self, now):
-        self._meet_members(now)
+        self._update_followers(now)
         self._broadcast()
 
-    patch.setattr(leader.Leader, "open", begin)
+    patch.setattr(leader.Leader, "start", begin)
 
 
 def a_snapshot_forgets_the_configuration(patch):
@@ -128,14 +132,14 @@ def commits_old_terms_by_counting(patch):
 
     def advance(self, now):
         own = self._core
-        index = quorum.agreed(own.configuration, self.match())
+        index = quorum.quorum_value(own.configuration, self.match())
         if index > own.log.committed:
             own.commit_to(index, now)
             self._broadcast()
             if self._reads.begin(own.log.committed):
-                self._ask_quorum()
+                self._confirm_leadership()
 
-    patch.setattr(leader.Leader, "_advance", advance)
+    patch.setattr(leader.Leader, "_advance_commit", advance)
 
 
 def votes_twice_in_one_term(patch):
@@ -150,29 +154,31 @@ def votes_twice_in_one_term(patch):
 
 
 def truncates_a_suffix_that_matches(patch):
-    def conflict(self, entries):
+    def find_conflict(self, entries):
         return next((entry for entry in entries if entry.index > self.committed), None)
 
-    patch.setattr(log.Log, "conflict", conflict)
+    patch.setattr(log.Log, "find_conflict", find_conflict)
 
 
 def commits_past_the_last_new_entry(patch):
-    real = follower.Follower._append
+    real = follower.Follower._on_append
 
     def append(self, sender, message, now):
         real(self, sender, message, now)
         self._core.commit_to(message.commit, now)
 
-    patch.setattr(follower.Follower, "_append", append)
+    patch.setattr(follower.Follower, "_on_append", append)
 
 
 def counts_learners(patch):
-    real = quorum.halves
+    real = quorum.voter_sets
 
-    def halves(one):
-        return tuple(tuple(sorted({*half, *one.learners})) for half in real(one))
+    def halves(configuration):
+        return tuple(
+            tuple(sorted({*half, *configuration.learners})) for half in real(configuration)
+        )
 
-    patch.setattr(quorum, "halves", halves)
+    patch.setattr(quorum, "voter_sets", halves)
 
 
 def allows_two_changes_at_once(patch):
@@ -185,31 +191,31 @@ def allows_two_changes_at_once(patch):
 
 def a_change_ends_before_that_is_written(patch):
     def settle(self, now):
-        if self._left_joint:
-            self._left_joint, self._settling = False, True
+        if self._has_left_joint:
+            self._has_left_joint, self._is_finishing_change = False, True
         real(self, now)
 
-    real = leader.Leader.settle
-    patch.setattr(leader.Leader, "settle", settle)
+    real = leader.Leader.finish_input
+    patch.setattr(leader.Leader, "finish_input", settle)
 
 
 def who_joins_forgets_what_is_committed(patch):
-    def up_to_date(self, last_index, last_term):
+    def is_up_to_date(self, last_index, last_term):
         return (last_term, last_index) >= (self.last_term, self.last)
 
-    patch.setattr(Log, "up_to_date", up_to_date)
+    patch.setattr(Log, "is_up_to_date", is_up_to_date)
 
 
 def stands_without_its_own_vote(patch):
-    real = candidate.Candidate._count
+    real = candidate.Candidate._count_votes
 
     def count(self, now):
         if self._votes.get(self._core.me):
             self._votes[self._core.me] = self._core.log.reaches_floor
         real(self, now)
 
-    patch.setattr(candidate.Candidate, "_count", count)
-    patch.setattr(core.Core, "may_stand", core.Core.is_voter)
+    patch.setattr(candidate.Candidate, "_count_votes", count)
+    patch.setattr(core.Core, "may_start_election", core.Core.is_voter)
 
 
 BUGS: list[Plant] = [

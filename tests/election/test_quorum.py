@@ -16,9 +16,7 @@ VOTES = st.dictionaries(st.sampled_from("abcdefg"), st.booleans())
 
 
 @given(NAMES, st.sets(st.sampled_from("abcdefg")), VALUES)
-def test_what_is_agreed_is_held_by_a_majority_of_each_half_and_nothing_greater_is(
-    voters, outgoing, values
-):
+def test_quorum_value_is_the_greatest_that_both_majorities_reach(voters, outgoing, values):
     """Counted the slow way."""
     one = configuration(voters, outgoing)
 
@@ -28,7 +26,7 @@ def test_what_is_agreed_is_held_by_a_majority_of_each_half_and_nothing_greater_i
             2 * sum(values.get(name, 0) >= value for name in half) > len(half) for half in halves
         )
 
-    agreed = quorum.agreed(one, values)
+    agreed = quorum.quorum_value(one, values)
     assert held(agreed)
     assert not held(agreed + 1) or agreed >= 9
 
@@ -49,14 +47,14 @@ def test_a_ballot_is_won_or_lost_exactly_when_no_further_vote_can_change_it(
     assert expected[best, worst] == quorum.tally(one, votes)
 
 
-def test_nobody_decides_in_a_group_without_voters():
+def test_group_without_voters_has_no_quorum():
     """As on a node that is to join one."""
     nobody = configuration("")
-    assert 0 == quorum.agreed(nobody, {"a": 9})
+    assert 0 == quorum.quorum_value(nobody, {"a": 9})
     assert Vote.LOST is quorum.tally(nobody, {"a": True})
 
 
-def test_a_change_goes_through_both_halves():
+def test_membership_change_passes_through_a_joint_configuration():
     """And learners that become voters are learners no more."""
     old = configuration("abc", (), "d")
     joint = enter_joint(old, "bcd", "ad")
@@ -65,5 +63,5 @@ def test_a_change_goes_through_both_halves():
         joint.outgoing,
         joint.learners,
     )
-    assert ("a", "b", "c", "d") == quorum.everyone(joint)
+    assert ("a", "b", "c", "d") == quorum.all_members(joint)
     assert configuration("bcd", (), "a") == leave_joint(joint)

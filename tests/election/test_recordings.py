@@ -12,7 +12,7 @@ FILES = sorted((Path(__file__).parent / "recordings").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_the_core_says_what_was_recorded(path):
+def test_core_reproduces_the_recorded_trace(path):
     """Line by line."""
     recorded = path.read_text(encoding="utf-8")
     assert recorded == replay(recorded)

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.quick
 
 
 @pytest.mark.parametrize("play", PLAYS, ids=lambda play: play.__name__)
-def test_a_play_ends_well(play):
+def test_scripted_scenario_breaks_no_rule(play):
     """The traps of sections 5.4.2, 6 and 7."""
     play()
 
@@ -204,7 +204,7 @@ def test_5_5_duplicated_and_lost_messages_are_harmless():
     assert len({tuple(member.applied) for member in cluster.members.values()}) == 1
 
 
-def test_5_1_nothing_is_said_in_a_term_that_a_crash_could_take_back():
+def test_5_1_no_message_is_sent_before_its_term_is_durable():
     """Figure 2: term and vote are on stable storage before anybody is answered."""
     cluster = Cluster()
     cluster.disk_delay = None
@@ -220,7 +220,7 @@ def test_5_1_nothing_is_said_in_a_term_that_a_crash_could_take_back():
     assert (0, None) == (b.core.term, b.core.vote)
 
 
-def test_5_2_ones_own_vote_counts_when_it_is_durable():
+def test_5_2_candidate_counts_its_own_vote_only_when_durable():
     """After a crash a node must not find votes for a term that it no longer has."""
     cluster = Cluster()
     cluster.disk_delay = None

@@ -21,23 +21,23 @@ def entries(first, last, term=1):
 
 
 def written(store, *persists, group="g"):
-    store.apply(storage.describe(group, ABC))
+    store.apply(storage.encode_descriptor(group, ABC))
     for persist in persists:
-        store.apply(storage.rows(group, persist))
+        store.apply(storage.encode_persist(group, persist))
     return store
 
 
-def test_a_new_group_comes_back_empty(fake_store):
+def test_new_group_loads_with_an_empty_log(fake_store):
     """Only its descriptor was written."""
-    assert Recovered(ABC) == storage.recover(written(fake_store), "g")
-    assert storage.recover(fake_store, "other") is None
+    assert Recovered(ABC) == storage.load(written(fake_store), "g")
+    assert storage.load(fake_store, "other") is None
 
 
-def test_term_vote_and_entries_come_back(fake_store):
+def test_term_vote_and_entries_survive_a_restart(fake_store):
     """Later rows replace earlier ones, and erased ones are gone."""
     first = Persist(1, HardState(1, "a", 0), None, entries(1, 9))
     second = Persist(2, HardState(2, "b", 3), (5, 9), entries(5, 6, term=2))
-    recovered = storage.recover(written(fake_store, first, second), "g")
+    recovered = storage.load(written(fake_store, first, second), "g")
     assert recovered is not None
     assert HardState(2, "b", 3) == recovered.hard_state
     assert entries(1, 4) + entries(5, 6, term=2) == recovered.entries
@@ -45,12 +45,12 @@ def test_term_vote_and_entries_come_back(fake_store):
     assert (6, 2) == (log.last, log.last_term)
 
 
-def test_a_snapshot_and_the_entries_behind_the_cut_come_back(fake_store):
+def test_snapshot_and_later_entries_survive_a_restart(fake_store):
     """The row at the cut stands for its term only."""
     snapshot = Snapshot(8, 1, configuration("abd"), b"state")
     first = Persist(1, HardState(1, None, 0), None, entries(1, 10))
     second = Persist(2, HardState(1, None, 10), (1, 4), (), snapshot)
-    recovered = storage.recover(written(fake_store, first, second), "g")
+    recovered = storage.load(written(fake_store, first, second), "g")
     assert recovered is not None
     assert ((5, 1), snapshot) == (recovered.start, recovered.snapshot)
     assert entries(6, 10) == recovered.entries
@@ -62,18 +62,18 @@ def test_groups_are_listed_without_reading_their_logs(fake_store):
     for name in ("job/a", "job/a/b", "layout", "job", "käse"):
         written(fake_store, Persist(1, HardState(1), None, entries(1, 3)), group=name)
     assert sorted(["job/a", "job/a/b", "layout", "job", "käse"]) == sorted(
-        storage.groups(fake_store)
+        storage.list_groups(fake_store)
     )
-    fake_store.apply(storage.erase(fake_store, "job/a"))
-    assert sorted(["job/a/b", "layout", "job", "käse"]) == sorted(storage.groups(fake_store))
+    fake_store.apply(storage.list_deletions(fake_store, "job/a"))
+    assert sorted(["job/a/b", "layout", "job", "käse"]) == sorted(storage.list_groups(fake_store))
 
 
 def test_long_logs_are_read_in_pages(fake_store):
     """More rows than one scan returns."""
-    long = Persist(1, HardState(1, None, 5), None, entries(1, 2 * storage.PAGE + 7))
-    recovered = storage.recover(written(fake_store, long), "g")
+    long = Persist(1, HardState(1, None, 5), None, entries(1, 2 * storage.SCAN_ROWS + 7))
+    recovered = storage.load(written(fake_store, long), "g")
     assert recovered is not None
-    assert 2 * storage.PAGE + 7 == len(recovered.entries)
+    assert 2 * storage.SCAN_ROWS + 7 == len(recovered.entries)
 
 
 @pytest.mark.parametrize("part", [b"hard", b"descriptor", b"log/" + (2).to_bytes(8)])
@@ -84,7 +84,7 @@ def test_a_flipped_bit_is_refused(fake_store, part):
     value = fake_store.rows[key]
     fake_store.rows[key] = value[:-1] + bytes([value[-1] ^ 1])
     with pytest.raises(CorruptLog, match=r"group 'g'.*checksum"):
-        storage.recover(fake_store, "g")
+        storage.load(fake_store, "g")
 
 
 def test_two_rows_that_changed_places_are_refused(fake_store):
@@ -94,7 +94,7 @@ def test_two_rows_that_changed_places_are_refused(fake_store):
     one, two = (b"raft/g/log/" + index.to_bytes(8) for index in (1, 2))
     rows[one], rows[two] = rows[two], rows[one]
     with pytest.raises(CorruptLog, match="checksum"):
-        storage.recover(fake_store, "g")
+        storage.load(fake_store, "g")
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,7 @@ def test_a_missing_row_is_refused(fake_store, missing, reason):
     written(fake_store, Persist(1, HardState(1, None, 3), None, entries(1, 3)))
     del fake_store.rows[b"raft/g/" + missing]
     with pytest.raises(CorruptLog, match=reason):
-        storage.recover(fake_store, "g")
+        storage.load(fake_store, "g")
 
 
 def test_a_log_whose_snapshot_lost_its_entries_is_refused(fake_store):
@@ -119,4 +119,4 @@ def test_a_log_whose_snapshot_lost_its_entries_is_refused(fake_store):
     snapshot = Snapshot(3, 1, ABC, b"")
     written(fake_store, Persist(1, HardState(1, None, 3), None, (), snapshot))
     with pytest.raises(CorruptLog, match="log is missing"):
-        storage.recover(fake_store, "g")
+        storage.load(fake_store, "g")

@@ -90,11 +90,11 @@ class Member:
         self.up = True
         self.lives = 0
         self.last_effects: list[Effect] = []
-        self.store.apply(storage.describe("g", configuration(voters)))
+        self.store.apply(storage.encode_descriptor("g", configuration(voters)))
         self.boot()
 
     def boot(self):
-        recovered = storage.recover(self.store, "g")
+        recovered = storage.load(self.store, "g")
         assert isinstance(recovered, Recovered)
         self.up = True
         self.lives += 1
@@ -120,7 +120,7 @@ class Member:
         self.store.rows.clear()
         self.durable.clear()
         self.durable_from = 0
-        self.store.apply(storage.describe("g", configuration(voters), floor=floor))
+        self.store.apply(storage.encode_descriptor("g", configuration(voters), floor=floor))
         self.boot()
 
     def sync(self):
@@ -130,7 +130,7 @@ class Member:
         self.cluster.trace(f"{self.me} has written {persist.number}")
         while self.held and self.held[0].after <= persist.number:
             self.cluster.post(self.me, self.held.popleft())
-        self.run(lambda: self.core.persisted(persist.number, self.cluster.now))
+        self.run(lambda: self.core.on_persisted(persist.number, self.cluster.now))
 
     def run(self, act):
         """Give the core an input and perform what it asks for."""
@@ -153,7 +153,7 @@ class Member:
             match effect:
                 case Persist():
                     cluster.oracle.written(self, effect)
-                    self.unsynced.append((effect, storage.rows("g", effect)))
+                    self.unsynced.append((effect, storage.encode_persist("g", effect)))
                     cluster.schedule_sync(self)
                 case Send():
                     if effect.after > self.written:

@@ -235,7 +235,7 @@ def test_node_overrules_metadata_that_it_did_not_set():
     assert told(core) == [m.Metadata(ME, 1, 10, "slots", b"4")]
 
 
-# -- rosters
+# -- member lists
 
 
 def test_merge_adds_members_with_their_metadata():

@@ -1,6 +1,6 @@
 """Many protocol cores in one process, with virtual time and a network that can fail.
 
-Packets and rosters are encoded and decoded on the way. Nothing here awaits anything. Tests and
+Every message is encoded and decoded on the way. Nothing here awaits anything. Tests and
 `benchmarks/scale_parts/gossip.py` use it.
 """
 

@@ -357,7 +357,7 @@ def test_a_group_without_a_leader_is_a_violation(monkeypatch):
         if not self.term:
             original(self, *args, **kwargs)
 
-    damage(monkeypatch, Core, "stand", wrong)
+    damage(monkeypatch, Core, "start_election", wrong)
     lost = Fault(1.0, "power_cut", "leader:layout", {"back_s": -1.0})
     assert "R10: layout is led by" in unrest(lost, monkeypatch)
 

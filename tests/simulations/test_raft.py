@@ -30,10 +30,10 @@ def test_the_judge_finds_an_acknowledgement_before_the_disk(
 ):
     """A planted bug in the real driver does not get through."""
 
-    def promise(self, to, message):
+    def send_when_durable(self, to, message):
         self.send(to, message)
 
-    monkeypatch.setattr(Core, "promise", promise)
+    monkeypatch.setattr(Core, "send_when_durable", send_when_durable)
     assert any(execute(job.schedule).failures for job in scenario_runs("raft", 0, 20))
 
 

@@ -1,8 +1,9 @@
-"""One group on this node: performs the effects of its core, and settles the callers' futures.
+"""`Group`: this node's member of one Raft group, with the asyncio interface that callers use.
 
-Every future returned here is settled: by the entry that is applied at its index, by a refusal,
-or by its caller's timeout. All work happens in the turns of `Groups` (`groups.py`), which also
-owns the clock, the store and the links.
+A call such as `propose` queues a request and waits on a future. `Groups` (`groups.py`) passes the
+queued requests to the core in its next turn, and this class performs the resulting effects. A
+proposal's future is resolved when an entry is applied at the proposal's log index. If that entry
+has another term, a different leader has replaced the proposal, which then fails with `Dropped`.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import Protocol
 
 from peerdisco_election.core import Core
 from peerdisco_election.driver import storage
-from peerdisco_election.driver.outcomes import fail, settled, succeed
+from peerdisco_election.driver.outcomes import fail, succeed, wait_for_result
 from peerdisco_election.driver.ports import StateMachine
 from peerdisco_election.effects import (
     Apply,
@@ -43,7 +44,7 @@ from peerdisco_election.messages import (
     Recovery,
     Snapshot,
 )
-from peerdisco_election.quorum import electorate
+from peerdisco_election.quorum import all_voters
 from peerdisco_election.recovery import force, plan, resign
 from peerdisco_election.status import Cause, GroupStatus
 
@@ -51,40 +52,46 @@ logger = logging.getLogger(__name__)
 
 
 class Hub(Protocol):
-    """What a group needs from the node: `groups.py`."""
+    """The clock, disk and network services that all Raft groups of a node share.
+
+    `Groups` implements it.
+    """
 
     elections_won: int
 
     def now(self) -> float:
-        """The loop's clock."""
+        """Return the current event loop time in seconds."""
 
     def wake(self, group: Group) -> None:
-        """Give the group a turn."""
+        """Schedule a call of `group.flush`, which processes the group's queued requests."""
 
     def persist(self, group: Group, number: int, writes: Sequence[storage.Write]) -> None:
-        """Commit the writes with the next batch, then call `group.persisted(number)`."""
+        """Add `writes` to the next disk batch, and call `group.on_persisted` once it is durable."""
 
     def post(self, to: str, group: str, message: GroupMessage) -> None:
-        """Send a message with the frame that closes this turn."""
+        """Queue a message for the node `to`, to be sent in a batch with other groups' messages."""
 
-    def rearm(self, group: Group) -> None:
-        """Update the group's timer, since its deadline may have changed."""
+    def update_timer(self, group: Group) -> None:
+        """Reschedule the group's timer to match its core's current deadline."""
 
     def leadership_changed(self, group: Group) -> None:
-        """Note that this node's role in the group may have changed."""
+        """Report that the group's leader or members may have changed, which affects heartbeats."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Compaction:
-    """A snapshot that is being made."""
+    """A snapshot that is being serialized piece by piece, with the bytes collected so far."""
 
     head: Snapshot
     pieces: Iterator[bytes]
-    made: BytesIO = field(default_factory=BytesIO)
+    buffer: BytesIO = field(default_factory=BytesIO)
 
 
 class Group:
-    """A member of one Raft group. Made by `Groups.create` and `Groups.open` only."""
+    """This node's member of one Raft group, through which callers propose commands and read.
+
+    Obtain it from `Groups.create` or `Groups.open`.
+    """
 
     def __init__(
         self, hub: Hub, name: str, core: Core, machine: StateMachine, recovered: Recovered
@@ -101,25 +108,26 @@ class Group:
         self._applied = 0
         self._applied_bytes = 0
         self._compaction: _Compaction | None = None
-        self._durable = 0
-        self._recovered_elsewhere = False
-        self._held: deque[Send] = deque()
-        self._queued: list[tuple[bytes, asyncio.Future[object]]] = []
-        self._offered: list[asyncio.Future[object]] = []
-        self._changes: list[asyncio.Future[object]] = []
-        self._open: dict[int, tuple[int, asyncio.Future[object]]] = {}
-        self._changing: list[asyncio.Future[object]] = []
-        self._readers: list[asyncio.Future[object]] = []
-        self._reading: deque[tuple[int, list[asyncio.Future[object]]]] = deque()
+        self._durable_persist = 0
+        self._must_store_generation = False
+        self._held_sends: deque[Send] = deque()
+        self._queued_proposals: list[tuple[bytes, asyncio.Future[object]]] = []
+        self._submitted_proposals: list[asyncio.Future[object]] = []
+        self._submitted_changes: list[asyncio.Future[object]] = []
+        self._appended_proposals: dict[int, tuple[int, asyncio.Future[object]]] = {}
+        """The term and the future of each proposal that is in the log but not applied, by index."""
+        self._unfinished_changes: list[asyncio.Future[object]] = []
+        self._queued_reads: list[asyncio.Future[object]] = []
+        self._submitted_reads: deque[tuple[int, list[asyncio.Future[object]]]] = deque()
         self._token = 0
-        self._watchers: list[asyncio.Future[object]] = []
+        self._leader_waiters: list[asyncio.Future[object]] = []
         self._callbacks: list[Callable[[LeaderChanged], None]] = []
 
     # What callers see.
 
     @property
     def leader(self) -> str | None:
-        """The leader, as far as this node knows."""
+        """The node ID of the group's leader, or None if this node knows of no leader."""
         return self.core.leader
 
     @property
@@ -132,88 +140,92 @@ class Group:
 
     @property
     def voters(self) -> tuple[str, ...]:
-        """The voters of the committed configuration; while it changes, the new ones."""
+        """The IDs of the group's voters. During a membership change, these are the new voters."""
         return self.core.configuration.voters
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether it has what was committed when it joined; until then it never campaigns."""
+        """True if this node has all entries that were committed when it joined the group.
+
+        Until then, it does not start elections.
+        """
         return self.core.log.reaches_floor
 
     @property
     def electorate(self) -> tuple[str, ...]:
-        """All voters: while the configuration changes, old and new ones."""
-        return electorate(self.core.configuration)
+        """The IDs of all voters, including both old and new voters during a membership change."""
+        return all_voters(self.core.configuration)
 
     @property
     def followers(self) -> tuple[str, ...]:
-        """While this node leads, the other members that are known to follow its log."""
+        """The members that are replicating this node's log. Empty unless this node leads."""
         return self.core.role.followers() if isinstance(self.core.role, Leader) else ()
 
     @property
     def is_changing(self) -> bool:
-        """Whether this node leads, and voters are being added or removed."""
+        """True if this node is the leader and a membership change may be in progress."""
         return isinstance(self.core.role, Leader) and self.core.role.is_changing
 
     @property
     def known_commit(self) -> tuple[int, int]:
-        """Index and term of the newest entry that is known here to be committed."""
+        """The index and term of the last entry that this node knows to be committed."""
         return self.core.known_commit
 
     async def propose(self, command: bytes, *, timeout: float) -> object:
-        """Replicate a command; returns what the state machine's `apply` returned here.
+        """Replicate a command, and return the result of applying it to this node's state machine.
 
-        Raises NotLeader or Dropped when it will never be committed, and Unknown when the outcome is
-        unknown, as after `timeout` seconds.
+        Raises NotLeader or Dropped if the command will never be committed. Raises Unknown if it may
+        or may not be committed, for example after `timeout` seconds.
         """
         self._require_leader()
         config = self.core.config
         if len(command) > config.command_bytes_max:
             raise Dropped(f"command too long: at most {config.command_bytes_max} bytes are allowed")
-        if len(self._queued) >= config.proposals_max:
+        if len(self._queued_proposals) >= config.proposals_max:
             raise Dropped("too many pending proposals")
-        outcome = self._future()
-        self._queued.append((command, outcome))
+        outcome = self._create_future()
+        self._queued_proposals.append((command, outcome))
         self._hub.wake(self)
-        return await settled(outcome, timeout)
+        return await wait_for_result(outcome, timeout)
 
     async def read_index(self, *, timeout: float) -> None:
-        """Return when this node's state machine holds all that was committed before the call.
+        """Wait until this node's state machine reflects everything committed before this call.
 
-        The barrier of a linearizable read (section 8). Raises NotLeader, Dropped, or Unknown when
-        no quorum responded within `timeout` seconds; reading again elsewhere is always safe.
+        Reading the state machine afterwards is linearizable. Raises NotLeader, Dropped, or Unknown
+        if no majority responds within `timeout` seconds. It is always safe to retry.
         """
         self._require_leader()
-        if len(self._readers) + len(self._reading) >= self.core.config.reads_max:
+        if len(self._queued_reads) + len(self._submitted_reads) >= self.core.config.reads_max:
             raise Dropped("too many pending reads")
-        outcome = self._future()
-        self._readers.append(outcome)
+        outcome = self._create_future()
+        self._queued_reads.append(outcome)
         self._hub.wake(self)
-        await settled(outcome, timeout)
+        await wait_for_result(outcome, timeout)
 
     async def change_voters(
         self, voters: Sequence[str], *, timeout: float, learners: Sequence[str] = ()
     ) -> None:
-        """Replace the members by joint consensus (section 6); ends when the old ones are gone.
+        """Replace the group's members, and wait until the removed members are no longer needed.
 
-        New members must have been created on their nodes, with no voters and from this leader's
-        `known_commit`. Raises as `propose` does.
+        Each new member must first call `Groups.create` with no voters, and with this leader's
+        `known_commit` as `floor`. Raises NotLeader or Dropped if the change will not happen, and
+        Unknown if its outcome is unknown.
         """
         self._require_leader()
-        outcome = self._future()
-        self._changes.append(outcome)
+        outcome = self._create_future()
+        self._submitted_changes.append(outcome)
         try:
             self._perform(self.core.change(voters, self._hub.now(), learners))
         finally:
-            self._changes.clear()
+            self._submitted_changes.clear()
             self._hub.wake(self)
-        await settled(outcome, timeout)
+        await wait_for_result(outcome, timeout)
 
     async def transfer(self, to: str, *, timeout: float = 5.0) -> None:
-        """Transfer the leadership to a voter; returns when another member is known to lead.
+        """Hand the leadership to the voter `to`, and wait until another member is known to lead.
 
-        Raises NotLeader, Dropped, or Unknown after `timeout` seconds, in which case this node
-        usually still leads.
+        Raises NotLeader or Dropped if the transfer cannot start. Raises Unknown after `timeout`
+        seconds, in which case this node is usually still the leader.
         """
         self._require_leader()
         self._perform(self.core.transfer(to, self._hub.now()))
@@ -221,32 +233,35 @@ class Group:
         try:
             async with asyncio.timeout(timeout):
                 while self.is_leader or self.leader is None:
-                    await self._next_leader()
+                    await self._wait_for_leader_change()
         except TimeoutError:
             raise Unknown(f"leadership transfer timed out after {timeout} s") from None
 
     async def wait_for_leader(self, *, timeout: float) -> str:
-        """The leader, as soon as one is known. Raises Unknown after `timeout` seconds."""
+        """Wait until a leader is known, and return its ID. Raises Unknown on timeout."""
         try:
             async with asyncio.timeout(timeout):
                 while self.core.leader is None:
-                    await self._next_leader()
+                    await self._wait_for_leader_change()
         except TimeoutError:
             raise Unknown(f"no leader found within {timeout} s") from None
         return self.core.leader
 
     def subscribe(self, callback: Callable[[LeaderChanged], None]) -> None:
-        """Call back, inside a turn, whenever this node's view of the leader changes."""
+        """Call `callback` whenever this node learns of a new leader or loses the current one.
+
+        The callback runs inside the Raft driver, so it must not block.
+        """
         self._callbacks.append(callback)
 
     def status(self) -> GroupStatus:
         core = self.core.status()
-        members = {*electorate(core.configuration)}
+        members = {*all_voters(core.configuration)}
         return GroupStatus(
             name=self.name,
             core=core,
             applied=self._applied,
-            waiting=len(self._open) + len(self._queued),
+            waiting=len(self._appended_proposals) + len(self._queued_proposals),
             removed=bool(members) and core.me not in members | {*core.configuration.learners},
             recoveries=self.recoveries,
             superseded=self.superseded,
@@ -264,15 +279,17 @@ class Group:
     def tick(self, now: float) -> None:
         self._perform(self.core.tick(now))
 
-    def admits(self, recoveries: int) -> bool:
-        """Whether a message of that recovery generation is for this member (see `recovery.py`).
+    def accepts_generation(self, recoveries: int) -> bool:
+        """Return True if we may handle messages from a peer with this count of forced recoveries.
 
-        A new member joins any generation; any other one resigns when it learns of a later one.
+        The count must equal ours. If it is higher, a member that has just joined adopts it. Any
+        other member was left out of that recovery, and resigns (see `recovery.py`).
         """
         if recoveries > self.recoveries:
             core = self.core
             if core.log.last == 0 and not core.configuration.voters:
-                self.recoveries, self._recovered_elsewhere = recoveries, True
+                self.recoveries = recoveries
+                self._must_store_generation = True
                 core.log.floor = (0, 0)
             elif not self.superseded:
                 self.superseded = True
@@ -281,12 +298,16 @@ class Group:
         return recoveries == self.recoveries and not self.superseded
 
     def recover(self) -> Recovery:
-        """Become the only member, by a forced recovery. Raises Dropped when it is not allowed."""
+        """Force this node to become the group's only member. Raises Dropped if not allowed."""
         self._require_open()
         recovery = self.recovery = plan(self.core, self.recoveries)
         self.recoveries = recovery.number
-        writes = storage.describe(self.name, configuration([self.core.me]), self.recoveries)
-        self._hub.persist(self, self._durable, writes + storage.note(self.name, recovery))
+        writes = storage.encode_descriptor(
+            self.name, configuration([self.core.me]), self.recoveries
+        )
+        self._hub.persist(
+            self, self._durable_persist, writes + storage.encode_recovery(self.name, recovery)
+        )
         self._perform(force(self.core, self._hub.now()))
         return recovery
 
@@ -296,75 +317,85 @@ class Group:
     def suspect(self, cause: Cause, *, soon: bool) -> None:
         self._perform(self.core.suspect(self._hub.now(), cause, soon=soon))
 
-    def disown(self) -> None:
-        """Forget the leader and schedule an election: its node says that it does not lead."""
+    def on_leader_resigned(self) -> None:
+        """Schedule an election, because the leader's node reports that it no longer leads."""
         now = self._hub.now()
         self._perform(self.core.forget_leader(now))
-        self._perform(self.core.suspect(now, Cause.DISOWNED, soon=True))
+        self._perform(self.core.suspect(now, Cause.LEADER_RESIGNED, soon=True))
 
     def trust(self) -> None:
         self._perform(self.core.trust(self._hub.now()))
 
-    def unreachable(self, peer: str) -> None:
-        self._perform(self.core.unreachable(peer, self._hub.now()))
+    def on_peer_unreachable(self, peer: str) -> None:
+        self._perform(self.core.on_peer_unreachable(peer, self._hub.now()))
 
-    def silent(self, peer: str) -> None:
-        self._perform(self.core.silent(peer, self._hub.now()))
+    def on_peer_silent(self, peer: str) -> None:
+        self._perform(self.core.on_peer_silent(peer, self._hub.now()))
 
-    def audible(self, peer: str) -> None:
-        self._perform(self.core.audible(peer, self._hub.now()))
+    def on_peer_heard(self, peer: str) -> None:
+        self._perform(self.core.on_peer_heard(peer, self._hub.now()))
 
-    def writing(self) -> None:
-        self.core.writing(self._hub.now())
-        self._hub.rearm(self)
+    def on_write_started(self) -> None:
+        self.core.on_write_started(self._hub.now())
+        self._hub.update_timer(self)
 
-    def stalled(self, seconds: float) -> None:
-        self.core.stalled(seconds)
-        self._hub.rearm(self)
+    def on_stall(self, seconds: float) -> None:
+        self.core.on_stall(seconds)
+        self._hub.update_timer(self)
 
-    def persisted(self, number: int, now: float) -> None:
-        """Send the messages that waited for the persists up to this number, now durable."""
-        self._durable = number
-        while self._held and self._held[0].after <= number:
-            send = self._held.popleft()
+    def on_persisted(self, number: int, now: float) -> None:
+        """Release the messages that waited for the disk writes up to `number`, now complete."""
+        self._durable_persist = number
+        while self._held_sends and self._held_sends[0].after <= number:
+            send = self._held_sends.popleft()
             self._hub.post(send.to, self.name, send.message)
-        self._perform(self.core.persisted(number, now))
+        self._perform(self.core.on_persisted(number, now))
 
     def flush(self, now: float) -> int:
-        """Hand all that callers have queued to the core; returns how many proposals there were."""
+        """Pass the queued proposals and reads to the core, and return the number of proposals.
+
+        This also serializes the next part of a snapshot, if one is in progress.
+        """
         if self.closed:
             return 0
-        queued, self._queued = self._queued, []
-        queued = [waiting for waiting in queued if not waiting[1].done()]
-        readers, self._readers = self._readers, []
+        # Skip the proposals whose callers have already timed out or been cancelled.
+        queued = [proposal for proposal in self._queued_proposals if not proposal[1].done()]
+        self._queued_proposals = []
+        readers = self._queued_reads
+        self._queued_reads = []
         if queued:
-            self._offered = [outcome for _, outcome in queued]
+            self._submitted_proposals = [outcome for _, outcome in queued]
             commands = [command for command, _ in queued]
             try:
                 self._perform(self.core.propose(commands, now))
             except (NotLeader, Dropped) as error:
-                fail(self._offered, error)
-            self._offered = []
+                fail(self._submitted_proposals, error)
+            self._submitted_proposals = []
         if readers:
             self._token += 1
-            self._reading.append((self._token, readers))
+            self._submitted_reads.append((self._token, readers))
             try:
                 self._perform(self.core.read_index(self._token, now))
             except NotLeader as error:
-                self._reading.pop()
+                self._submitted_reads.pop()
                 fail(readers, error)
         if self._compaction is not None:
-            self._continue(self._compaction)
+            self._continue_snapshot(self._compaction)
         return len(queued)
 
     def close(self, reason: str) -> None:
-        """Fail everything that still waits, because the group is closed on this node."""
+        """Mark the group as closed on this node, and fail all pending requests with `reason`."""
         self.closed = reason
-        fail([outcome for _, outcome in self._queued], Dropped(reason))
-        fail([outcome for _, outcome in self._open.values()], Unknown(reason))
-        fail(self._changing, Unknown(reason))
-        fail([outcome for _, readers in self._reading for outcome in readers], Unknown(reason))
-        fail([*self._readers, *self._watchers], Unknown(reason))
+        # A queued proposal never reached the log, but other members may still commit an appended
+        # one.
+        fail([outcome for _, outcome in self._queued_proposals], Dropped(reason))
+        fail([outcome for _, outcome in self._appended_proposals.values()], Unknown(reason))
+        fail(self._unfinished_changes, Unknown(reason))
+        fail(
+            [outcome for _, readers in self._submitted_reads for outcome in readers],
+            Unknown(reason),
+        )
+        fail([*self._queued_reads, *self._leader_waiters], Unknown(reason))
         if self.formed is not None:
             fail([self.formed], Unknown(reason))
 
@@ -376,15 +407,15 @@ class Group:
                 case Persist():
                     self._persist(effect)
                 case Send():
-                    if effect.after > self._durable:
-                        self._held.append(effect)
+                    if effect.after > self._durable_persist:
+                        self._held_sends.append(effect)
                     else:
                         self._hub.post(effect.to, self.name, effect.message)
                 case Apply():
                     for entry in effect.entries:
                         self._apply(entry)
                 case Proposed():
-                    self._take(effect)
+                    self._track_proposals(effect)
                 case Restore():
                     self._restore(effect.snapshot)
                 case ReadReady():
@@ -392,62 +423,68 @@ class Group:
                 case ReadFailed():
                     self._finish_reads(effect.token, NotLeader(self.core.leader))
                 case Changed():
-                    changing, self._changing = self._changing, []
-                    succeed(changing, None)
+                    succeed(self._unfinished_changes, None)
+                    self._unfinished_changes = []
                 case LeaderChanged():
-                    self._announce(effect)
+                    self._announce_leader(effect)
         if self._applied - self.core.snapshot_index >= self.core.config.snapshot_entries:
-            self._compact()
-        self._hub.rearm(self)
+            self._start_snapshot_if_due()
+        self._hub.update_timer(self)
 
-    def _compact(self) -> None:
-        """Compact the log when it has outgrown the last snapshot in bytes, too (section 7).
+    def _start_snapshot_if_due(self) -> None:
+        """Start a snapshot, if the entries applied since the last one are at least as large as it.
 
-        So the work on snapshots stays in proportion to what was applied, however large the state.
+        This keeps the cost of snapshots proportional to the log's growth, however large the state
+        is.
         """
         last = self.core.snapshot
         if self._compaction is not None or self._applied_bytes < (len(last.data) if last else 0):
             return
         state = self._machine.snapshot()
         pieces = iter([state] if isinstance(state, bytes) else state)
-        self._compaction, self._applied_bytes = _Compaction(self.core.snapshot_head(), pieces), 0
-        self._continue(self._compaction)
+        self._compaction = _Compaction(self.core.snapshot_head(), pieces)
+        self._applied_bytes = 0
+        self._continue_snapshot(self._compaction)
 
-    def _continue(self, compaction: _Compaction) -> None:
-        """Make a part of a snapshot, and compact the log after the last one."""
-        core, size = self.core, 0
+    def _continue_snapshot(self, compaction: _Compaction) -> None:
+        """Serialize the next part of a snapshot, and compact the log after the last part."""
+        core = self.core
+        size = 0
         for piece in compaction.pieces:
-            size += compaction.made.write(piece)
+            size += compaction.buffer.write(piece)
             if size >= core.config.snapshot_step_bytes:
                 self._hub.wake(self)
                 return
-        data, self._compaction = compaction.made.getvalue(), None
+        data = compaction.buffer.getvalue()
+        self._compaction = None
         if len(data) <= core.config.snapshot_bytes_max:
             self._perform(core.compact(compaction.head, data, self._hub.now()))
             return
         # Followers would refuse so large a snapshot: keep the log until the state has shrunk.
         logger.warning("event=snapshot_too_large group=%s bytes=%d", self.name, len(data))
+        # The negative count delays the next attempt, which would otherwise follow every entry.
         self._applied_bytes = -len(data)
 
     def _persist(self, effect: Persist) -> None:
-        writes = storage.rows(self.name, effect)
-        if self._recovered_elsewhere:
-            self._recovered_elsewhere = False
-            writes += storage.describe(self.name, Configuration(()), self.recoveries)
+        writes = storage.encode_persist(self.name, effect)
+        if self._must_store_generation:
+            self._must_store_generation = False
+            writes += storage.encode_descriptor(self.name, Configuration(()), self.recoveries)
         self._hub.persist(self, effect.number, writes)
 
-    def _take(self, proposed: Proposed) -> None:
-        offered = self._changes or self._offered
-        for index, outcome in enumerate(offered[: proposed.count], proposed.index):
-            replaced = self._open.get(index)
-            self._open[index] = (proposed.term, outcome)
+    def _track_proposals(self, proposed: Proposed) -> None:
+        """Remember the log index of each accepted proposal, and fail the remaining proposals."""
+        submitted = self._submitted_changes or self._submitted_proposals
+        for index, outcome in enumerate(submitted[: proposed.count], proposed.index):
+            replaced = self._appended_proposals.get(index)
+            self._appended_proposals[index] = (proposed.term, outcome)
             if replaced is not None:
                 # The replaced entry was proposed during an earlier leadership of this node.
                 fail(
                     [replaced[1]],
                     Unknown("this node has lost the log entry; another node may still have it"),
                 )
-        fail(offered[proposed.count :], Dropped("too many uncommitted bytes"))
+        fail(submitted[proposed.count :], Dropped("too many uncommitted bytes"))
 
     def _apply(self, entry: Entry) -> None:
         assert entry.index > self._applied
@@ -458,14 +495,14 @@ class Group:
             self._hub.leadership_changed(self)
         self._applied = entry.index
         self._applied_bytes += len(entry.data)
-        term, outcome = self._open.pop(entry.index, (0, None))
+        term, outcome = self._appended_proposals.pop(entry.index, (0, None))
         if outcome is None:
             return
         if term != entry.term:
             fail([outcome], Dropped("the log entry was replaced by one from another leader"))
         elif entry.kind is EntryKind.CONFIGURATION:
             # The joint configuration: the change completes when the old members may leave.
-            self._changing.append(outcome)
+            self._unfinished_changes.append(outcome)
         elif not outcome.done():
             outcome.set_result(result)
 
@@ -475,34 +512,34 @@ class Group:
         self._applied = snapshot.index
         self._applied_bytes = 0
         self._hub.leadership_changed(self)
-        for index in [index for index in self._open if index <= snapshot.index]:
+        for index in [index for index in self._appended_proposals if index <= snapshot.index]:
             fail(
-                [self._open.pop(index)[1]],
+                [self._appended_proposals.pop(index)[1]],
                 Unknown("the outcome is unknown: the log entry is already part of a snapshot"),
             )
 
     def _finish_reads(self, token: int, error: RaftError | None) -> None:
-        while self._reading and self._reading[0][0] <= token:
-            readers = self._reading.popleft()[1]
+        while self._submitted_reads and self._submitted_reads[0][0] <= token:
+            readers = self._submitted_reads.popleft()[1]
             if error is None:
                 succeed(readers, None)
             else:
                 fail(readers, error)
 
-    def _announce(self, change: LeaderChanged) -> None:
+    def _announce_leader(self, change: LeaderChanged) -> None:
         if self.is_leader and self.term > 1:
             self._hub.elections_won += 1
         self._hub.leadership_changed(self)
-        watchers, self._watchers = self._watchers, []
-        succeed(watchers, None)
+        succeed(self._leader_waiters, None)
+        self._leader_waiters = []
         for callback in self._callbacks:
             callback(LeaderChanged(change.leader, change.term, self.name))
 
-    async def _next_leader(self) -> None:
+    async def _wait_for_leader_change(self) -> None:
         self._require_open()
-        watcher = self._future()
-        self._watchers.append(watcher)
-        await watcher
+        waiter = self._create_future()
+        self._leader_waiters.append(waiter)
+        await waiter
 
     def _require_leader(self) -> None:
         self._require_open()
@@ -513,5 +550,5 @@ class Group:
         if self.closed:
             raise Dropped(self.closed)
 
-    def _future(self) -> asyncio.Future[object]:
+    def _create_future(self) -> asyncio.Future[object]:
         return asyncio.get_running_loop().create_future()

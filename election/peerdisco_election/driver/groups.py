@@ -1,12 +1,14 @@
-"""All Raft groups of one node: the driver that gives them a clock, a store and a network.
+"""`Groups`: runs all Raft groups of one node, and connects them to the clock, disk and network.
 
-Everything happens in *turns* of one task: deadlines first, then completed writes, frames and
-proposals, and at the end one frame to each peer with the messages of all groups. A turn is
-bounded, so that under load the loop still gets to sockets and heartbeats. A second task commits
-the writes of the turns (`writer.py`). Quiet groups cost nothing: `pairs.py` watches
-nodes instead.
+One task does the work in rounds, called turns. A turn handles completed disk writes, expired
+timers, incoming frames and queued proposals, in that order. It ends by sending each peer the
+messages of all groups in as few frames as possible. The work per turn is limited, so that the event
+loop still serves sockets and heartbeats under load.
 
-Start reading at `Groups._turn`. What one group does with effects is in `group.py`.
+A second task writes to disk (`writer.py`). Idle groups cost nothing, because heartbeats are
+exchanged between nodes instead of groups (`peer_monitor.py`).
+
+Start reading at `Groups._turn`. `group.py` performs the effects of a single group.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ from peerdisco_election.messages import (
     SnapshotChunk,
     VoteRequest,
 )
-from peerdisco_election.pairs import Pairs, View
+from peerdisco_election.peer_monitor import GroupRole, PeerMonitor
 from peerdisco_election.recovery import describe
 from peerdisco_election.status import Cause
 
@@ -59,7 +61,7 @@ TURN_FRAME_BYTES = 1 << 20
 """Bytes of frames handled in one turn; further frames wait for the next turn."""
 
 STALL_MIN = 0.02
-"""A turn that takes longer, or a timer that fires later, in seconds, is a stall of this node."""
+"""This node has stalled if a turn takes this many seconds, or if a timer is this late."""
 
 TURN_PROPOSALS = 1024
 """Proposals taken in one turn; further groups wait for the next."""
@@ -73,11 +75,13 @@ PART_BYTES = 96
 
 
 class Groups:
-    """All Raft groups of a node. `run` must be running for anything to become durable.
+    """Creates, runs and deletes all the Raft groups that one node belongs to.
+
+    The groups make progress only while `run` is running.
 
     Args:
-        store: The node's store, which all groups share with other components.
-        generation: Counts the starts of this node, so that peers notice a restart at once.
+        store: The node's key-value store, which the groups share with other components.
+        generation: How many times this node has started, so that peers notice a restart at once.
     """
 
     def __init__(
@@ -100,9 +104,9 @@ class Groups:
         self._config = config or RaftConfig()
         self._generation = generation
         self._groups: dict[str, Group] = {}
-        self._stored = dict.fromkeys(storage.groups(store))
-        self._pairs = Pairs(generation, self._config)
-        self._changed: dict[Group, None] = {}
+        self._stored = dict.fromkeys(storage.list_groups(store))
+        self._monitor = PeerMonitor(generation, self._config)
+        self._changed_groups: dict[Group, None] = {}
         self._outbox = Outbox(network.links, self._config.frame_bytes_max)
         self._inbox: deque[tuple[str, bytes]] = deque()
         self._woken: dict[Group, None] = {}
@@ -112,14 +116,14 @@ class Groups:
         self._wake_up = asyncio.Event()
         self._timer_at = float("inf")
         self._writer = Writer(store, self._on_stored)
-        self._ended = ""
+        self._stop_reason = ""
         if network.datagrams is not None:
             network.datagrams.subscribe(CHANNEL, self._receive_datagram)
 
     # What the node calls.
 
     async def run(self) -> None:
-        """Serve until cancelled. Raises OSError, in a group, when the store fails."""
+        """Run all groups until cancelled. A store failure raises an ExceptionGroup of OSError."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._serve())
@@ -138,18 +142,27 @@ class Groups:
         recoveries: int = 0,
         floor: tuple[int, int] = (0, 0),
     ) -> Group:
-        """Form a group on this node, or return the one that is here; durable when this returns.
+        """Create this node's member of a group, or return the existing one, once it is on disk.
 
-        Call it on each voter's node. `campaign` makes one of them start an election at once. If all
-        calls name it as the `candidate`, the others vote for it with their first sync, without a
-        request; otherwise they must have created the group before it. A node that joins an existing
-        group creates it with no voters and learns them from the leader. `floor` is a member's
-        `known_commit`: the new member votes for no candidate without that entry, as it may have
-        dissolved the group before. A copy with fewer `recoveries` than the leader's is deleted
-        first, and the group needs a new machine. Raises Dropped and CorruptLog.
+        To form a new group, call this on every voter's node. Raises Dropped if the driver has
+        stopped, and CorruptLog if the stored copy is damaged.
+
+        Args:
+            name: The name of the group, which is the same on all nodes.
+            voters: The initial voters. A node that joins an existing group passes none, and learns
+                them from the leader.
+            machine: A new state machine, to which the group applies its committed commands.
+            campaign: If true, this node starts an election at once. Unless `candidate` is used, the
+                other voters must have created the group before.
+            candidate: The voter that campaigns. If all nodes name it, they vote for it unasked,
+                which saves a round trip and a disk sync.
+            recoveries: How many forced recoveries the group has had. A local copy with fewer is
+                deleted first.
+            floor: When joining, a member's `known_commit`. This node then votes for no candidate
+                that lacks that entry, in case it was a member before and has deleted its log.
         """
-        if self._ended:
-            raise Dropped(self._ended)
+        if self._stop_reason:
+            raise Dropped(self._stop_reason)
         group = self._groups.get(name)
         if group is None and storage.is_outdated(self._store, name, recoveries):
             await self.dissolve(name)  # the outdated copy is not read, as it may be damaged
@@ -161,53 +174,55 @@ class Groups:
             group = self._groups.get(name)  # another call may have formed it meanwhile
         if group is None:
             new = Recovered(configuration(voters), recoveries=recoveries, floor=floor)
-            group = self._form(name, new, machine)
+            group = self._create_group(name, new, machine)
             if campaign:
                 group.campaign(Cause.CREATED_FOR if candidate == self.me else Cause.CREATED)
             elif candidate:
-                group.step(candidate, VoteRequest(1, 0, 0), self.now())
+                # Act as if the candidate's request had arrived, so the vote shares the first sync.
+                request = VoteRequest(term=1, last_index=0, last_term=0)
+                group.step(candidate, request, self.now())
         if group.formed is not None:
-            await outcomes.shared(group.formed)
+            await outcomes.wait_shared(group.formed)
         return group
 
     def open(self, name: str, machine: StateMachine) -> Group:
-        """Open a group found in the store. Raises KeyError and CorruptLog.
+        """Load a group from the store, and replay its committed entries into `machine`.
 
-        The state machine is brought to the last commit index that this node had written.
+        Raises KeyError if this node has no such group, and CorruptLog if its data is damaged.
         """
         if name in self._groups:
             return self._groups[name]
         # What was dissolved a moment ago may still be in the store.
-        recovered = storage.recover(self._store, name) if name in self._stored else None
+        recovered = storage.load(self._store, name) if name in self._stored else None
         if recovered is None:
             raise KeyError(name)
         return self._admit(name, recovered, machine)
 
     def names(self) -> list[str]:
-        """All groups of this node, sorted, including those that are not open yet."""
+        """Return the sorted names of this node's groups, including those not yet opened."""
         return sorted({**self._stored, **self._groups})
 
     def get(self, name: str) -> Group | None:
         return self._groups.get(name)
 
     async def dissolve(self, name: str) -> None:
-        """Delete the group from this node, durably. Idempotent."""
+        """Delete this node's copy of a group, if any, and wait until the deletion is durable."""
         group = self._groups.pop(name, None)
         if group is not None:
             group.close("the group was deleted on this node")
             self._timers.set(group, None)
-            self._pairs.see(name, None, self.now())
+            self._monitor.set_role(name, None, self.now())
         self._stored.pop(name, None)
-        if self._ended:
-            raise Dropped(self._ended)
+        if self._stop_reason:
+            raise Dropped(self._stop_reason)
         self._wake_up.set()
         await self._writer.erase(name)
 
     async def recover(self, name: str, *, timeout: float) -> Recovery:
-        """Make this node the only member of a group that lost its majority (`recovery.py`).
+        """Force this node to become the only member of a group that has lost its majority.
 
-        Returns what was kept and lost, once that is durable and the group works again. Raises
-        KeyError, Dropped when it is not allowed, and Unknown after `timeout` seconds.
+        Waits until the group works again, and returns what was kept and lost. Raises KeyError for
+        an unknown group, Dropped if recovery is not allowed, and Unknown after `timeout` seconds.
         """
         group = self._groups[name]
         recovery = group.recover()
@@ -219,7 +234,7 @@ class Groups:
         return recovery
 
     def receive(self, peer: str, frame: bytes) -> None:
-        """Queue a frame from an authenticated peer for the next turn; drop it if too many wait."""
+        """Queue a frame of Raft messages from a peer, or drop it if the queue is full."""
         if len(self._inbox) >= self._config.inbox_frames_max:
             self.counters.full_inbox += 1
             return
@@ -227,21 +242,24 @@ class Groups:
         self._wake_up.set()
 
     def link_lost(self, peer: str) -> None:
-        """Treat a peer as gone, after its stream closed and the reconnect was refused."""
+        """Treat `peer` as failed, because its connection closed and reconnecting was refused."""
         self.failure_hint(peer, suspected=True)
         for group in self._led_with(peer):
-            group.unreachable(peer)
+            group.on_peer_unreachable(peer)
 
     def failure_hint(self, peer: str, suspected: bool) -> None:
-        """Suspect the peer as a leader, or trust it again, as gossip does."""
-        if self._ended:
+        """Report that `peer` seems to have failed, or, if `suspected` is false, that it is alive.
+
+        The groups that the peer leads schedule an early election, or cancel it.
+        """
+        if self._stop_reason:
             return
-        self._count_pairs()
+        self._update_monitor()
         now = self.now()
         if suspected:
-            self._pairs.doubt(peer, now)
+            self._monitor.note_failure_hint(peer, now)
         else:
-            self._pairs.trust(peer, now)
+            self._monitor.trust(peer, now)
         for group in self._led_by(peer):
             if suspected:
                 group.suspect(Cause.FAILURE_HINT, soon=True)
@@ -265,12 +283,12 @@ class Groups:
         self._outbox.add(to, Envelope(group, message, known.recoveries if known else 0))
         self._wake_up.set()
 
-    def rearm(self, group: Group) -> None:
+    def update_timer(self, group: Group) -> None:
         if self._timers.set(group, None if group.closed else group.core.deadline):
             self._wake_up.set()
 
     def leadership_changed(self, group: Group) -> None:
-        self._changed[group] = None
+        self._changed_groups[group] = None
         self._wake_up.set()
 
     # Turns.
@@ -286,35 +304,44 @@ class Groups:
                 await asyncio.sleep(0)
 
     def _turn(self) -> None:
-        """Run one turn: deadlines before messages, so that a flood cannot postpone an election."""
+        """Handle one round of completed writes, timers, frames and proposals for all groups.
+
+        Timers come before frames, so that a flood of messages cannot postpone an election.
+        """
         now = self.now()
-        self._discount(now - self._timer_at)
-        completed, self._completed = self._completed, []
+        self._excuse_stall(now - self._timer_at)
+        completed = self._completed
+        self._completed = []
         for group, number in completed:
             if not group.closed:
-                group.persisted(number, now)
-        self._expire(now)
+                group.on_persisted(number, now)
+        self._run_timers(now)
         taken = 0
         while self._inbox and taken < TURN_FRAME_BYTES:
             peer, frame = self._inbox.popleft()
             taken += len(frame)
             self._receive(peer, frame, now)
         self._flush(now)
-        self._count_pairs()
+        self._update_monitor()
         self.counters.full_links += self._outbox.flush()
-        self._discount(self.now() - now)
-        self._arm()
+        self._excuse_stall(self.now() - now)
+        self._schedule_wake_up()
 
-    def _discount(self, stall: float) -> None:
-        """Do not count time in which this node was stalled as a failure of peers or the disk."""
+    def _excuse_stall(self, stall: float) -> None:
+        """Extend the timeouts for peers and the disk by `stall` seconds that this node has lost.
+
+        Otherwise a busy node would blame its own delay on healthy leaders, and start needless
+        elections.
+        """
         if stall >= STALL_MIN:
-            self._pairs.stalled(stall)
+            self._monitor.on_stall(stall)
             for group in self._timers.armed():
-                group.stalled(stall)
+                group.on_stall(stall)
 
     def _flush(self, now: float) -> None:
         """Pass the queued proposals and reads to the cores, in the order of their arrival."""
-        woken, self._woken = self._woken, {}
+        woken = self._woken
+        self._woken = {}
         taken = 0
         for group in woken:
             if taken < TURN_PROPOSALS:
@@ -322,32 +349,33 @@ class Groups:
             else:
                 self._woken[group] = None
 
-    def _expire(self, now: float) -> None:
-        self._count_pairs()
-        due = self._pairs.tick(now)
+    def _run_timers(self, now: float) -> None:
+        self._update_monitor()
+        due = self._monitor.tick(now)
         for peer, also_link in due.heartbeats:
-            self._send_pair(peer, self._pairs.heartbeat(peer), link=also_link)
+            self._send_node_message(peer, self._monitor.heartbeat(peer), link=also_link)
         for peer in due.silent:
             for group in self._led_with(peer):
-                group.silent(peer)
+                group.on_peer_silent(peer)
         for peer in due.missing:
             for group in self._led_by(peer):
                 group.suspect(Cause.TIMEOUT, soon=False)
-        while (one := self._timers.due(now)) is not None:
-            one.tick(now)
+        while (due_group := self._timers.due(now)) is not None:
+            due_group.tick(now)
 
-    def _arm(self) -> None:
-        at = self._timers.deadline
-        if self._pairs.deadline is not None:
-            at = min(at, self._pairs.deadline)
+    def _schedule_wake_up(self) -> None:
+        deadline = self._timers.deadline
+        if self._monitor.deadline is not None:
+            deadline = min(deadline, self._monitor.deadline)
         # A timer that fires too early only costs a turn, so it is not moved for every turn.
-        if self._timer is not None and self.now() < self._timer_at <= at:
+        if self._timer is not None and self.now() < self._timer_at <= deadline:
             return
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._timer_at = None, at
-        if at < float("inf"):
-            self._timer = asyncio.get_running_loop().call_at(at, self._wake_up.set)
+        self._timer = None
+        self._timer_at = deadline
+        if deadline < float("inf"):
+            self._timer = asyncio.get_running_loop().call_at(deadline, self._wake_up.set)
 
     def _receive(self, peer: str, frame: bytes, now: float) -> None:
         try:
@@ -356,21 +384,21 @@ class Groups:
             self.counters.bad_frames += 1
             logger.debug("event=bad_frame peer=%s error=%s", peer, error)
             return
-        self._heard(peer, now)
+        self._note_message(peer, now)
         for part in parts:
             match part:
                 case Envelope():
                     self._deliver(peer, part, now)
                 case LedGroups():
-                    self._on_leading(peer, part, now)
+                    self._on_led_groups(peer, part, now)
                 case NodeHeartbeat() | NodeHeartbeatResponse():
-                    self._on_pair(peer, part, now, link=True)
+                    self._on_node_message(peer, part, now, link=True)
 
     def _deliver(self, peer: str, envelope: Envelope, now: float) -> None:
         group = self._groups.get(envelope.group)
         if group is None:
             self.counters.unknown_groups += 1
-        elif group.admits(envelope.recoveries):
+        elif group.accepts_generation(envelope.recoveries):
             group.step(peer, envelope.message, now)
         else:
             self.counters.other_recoveries += 1
@@ -384,52 +412,59 @@ class Groups:
         except BadMessage:
             self.counters.bad_frames += 1
             return
-        if not self._ended:
+        if not self._stop_reason:
             now = self.now()
             # Usually a heartbeat changes nothing, so it is handled without a turn.
-            self._heard(peer, now)
-            self._on_pair(peer, message, now, link=False)
+            self._note_message(peer, now)
+            self._on_node_message(peer, message, now, link=False)
 
-    # Pairs of nodes.
+    # Heartbeats between nodes.
 
-    def _heard(self, peer: str, now: float) -> None:
-        if self._pairs.heard(peer, now):
+    def _note_message(self, peer: str, now: float) -> None:
+        if self._monitor.note_message(peer, now):
             for group in self._led_with(peer):
-                group.audible(peer)
+                group.on_peer_heard(peer)
             self._wake_up.set()  # the timer must watch for the peer's silence again
 
-    def _on_pair(self, peer: str, message: PairMessage, now: float, *, link: bool) -> None:
-        self._count_pairs()
+    def _on_node_message(self, peer: str, message: PairMessage, now: float, *, link: bool) -> None:
+        self._update_monitor()
         if isinstance(message, NodeHeartbeat):
-            response, withdrawn = self._pairs.heartbeat_received(peer, message, now)
-            if withdrawn:
+            response, is_trusted_again = self._monitor.on_heartbeat(peer, message, now)
+            if is_trusted_again:
                 for group in self._led_by(peer):
                     group.trust()
-            self._send_pair(peer, response, link=link)
-        elif not self._pairs.response_received(peer, message):
+            self._send_node_message(peer, response, link=link)
+        elif not self._monitor.on_response(peer, message):
             led = self._led_with(peer)
             terms = tuple((group.name, group.term) for group in led)
             recoveries = tuple((group.name, group.recoveries) for group in led if group.recoveries)
             self._outbox.add(peer, LedGroups(self._generation, terms, recoveries))
             self._wake_up.set()
 
-    def _on_leading(self, peer: str, leading: LedGroups, now: float) -> None:
-        """Trust the peer in the groups that it lists as led, and disown it in all others."""
-        self._count_pairs()
-        withdrawn = self._pairs.listed(peer, leading.generation, now)
-        terms, recoveries = dict(leading.groups), dict(leading.recoveries)
+    def _on_led_groups(self, peer: str, led_groups: LedGroups, now: float) -> None:
+        """Bring our groups in line with a peer's list of the groups that it leads.
+
+        If we follow the peer in a group that is not listed, that group needs an election.
+        """
+        self._update_monitor()
+        is_trusted_again = self._monitor.note_group_list(peer, led_groups.generation, now)
+        terms = dict(led_groups.groups)
+        recoveries = dict(led_groups.recoveries)
         for group in self._led_by(peer):
             if group.name not in terms:
-                group.disown()
-            elif withdrawn:
+                group.on_leader_resigned()
+            elif is_trusted_again:
                 group.trust()
-        for name, term in leading.groups:
+        for name, term in led_groups.groups:
             listed = self._groups.get(name)
             if listed is not None and (listed.leader, listed.term) != (peer, term):
+                # Treat the claim as a heartbeat. We then follow the peer, or tell it our newer
+                # term.
                 self._deliver(peer, Envelope(name, Heartbeat(term), recoveries.get(name, 0)), now)
 
-    def _send_pair(self, peer: str, message: PairMessage, *, link: bool) -> None:
-        datagrams, address = self._network.datagrams, self._network.address_of(peer)
+    def _send_node_message(self, peer: str, message: PairMessage, *, link: bool) -> None:
+        datagrams = self._network.datagrams
+        address = self._network.address_of(peer)
         if datagrams is not None and address is not None:
             datagrams.send(address, CHANNEL, encode(Datagram(message)))
         else:
@@ -438,36 +473,42 @@ class Groups:
             self._outbox.add(peer, message)
             self._wake_up.set()
 
-    def _count_pairs(self) -> None:
-        while self._changed:
-            changed, self._changed = self._changed, {}
+    def _update_monitor(self) -> None:
+        """Tell the heartbeat monitor about the groups whose leader or members have changed."""
+        while self._changed_groups:
+            changed = self._changed_groups
+            self._changed_groups = {}
             for group in changed:
                 if group.closed:
                     continue
                 if group.is_leader:
-                    view = View(group.term, led=self._others(group))
+                    role = GroupRole(group.term, led=self._other_members(group))
                 else:
-                    view = View(group.term, followed=group.leader)
-                for peer in self._pairs.see(group.name, view, self.now()):
-                    group.silent(peer)
+                    role = GroupRole(group.term, followed=group.leader)
+                for peer in self._monitor.set_role(group.name, role, self.now()):
+                    group.on_peer_silent(peer)
 
-    def _others(self, group: Group) -> tuple[str, ...]:
-        return tuple(peer for peer in quorum.everyone(group.core.configuration) if peer != self.me)
+    def _other_members(self, group: Group) -> tuple[str, ...]:
+        return tuple(
+            peer for peer in quorum.all_members(group.core.configuration) if peer != self.me
+        )
 
     def _led_by(self, peer: str) -> list[Group]:
-        self._count_pairs()
-        return [self._groups[name] for name in self._pairs.led_by(peer)]
+        self._update_monitor()
+        return [self._groups[name] for name in self._monitor.led_by(peer)]
 
     def _led_with(self, peer: str) -> list[Group]:
-        self._count_pairs()
-        return [self._groups[name] for name in self._pairs.led_with(peer)]
+        self._update_monitor()
+        return [self._groups[name] for name in self._monitor.led_with(peer)]
 
     # Adding and removing groups.
 
-    def _form(self, name: str, new: Recovered, machine: StateMachine) -> Group:
+    def _create_group(self, name: str, new: Recovered, machine: StateMachine) -> Group:
         group = self._admit(name, new, machine)
         group.formed = asyncio.get_running_loop().create_future()
-        self.persist(group, 0, storage.describe(name, new.configuration, new.recoveries, new.floor))
+        self.persist(
+            group, 0, storage.encode_descriptor(name, new.configuration, new.recoveries, new.floor)
+        )
         return group
 
     def _admit(self, name: str, recovered: Recovered, machine: StateMachine) -> Group:
@@ -492,7 +533,7 @@ class Groups:
         self._wake_up.set()
 
     def _end(self, reason: str) -> None:
-        self._ended = reason
+        self._stop_reason = reason
         if self._timer is not None:
             self._timer.cancel()
         for group in self._groups.values():
@@ -501,9 +542,9 @@ class Groups:
 
 
 class Timers(Generic[G]):
-    """At most one deadline for each group.
+    """A priority queue of deadlines, with at most one deadline for each group.
 
-    All deadlines share one heap. A deadline that was changed stays in the heap, and is skipped.
+    A deadline that is changed or removed stays in the heap, and is skipped when it reaches the top.
     """
 
     def __init__(self) -> None:
@@ -512,7 +553,7 @@ class Timers(Generic[G]):
         self._numbers = itertools.count()
 
     def set(self, group: G, deadline: float | None) -> bool:
-        """Set or remove the group's deadline; return whether a new one was set."""
+        """Set a group's deadline, or remove it if None. Returns True if a new deadline was set."""
         if deadline is None:
             self._armed.pop(group, None)
         elif self._armed.get(group) != deadline:
@@ -526,13 +567,13 @@ class Timers(Generic[G]):
 
     @property
     def deadline(self) -> float:
-        """The earliest deadline; infinity when there is none."""
+        """The earliest deadline of any group, or infinity if there is none."""
         while self._heap and self._armed.get(self._heap[0][2]) != self._heap[0][0]:
             heapq.heappop(self._heap)
         return self._heap[0][0] if self._heap else float("inf")
 
     def due(self, now: float) -> G | None:
-        """Remove and return the next group whose deadline has passed."""
+        """Remove and return a group whose deadline has passed, or return None if there is none."""
         if self.deadline > now:
             return None
         _, _, group = heapq.heappop(self._heap)
@@ -541,9 +582,9 @@ class Timers(Generic[G]):
 
 
 class Outbox:
-    """The parts of frames that wait for the end of the turn, by peer, in order.
+    """Collects the outgoing messages of all groups, and sends them in as few frames as possible.
 
-    Each peer is sent as few frames as possible.
+    The messages to each peer stay in order.
     """
 
     def __init__(self, links: Links, frame_bytes_max: int) -> None:
@@ -555,8 +596,9 @@ class Outbox:
         self._parts.setdefault(peer, []).append(part)
 
     def flush(self) -> int:
-        """Send everything; returns how many frames the links dropped."""
-        parts, self._parts = self._parts, {}
+        """Send all queued messages, and return the number of frames that the links dropped."""
+        parts = self._parts
+        self._parts = {}
         dropped = 0
         for peer, queued in parts.items():
             for frame in self._frames(queued):
@@ -565,16 +607,17 @@ class Outbox:
 
     def _frames(self, parts: list[Part]) -> list[Frame]:
         frames: list[Frame] = []
-        gathered: list[Part] = []
+        batch: list[Part] = []
         size = 0
         for part in parts:
-            weight = _size_of(part)
-            if gathered and size + weight > self._frame_bytes_max:
-                frames.append(Frame(tuple(gathered)))
-                gathered, size = [], 0
-            gathered.append(part)
-            size += weight
-        return [*frames, Frame(tuple(gathered))]
+            part_size = _size_of(part)
+            if batch and size + part_size > self._frame_bytes_max:
+                frames.append(Frame(tuple(batch)))
+                batch = []
+                size = 0
+            batch.append(part)
+            size += part_size
+        return [*frames, Frame(tuple(batch))]
 
 
 def _size_of(part: Part) -> int:

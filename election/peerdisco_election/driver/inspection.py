@@ -1,8 +1,8 @@
-"""Inspects groups across nodes, and starts forced recoveries through any node.
+"""`Inspector`: lets an operator examine or force-recover any Raft group through any node.
 
-Every node reports its own members, and any node can combine the reports. A recovery is carried out
-by the node whose copy is kept (`recovery.py`); it is refused while a majority may still form, or if
-another survivor has newer entries.
+Each node reports on its own members, and the node that was asked combines the reports. A forced
+recovery (`recovery.py`) runs on the node whose copy is kept. It should be refused if a majority
+could still form, or if another survivor has newer entries (`Overview.objection`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ from peerdisco_election.status import CoreStatus, Role
 
 logger = logging.getLogger(__name__)
 
-INSPECT, RECOVER = "raft/look", "raft/recover"
+INSPECT = "raft/look"
+RECOVER = "raft/recover"
 INSPECT_TIMEOUT_S = 3.0
 RECOVER_TIMEOUT_S = 20.0
 LEADERLESS_S_MAX = 30.0
@@ -35,7 +36,10 @@ SPARE_MAX = 99
 
 
 class RecoverResponse(Message, frozen=True, array_like=True):
-    """What a forced recovery keeps and loses, or why it was refused."""
+    """A node's answer to a `RecoverRequest`: what the forced recovery keeps and loses.
+
+    `refused` is the reason for a refusal, or empty on success. The other fields mirror `Recovery`.
+    """
 
     refused: str
     recoveries: int = 0
@@ -46,12 +50,21 @@ class RecoverResponse(Message, frozen=True, array_like=True):
 
     @property
     def recovery(self) -> Recovery:
-        """The recovery, if it was not refused."""
-        return Recovery(self.recoveries, self.index, self.term, self.committed, self.lost)
+        """This response as a `Recovery`. It is meaningful only if the request was not refused."""
+        return Recovery(
+            number=self.recoveries,
+            index=self.index,
+            term=self.term,
+            committed=self.committed,
+            lost=self.lost,
+        )
 
 
 class MemberReport(Message, frozen=True, array_like=True):
-    """A member of a group, as its own node sees it. Numbers as in `CoreStatus`."""
+    """One node's report of its role, term and log positions in a Raft group.
+
+    Most fields mirror `CoreStatus`. `takes_part` is false if the node is no longer a member.
+    """
 
     group: str
     recoveries: int
@@ -75,20 +88,26 @@ class MemberReport(Message, frozen=True, array_like=True):
 
 
 class InspectRequest(Message, frozen=True, array_like=True):
-    """Asks for the members on a node: of one group, or of all when the name is empty."""
+    """A request for a node's report on one Raft group, or on all its groups if `group` is empty."""
 
     group: str
 
 
 class InspectResponse(Message, frozen=True, array_like=True):
-    """A node's reports; `damaged` if it has the requested group but cannot read its log."""
+    """A node's reports on its Raft groups.
+
+    `damaged` is true if the node has the requested group, but cannot read its log.
+    """
 
     reports: tuple[MemberReport, ...]
     damaged: bool = False
 
 
 class RecoverRequest(Message, frozen=True, array_like=True):
-    """Asks a node to become the only member of a group, or only to report what would be lost."""
+    """A request that a node become the only member of a Raft group that has lost its majority.
+
+    Unless `confirmed` is true, the node only reports what would be lost.
+    """
 
     group: str
     confirmed: bool
@@ -96,11 +115,11 @@ class RecoverRequest(Message, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """One group, as reported by the members that respond.
+    """The state of one Raft group across the cluster, combined from its members' reports.
 
     Attributes:
-        reports: The report of each member, by its node.
-        available: The nodes that are alive and can read what they have of the group.
+        reports: The report of each member that responded, by node ID.
+        available: The nodes that are alive and have no damaged copy of the group.
         damaged: The nodes that cannot read their log of the group.
     """
 
@@ -110,43 +129,52 @@ class Overview:
 
     @property
     def newest(self) -> MemberReport:
-        """The member with the newest configuration of the group."""
+        """The report of the most up-to-date member, which has the group's latest configuration."""
         reports = self.reports.values()
-        return max(reports, key=lambda one: (one.recoveries, one.takes_part, one.commit, one.term))
+        return max(
+            reports,
+            key=lambda report: (report.recoveries, report.takes_part, report.commit, report.term),
+        )
 
     @property
     def leader(self) -> str:
-        """The leader; empty when none is known."""
+        """The ID of a member that reports being the leader, or an empty string if none does."""
         recoveries = self.newest.recoveries
         leading = (
             node
-            for node, one in self.reports.items()
-            if one.recoveries == recoveries and one.takes_part and one.role == Role.LEADER.value
+            for node, report in self.reports.items()
+            if report.recoveries == recoveries
+            and report.takes_part
+            and report.role == Role.LEADER.value
         )
         return next(leading, "")
 
     @property
     def silent(self) -> tuple[list[str], bool]:
-        """The voters that are unavailable, and whether the others are too few for a majority."""
-        return _silent(self.newest, self.available)
+        """The list of unavailable voters, and True if the remaining voters are not a majority."""
+        return _find_missing_voters(self.newest, self.available)
 
     @property
     def recovery(self) -> Recovery | None:
-        """The forced recovery that began the current recovery generation."""
+        """The group's latest forced recovery, or None if no member reports it."""
         recoveries = self.newest.recoveries
-        forced = (one.forced for one in self.reports.values() if one.forced is not None)
-        return next((one.recovery for one in forced if one.recoveries == recoveries), None)
+        forced = (report.forced for report in self.reports.values() if report.forced is not None)
+        return next((entry.recovery for entry in forced if entry.recoveries == recoveries), None)
 
     def objection(self, kept: str, name_of: Callable[[str], str]) -> str:
-        """Why the group must not be recovered from the copy of this member; empty when it may."""
+        """Return why the group should not be force-recovered from the node `kept`, or "" if it may.
+
+        `name_of` converts a node ID to the name to use in the message.
+        """
         name = self.newest.group
         if self.leader:
             return f"group {name} has a leader ({name_of(self.leader)}) and needs no recovery"
         if not self.silent[1]:
             return f"a majority of group {name} is alive: it will elect a leader by itself"
-        mine = self.reports[kept]
-        for node, one in self.reports.items():
-            if one.takes_part and (one.last_term, one.last) > (mine.last_term, mine.last):
+        kept_report = self.reports[kept]
+        kept_end = (kept_report.last_term, kept_report.last)
+        for node, report in self.reports.items():
+            if report.takes_part and (report.last_term, report.last) > kept_end:
                 return (
                     f"{name_of(node)} has newer log entries of group {name}: keep that node instead"
                 )
@@ -154,13 +182,13 @@ class Overview:
 
 
 class Inspector:
-    """Reports the groups of this node, and asks the other nodes for theirs.
+    """Collects the state of Raft groups from all nodes, and starts forced recoveries.
 
     Args:
-        alive: Ids of the nodes that are alive or only suspected, including this one.
-        damaged: Whether what this node has stored of a group cannot be read.
-        rebuilders: For groups whose state can be rebuilt without a log, by name: a function that
-            starts the group again on this node. Unless its argument is true, it only plans that.
+        alive: Returns the IDs of the nodes that are alive or only suspected, including this one.
+        damaged: Returns True if this node's stored copy of the named group is unreadable.
+        rebuilders: For each group whose state can be rebuilt without its log, a function that
+            restarts the group on this node. If its argument is false, it only returns the plan.
     """
 
     def __init__(
@@ -182,38 +210,46 @@ class Inspector:
         rpc.serve(RECOVER, self._serve_recover)
 
     def weakest(self) -> tuple[int, Sequence[str]]:
-        """The groups that can lose the fewest voters, of those that this node is responsible for.
+        """Return how many more voters the most endangered groups can lose, and their names.
 
-        This node is responsible for the groups that it leads, and for its groups that are stuck
-        without a leader. Returns how many more voters the weakest can lose (-1 when they have lost
-        their majority), and their names.
+        Only the groups that this node leads, and its groups that are stuck without a leader, are
+        considered. The number is -1 for a stuck group, and `SPARE_MAX` if there is no group.
         """
-        alive, now = tuple(self.alive()), asyncio.get_running_loop().time()
-        found = [self._groups.get(name) for name in self._groups.names()]
+        alive = tuple(self.alive())
+        now = asyncio.get_running_loop().time()
+        groups = [self._groups.get(name) for name in self._groups.names()]
         spare: dict[str, int] = {}
-        leaderless, self._leaderless = self._leaderless, {}
-        for one in [group.status() for group in found if group is not None]:
-            if one.removed or one.superseded or one.core.leader not in (None, one.core.me):
+        leaderless_since = self._leaderless
+        self._leaderless = {}
+        for status in [group.status() for group in groups if group is not None]:
+            core = status.core
+            if status.removed or status.superseded or core.leader not in (None, core.me):
                 continue
-            if one.core.leader is not None:
-                spare[one.name] = _spare(one.core, alive)
+            if core.leader is not None:
+                spare[status.name] = _count_spare_voters(core, alive)
                 continue
-            # A group with a majority elects a leader, or has replaced this node: it is not stuck.
-            since = self._leaderless[one.name] = leaderless.get(one.name, now)
-            if _silent(one.core.configuration, alive)[1] or now - since >= LEADERLESS_S_MAX:
-                spare[one.name] = -1
+            # A group whose majority is alive is probably just electing a leader, so give it time.
+            since = leaderless_since.get(status.name, now)
+            self._leaderless[status.name] = since
+            _, lacks_majority = _find_missing_voters(core.configuration, alive)
+            if lacks_majority or now - since >= LEADERLESS_S_MAX:
+                spare[status.name] = -1
         least = min(spare.values(), default=SPARE_MAX)
         return least, [name for name, number in spare.items() if number == least]
 
     def needs_zone(self, zone_of: Callable[[str], str]) -> bool:
-        """Whether a group that this node leads would lose its majority with some zone."""
+        """Return True if the failure of one zone would cost a group that we lead its majority."""
         alive = set(self.alive())
         groups = filter(None, map(self._groups.get, self._groups.names()))
         for core in (group.status().core for group in groups if group.is_leader):
-            for half in filter(None, (core.configuration.voters, core.configuration.outgoing)):
-                there = [v for v in half if v in alive and (v == core.me or core.match.get(v))]
-                largest = max(Counter(map(zone_of, there)).values(), default=0)
-                if len(there) - largest <= len(half) // 2:
+            for voter_set in filter(None, (core.configuration.voters, core.configuration.outgoing)):
+                healthy = [
+                    voter
+                    for voter in voter_set
+                    if voter in alive and (voter == core.me or core.match.get(voter))
+                ]
+                largest = max(Counter(map(zone_of, healthy)).values(), default=0)
+                if len(healthy) - largest <= len(voter_set) // 2:
                     return True
         return False
 
@@ -221,15 +257,15 @@ class Inspector:
         """Ask all live nodes, and return an overview of each group that they report, by name."""
         alive = tuple(self.alive())
         found: dict[str, dict[str, MemberReport]] = {}
-        for node, response in (await self._ask("", alive)).items():
-            for one in response.reports:
-                found.setdefault(one.group, {})[node] = one
+        for node, response in (await self._request_reports("", alive)).items():
+            for report in response.reports:
+                found.setdefault(report.group, {})[node] = report
         return {name: Overview(found[name], alive) for name in sorted(found)}
 
     async def one(self, name: str) -> Overview:
-        """Ask all live nodes about one group; the overview has no reports if no member responds."""
+        """Ask all live nodes about the group `name`, and return an overview of their reports."""
         alive = tuple(self.alive())
-        responses = await self._ask(name, alive)
+        responses = await self._request_reports(name, alive)
         damaged = [node for node, response in responses.items() if response.damaged]
         return Overview(
             {node: response.reports[0] for node, response in responses.items() if response.reports},
@@ -238,9 +274,10 @@ class Inspector:
         )
 
     async def recover(self, name: str, kept: str, *, confirmed: bool) -> Recovery:
-        """Make a node the only member of a group; unless `confirmed`, only return the plan.
+        """Force the node `kept` to become the only member of a group, and return what is lost.
 
-        Raises Dropped when the node refuses, and OSError.
+        Unless `confirmed` is true, this is a dry run. Raises Dropped if the node refuses, and
+        OSError if it cannot be reached.
         """
         request = encode(RecoverRequest(name, confirmed))
         data = await self._rpc.call(kept, RECOVER, request, timeout=RECOVER_TIMEOUT_S)
@@ -252,8 +289,13 @@ class Inspector:
             raise Dropped(response.refused)
         return response.recovery
 
-    async def _ask(self, name: str, alive: Sequence[str]) -> Mapping[str, InspectResponse]:
-        """Ask the live nodes for their reports; return the responses in the order of `alive`."""
+    async def _request_reports(
+        self, name: str, alive: Sequence[str]
+    ) -> Mapping[str, InspectResponse]:
+        """Ask the nodes in `alive` about a group, or all groups if `name` is empty, concurrently.
+
+        Nodes that fail to respond are left out of the result.
+        """
         request = encode(InspectRequest(name))
         responses: dict[str, InspectResponse] = {}
 
@@ -270,38 +312,40 @@ class Inspector:
         return {node: responses[node] for node in alive if node in responses}
 
     async def _serve_inspect(self, _peer: str, body: bytes) -> bytes:
-        wanted = decode(body, InspectRequest).group
-        names = [wanted] if wanted else self._groups.names()
+        requested = decode(body, InspectRequest).group
+        names = [requested] if requested else self._groups.names()
         found = [group for name in names if (group := self._groups.get(name)) is not None]
-        damaged = bool(wanted) and not found and self._damaged(wanted)
+        damaged = bool(requested) and not found and self._damaged(requested)
         return encode(InspectResponse(tuple(map(report_of, found)), damaged))
 
     async def _serve_recover(self, _peer: str, body: bytes) -> bytes:
         request = decode(body, RecoverRequest)
-        group, rebuild = self._groups.get(request.group), self.rebuilders.get(request.group)
+        group = self._groups.get(request.group)
+        rebuild = self.rebuilders.get(request.group)
         if group is None and rebuild is None:
             return encode(RecoverResponse(f"this node has no group {request.group}"))
         try:
             if group is None:
                 assert rebuild is not None
-                done = await rebuild(request.confirmed)
+                recovery = await rebuild(request.confirmed)
             elif request.confirmed:
-                done = await self._groups.recover(request.group, timeout=RECOVER_TIMEOUT_S / 2)
+                recovery = await self._groups.recover(request.group, timeout=RECOVER_TIMEOUT_S / 2)
             else:
-                done = plan(group.core, group.recoveries)
+                recovery = plan(group.core, group.recoveries)
         except (Dropped, NotLeader) as error:
             return encode(RecoverResponse(str(error)))
         except RaftError as error:
             return encode(
                 RecoverResponse(f"recovery started, but its completion is unknown: {error}")
             )
-        return encode(_recover_response(done))
+        return encode(_recover_response(recovery))
 
 
 def report_of(group: Group) -> MemberReport:
-    """The report of this node's member of a group."""
+    """Return a report of this node's role, term and log positions in `group`."""
     status = group.status()
-    core, members = status.core, status.core.configuration
+    core = status.core
+    members = core.configuration
     election = core.election
     return MemberReport(
         group=status.name,
@@ -326,26 +370,41 @@ def report_of(group: Group) -> MemberReport:
     )
 
 
-def _recover_response(done: Recovery) -> RecoverResponse:
-    return RecoverResponse("", done.number, done.index, done.term, done.committed, done.lost)
+def _recover_response(recovery: Recovery) -> RecoverResponse:
+    return RecoverResponse(
+        refused="",
+        recoveries=recovery.number,
+        index=recovery.index,
+        term=recovery.term,
+        committed=recovery.committed,
+        lost=recovery.lost,
+    )
 
 
-def _spare(core: CoreStatus, alive: Sequence[str]) -> int:
-    """How many more voters a group led by this node can lose.
+def _count_spare_voters(core: CoreStatus, alive: Sequence[str]) -> int:
+    """Return how many more voters a group that this node leads can lose and keep its majority.
 
-    A member that has acknowledged nothing may never have joined.
+    A voter that has never acknowledged an entry is not counted, because it may never have joined.
     """
-    there = [node for node in alive if node == core.me or core.match.get(node)]
-    halves = filter(None, (core.configuration.voters, core.configuration.outgoing))
-    return max(0, min(sum(v in there for v in half) - len(half) // 2 - 1 for half in halves))
+    healthy = [node for node in alive if node == core.me or core.match.get(node)]
+    voter_sets = filter(None, (core.configuration.voters, core.configuration.outgoing))
+    return max(
+        0,
+        min(
+            sum(voter in healthy for voter in voter_set) - len(voter_set) // 2 - 1
+            for voter_set in voter_sets
+        ),
+    )
 
 
-def _silent(one: MemberReport | Configuration, alive: Sequence[str]) -> tuple[list[str], bool]:
-    """The voters that are not alive, and whether the others are too few for a majority."""
-    silent = [voter for voter in one.voters if voter not in alive]
+def _find_missing_voters(
+    members: MemberReport | Configuration, alive: Sequence[str]
+) -> tuple[list[str], bool]:
+    """Return the voters that are not alive, and True if the others are not a majority."""
+    silent = [voter for voter in members.voters if voter not in alive]
     stuck = any(
-        sum(voter in alive for voter in half) <= len(half) // 2
-        for half in (one.voters, one.outgoing)
-        if half
+        sum(voter in alive for voter in voter_set) <= len(voter_set) // 2
+        for voter_set in (members.voters, members.outgoing)
+        if voter_set
     )
     return silent, stuck

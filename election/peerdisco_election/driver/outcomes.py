@@ -1,4 +1,4 @@
-"""Futures that callers wait for. Each is settled once, even if its caller was cancelled."""
+"""Helpers for the futures on which callers wait, which tolerate callers that have given up."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import Any
 from peerdisco_election.errors import RaftError, Unknown
 
 
-async def settled(outcome: asyncio.Future[object], timeout: float) -> object:
-    """Wait for an outcome; raises Unknown after `timeout` seconds."""
+async def wait_for_result(outcome: asyncio.Future[object], timeout: float) -> object:
+    """Return the result of a future. Raises Unknown if there is none after `timeout` seconds."""
     # This timer takes a quarter of a proposal's time; `asyncio.timeout` would take half.
     timer = asyncio.get_running_loop().call_later(timeout, _expire, outcome, timeout)
     try:
@@ -19,26 +19,26 @@ async def settled(outcome: asyncio.Future[object], timeout: float) -> object:
         timer.cancel()
 
 
-async def shared(outcome: asyncio.Future[None]) -> None:
-    """Wait for a future that others wait for too: cancelling one waiter does not cancel it."""
-    # `asyncio.shield` reports a failure as a bug when its caller is gone, since Python 3.14.
+async def wait_shared(outcome: asyncio.Future[None]) -> None:
+    """Wait for a future that has several waiters. Cancelling this wait does not cancel it."""
+    # Since Python 3.14, `asyncio.shield` logs the future's exception if its caller is gone.
     await asyncio.wait([outcome])
     outcome.result()
 
 
 def succeed(outcomes: Iterable[asyncio.Future[Any]], result: object) -> None:
-    """Set the result of each future that is not settled yet."""
+    """Set `result` on each of the futures that is not done yet."""
     for outcome in outcomes:
         if not outcome.done():
             outcome.set_result(result)
 
 
 def fail(outcomes: Iterable[asyncio.Future[Any]], error: RaftError) -> None:
-    """Set the error of each future that is not settled yet."""
+    """Set `error` as the exception of each of the futures that is not done yet."""
     for outcome in outcomes:
         if not outcome.done():
             outcome.set_exception(error)
-            # All waiters may have been cancelled: then nothing reads the exception.
+            # Mark the exception as retrieved, or asyncio would log it if no waiter is left.
             outcome.exception()
 
 

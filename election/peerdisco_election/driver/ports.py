@@ -1,4 +1,4 @@
-"""What this package needs from the node, beside the store, as Protocols."""
+"""The interfaces through which the Raft driver reaches the application and the network."""
 
 from __future__ import annotations
 
@@ -13,52 +13,60 @@ Address = tuple[str, int]
 
 
 class StateMachine(Protocol):
-    """What a group replicates. It must be deterministic, read no clock, and never raise."""
+    """The application state that a Raft group replicates, by applying the same commands everywhere.
+
+    Its methods must be deterministic, must not read a clock, and must never raise.
+    """
 
     def apply(self, index: int, command: bytes) -> object:
-        """Apply a committed command; the proposer gets the result."""
+        """Apply the committed command at log position `index`. Its proposer gets the result."""
 
     def snapshot(self) -> bytes | Iterable[bytes]:
-        """Serialise the whole state as it is now. Pieces are taken while more is applied."""
+        """Serialise the whole current state, as bytes or as an iterable of pieces.
+
+        The pieces are consumed gradually while further commands are applied. They must still
+        describe the state at the time of this call.
+        """
 
     def restore(self, data: bytes) -> None:
-        """Replace the whole state by an earlier `snapshot`."""
+        """Replace the whole state with `data`, which an earlier call of `snapshot` produced."""
 
 
 class Links(Protocol):
-    """One long-lived ordered stream to each peer."""
+    """A transport that keeps one long-lived, ordered connection to each peer."""
 
     def send(self, peer: str, frame: bytes) -> bool:
-        """Queue a frame. False when it was dropped; it may be lost later too."""
+        """Queue a frame for `peer`. Returns False if it was dropped, but True is no guarantee."""
 
 
 class Datagrams(Protocol):
-    """Encrypted datagrams, each on a numbered channel."""
+    """An encrypted UDP socket that carries several numbered channels."""
 
     def send(self, address: Address, channel: int, payload: bytes) -> bool:
-        """Send a datagram. False when it was dropped; it may be lost later too."""
+        """Send a datagram, without guarantee of delivery. Returns False if it was not sent."""
 
     def subscribe(self, channel: int, handler: Callable[[str, Address, bytes], None]) -> None:
-        """Call back with the authenticated sender, its address and the payload."""
+        """Call `handler` with the sender's ID, address and payload of each datagram received."""
 
 
 class Rpc(Protocol):
-    """Calls between nodes, this one included."""
+    """A request-response transport between nodes, with which a node can also call itself."""
 
     async def call(self, peer: str, method: str, body: bytes, *, timeout: float) -> bytes:
-        """Send a request and return the response; every failure is an OSError."""
+        """Call `method` on `peer` and return the response. Raises OSError for every failure."""
 
     def serve(self, method: str, handler: Callable[[str, bytes], Awaitable[bytes]]) -> None:
-        """Serve calls of a method."""
+        """Register `handler` for `method`. It receives the caller's ID and the request body."""
 
 
 @dataclass(frozen=True, slots=True)
 class Network:
-    """How a node reaches the others.
+    """The transports with which a node's Raft groups reach other nodes.
 
     Attributes:
-        datagrams: For heartbeats; without them, heartbeats use the links.
-        address_of: Where a peer's datagrams go; None while unknown.
+        links: Carries all Raft messages.
+        datagrams: Carries the heartbeats between nodes. If it is None, they use `links` too.
+        address_of: Returns a peer's UDP address, or None if it is unknown.
     """
 
     links: Links
@@ -68,7 +76,7 @@ class Network:
 
 @dataclass(slots=True)
 class Counters:
-    """What was dropped, and why, since the node started.
+    """The numbers of Raft messages that this node has dropped since it started, by reason.
 
     Attributes:
         bad_frames: Frames and datagrams that could not be decoded.

@@ -1,17 +1,18 @@
-"""The rows of a group in the node's store, and the restart of a member from them.
+"""How a Raft group is laid out in the node's key-value store, and how it is loaded after a restart.
 
-All groups share one store. The rows of a group begin with `raft/<quoted name>/`:
+All groups share one store. The keys of a group begin with `raft/<quoted name>/`:
 
     descriptor     the group's name and its first configuration
-    hard           HardState
-    log/<index>    one Entry each, eight bytes big-endian
-    snapshot       Snapshot
-    recovery       Recovery, the latest forced one
+    hard           the term, the vote and the commit index
+    log/<index>    one Entry each, with the index as eight big-endian bytes
+    snapshot       the latest Snapshot
+    recovery       the latest forced Recovery
 
-Every value begins with the CRC-32 of its key and its content. When there is a snapshot, the first
-row of the log marks where the log was cut: only its index and term count. Nothing here awaits:
-`rows` returns the writes, and the driver commits them. Damage raises `CorruptLog`. It is never
-repaired, since a member that loses entries or votes can break the guarantees of its group.
+Every value begins with a CRC-32 of its key and its content. If there is a snapshot, the first row
+of the log only records the index and term at which the log was cut.
+
+The functions here return writes, which `writer.py` commits. Damaged data raises `CorruptLog` and is
+never repaired, because a member that forgets entries or votes can break Raft's guarantees.
 """
 
 from __future__ import annotations
@@ -39,48 +40,48 @@ T = TypeVar("T")
 Write = tuple[bytes, bytes | None]
 
 ROOT = b"raft/"
-PAGE = 1000
+SCAN_ROWS = 1000
 
 
 class Store(Protocol):
-    """The part of the node's metadata store that Raft uses.
+    """The transactional key-value store in which Raft keeps its logs.
 
-    Reads see committed batches only. After the first failed commit all others raise OSError too.
+    Reads see only committed batches. Once a commit has failed, all later commits raise OSError too.
     """
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a key, or None."""
+        """Return the value of `key`, or None if it does not exist."""
 
     def scan(
         self, start: bytes, end: bytes, *, limit: int = 1000, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
-        """Up to `limit` pairs with start <= key < end, in key order or in reverse."""
+        """Return up to `limit` key-value pairs with start <= key < end, sorted by key."""
 
     async def commit(self, writes: Sequence[Write]) -> None:
-        """Apply all writes or none; durable when this returns."""
+        """Apply all writes atomically, and return once they are on disk. None deletes a key."""
 
 
 def prefix(group: str) -> bytes:
-    """The prefix of all keys of a group."""
+    """Return the prefix that all of a group's keys in the store begin with."""
     return ROOT + urllib.parse.quote(group, safe="").encode() + b"/"
 
 
-def describe(
+def encode_descriptor(
     group: str, configuration: Configuration, recoveries: int = 0, floor: tuple[int, int] = (0, 0)
 ) -> list[Write]:
-    """The rows of a new group."""
+    """Return the store write that records a group's existence and its initial members."""
     key = prefix(group) + b"descriptor"
-    return [(key, _seal(key, Descriptor(group, configuration, recoveries, floor)))]
+    return [(key, _encode_row(key, Descriptor(group, configuration, recoveries, floor)))]
 
 
-def note(group: str, recovery: Recovery) -> list[Write]:
-    """The row that records a forced recovery."""
+def encode_recovery(group: str, recovery: Recovery) -> list[Write]:
+    """Return the store write that records a forced recovery of a group."""
     key = prefix(group) + b"recovery"
-    return [(key, _seal(key, recovery))]
+    return [(key, _encode_row(key, recovery))]
 
 
-def rows(group: str, persist: Persist) -> list[Write]:
-    """The writes for a `Persist`, in order: a later write of a key replaces an earlier one."""
+def encode_persist(group: str, persist: Persist) -> list[Write]:
+    """Convert a `Persist` effect to store writes, which must be applied in the returned order."""
     start = prefix(group)
     writes: list[Write] = []
     if persist.erase is not None:
@@ -88,17 +89,17 @@ def rows(group: str, persist: Persist) -> list[Write]:
         writes += [(_log_key(start, index), None) for index in range(first, last + 1)]
     for entry in persist.entries:
         key = _log_key(start, entry.index)
-        writes.append((key, _seal(key, entry)))
+        writes.append((key, _encode_row(key, entry)))
     if persist.snapshot is not None:
         key = start + b"snapshot"
-        writes.append((key, _seal(key, persist.snapshot)))
+        writes.append((key, _encode_row(key, persist.snapshot)))
     key = start + b"hard"
-    writes.append((key, _seal(key, persist.hard_state)))
+    writes.append((key, _encode_row(key, persist.hard_state)))
     return writes
 
 
-def groups(store: Store) -> list[str]:
-    """Names of all groups in the store, sorted by their keys. Raises CorruptLog."""
+def list_groups(store: Store) -> list[str]:
+    """Return the names of all Raft groups that have data in the store, in key order."""
     names: list[str] = []
     position = ROOT
     while found := store.scan(position, ROOT[:-1] + b"0", limit=1):
@@ -109,45 +110,53 @@ def groups(store: Store) -> list[str]:
     return names
 
 
-def erase(store: Store, group: str) -> list[Write]:
-    """The writes that delete everything committed of a group."""
+def list_deletions(store: Store, group: str) -> list[Write]:
+    """Return the store writes that delete all of a group's stored keys."""
     return [(key, None) for key, _ in _scan(store, prefix(group))]
 
 
-def recover(store: Store, group: str) -> Recovered | None:
-    """The persisted state of a member; None for an unknown group. Raises CorruptLog."""
+def load(store: Store, group: str) -> Recovered | None:
+    """Load this node's state of a Raft group from the store, or return None if there is none.
+
+    Raises CorruptLog if the data is damaged or inconsistent.
+    """
     start = prefix(group)
     descriptor = _read(store, group, start + b"descriptor", Descriptor)
     if descriptor is None:
-        if store.scan(start, _after(start), limit=1):
+        if store.scan(start, _prefix_end(start), limit=1):
             raise CorruptLog(group, "the group's descriptor is missing")
         return None
     hard_state = _read(store, group, start + b"hard", HardState) or HardState()
     snapshot = _read(store, group, start + b"snapshot", Snapshot)
     recovery = _read(store, group, start + b"recovery", Recovery)
-    entries = [_unseal(group, key, value, Entry) for key, value in _scan(store, start + b"log/")]
+    entries = [
+        _decode_row(group, key, value, Entry) for key, value in _scan(store, start + b"log/")
+    ]
     cut = (0, 0)
     if snapshot is not None:
         if not entries:
             raise CorruptLog(group, "the group's log is missing")
         cut = (entries[0].index, entries[0].term)
         del entries[0]
-    _check(group, hard_state, snapshot, cut, entries)
+    _check_consistency(group, hard_state, snapshot, cut, entries)
     configuration = snapshot.configuration if snapshot else descriptor.configuration
     return Recovered(
-        configuration,
-        hard_state,
-        cut,
-        tuple(entries),
-        snapshot,
-        descriptor.recoveries,
-        descriptor.floor,
-        recovery,
+        configuration=configuration,
+        hard_state=hard_state,
+        start=cut,
+        entries=tuple(entries),
+        snapshot=snapshot,
+        recoveries=descriptor.recoveries,
+        floor=descriptor.floor,
+        recovery=recovery,
     )
 
 
 def is_outdated(store: Store, group: str, recoveries: int) -> bool:
-    """Whether a group's data, damaged or not, is of an earlier recovery generation."""
+    """Return True if the stored copy of a group has had fewer than `recoveries` forced recoveries.
+
+    Only the descriptor is read, so this works even if the log is damaged.
+    """
     try:
         descriptor = _read(store, group, prefix(group) + b"descriptor", Descriptor)
     except CorruptLog:
@@ -156,15 +165,15 @@ def is_outdated(store: Store, group: str, recoveries: int) -> bool:
 
 
 def is_damaged(store: Store, group: str) -> bool:
-    """Whether the data of a group cannot be read."""
+    """Return True if the store holds data of this Raft group that is corrupt or inconsistent."""
     try:
-        recover(store, group)
+        load(store, group)
     except CorruptLog:
         return True
     return False
 
 
-def _check(
+def _check_consistency(
     group: str,
     hard_state: HardState,
     snapshot: Snapshot | None,
@@ -175,24 +184,26 @@ def _check(
     for entry in entries:
         if entry.index != last + 1 or entry.term < term:
             raise CorruptLog(group, f"entry {entry.index} follows entry {last}")
-        last, term = entry.index, entry.term
+        last = entry.index
+        term = entry.term
     if term > hard_state.term:
         raise CorruptLog(group, f"entry {last} has term {term}, newer than any seen")
-    low = snapshot.index if snapshot else 0
-    if not cut[0] <= low <= hard_state.commit <= last:
-        reason = f"cut {cut[0]}, snapshot {low}, commit {hard_state.commit}, last {last}"
+    snapshot_index = snapshot.index if snapshot else 0
+    if not cut[0] <= snapshot_index <= hard_state.commit <= last:
+        reason = f"cut {cut[0]}, snapshot {snapshot_index}, commit {hard_state.commit}, last {last}"
         raise CorruptLog(group, f"inconsistent log: {reason}")
 
 
 def _scan(store: Store, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-    position, end = start, _after(start)
-    while page := store.scan(position, end, limit=PAGE):
+    position = start
+    end = _prefix_end(start)
+    while page := store.scan(position, end, limit=SCAN_ROWS):
         yield from page
         position = page[-1][0] + b"\0"
 
 
-def _after(start: bytes) -> bytes:
-    """The first key after all that begin with `start`, which ends in a slash."""
+def _prefix_end(start: bytes) -> bytes:
+    """Return the smallest key above all keys that begin with `start`, which must end in a slash."""
     return start[:-1] + b"0"
 
 
@@ -200,17 +211,18 @@ def _log_key(start: bytes, index: int) -> bytes:
     return start + b"log/" + index.to_bytes(8)
 
 
-def _seal(key: bytes, value: object) -> bytes:
+def _encode_row(key: bytes, value: object) -> bytes:
     content = encode(value)
+    # The checksum covers the key too, so that a valid value under the wrong key is detected.
     return zlib.crc32(content, zlib.crc32(key)).to_bytes(4) + content
 
 
 def _read(store: Store, group: str, key: bytes, kind: type[T]) -> T | None:
     value = store.get(key)
-    return None if value is None else _unseal(group, key, value, kind)
+    return None if value is None else _decode_row(group, key, value, kind)
 
 
-def _unseal(group: str, key: bytes, value: bytes, kind: type[T]) -> T:
+def _decode_row(group: str, key: bytes, value: bytes, kind: type[T]) -> T:
     content = value[4:]
     if zlib.crc32(content, zlib.crc32(key)).to_bytes(4) != value[:4]:
         raise CorruptLog(group, f"wrong checksum of {key!r}")

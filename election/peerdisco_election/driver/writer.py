@@ -1,6 +1,7 @@
-"""Group commit for all groups of a node: while one batch is written, the next one is collected.
+"""`Writer`: combines the disk writes of all Raft groups on a node, so that they share one sync.
 
-A failing store ends `run` and the driver: writes that were not acknowledged then never will be.
+While one batch is being written, the next is collected. If the store fails, `run` raises and the
+whole driver stops, so a write that failed is never acknowledged.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from dataclasses import dataclass, field
 
 from peerdisco_election.driver import storage
 from peerdisco_election.driver.group import Group
-from peerdisco_election.driver.outcomes import fail, shared, succeed
+from peerdisco_election.driver.outcomes import fail, succeed, wait_shared
 from peerdisco_election.errors import Dropped
 
 ERASE_DELAY_S = 0.1
@@ -21,59 +22,61 @@ BATCH_WRITES = 8192
 
 
 @dataclass(slots=True)
-class _Pending:
-    """The next writes of one group."""
+class _PendingWrites:
+    """The writes that one group has queued, and the number of the latest `Persist` among them."""
 
     writes: list[storage.Write] = field(default_factory=list)
     number: int = 0
 
 
 class Writer:
-    """Writes the changes of all groups to the store.
+    """Writes the changes of all Raft groups to the store in shared batches.
 
-    `stored` is called when a group's writes up to a number are durable.
+    `stored(group, number)` is called when that group's writes up to `number` are on disk.
     """
 
     def __init__(self, store: storage.Store, stored: Callable[[Group, int], None]) -> None:
         self._store = store
-        self._stored = stored
-        self._pending: dict[Group, _Pending] = {}
+        self._on_stored = stored
+        self._pending: dict[Group, _PendingWrites] = {}
         self._erasing: dict[str, asyncio.Future[None]] = {}
-        self._work = asyncio.Event()
+        self._has_work = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
 
     def persist(self, group: Group, number: int, writes: Sequence[storage.Write]) -> None:
-        pending = self._pending.setdefault(group, _Pending())
+        pending = self._pending.setdefault(group, _PendingWrites())
         pending.writes += writes
         pending.number = number
-        self._work.set()
+        self._has_work.set()
 
     async def erase(self, name: str) -> None:
-        """Delete everything of a group; durable when this returns."""
+        """Delete all stored data of the group `name`, and wait until the deletion is durable."""
         done = self._erasing.get(name)
         if done is None:
             loop = asyncio.get_running_loop()
             done = self._erasing[name] = loop.create_future()
             if self._timer is None:
-                self._timer = loop.call_later(ERASE_DELAY_S, self._work.set)
-        await shared(done)
+                self._timer = loop.call_later(ERASE_DELAY_S, self._has_work.set)
+        await wait_shared(done)
 
     async def run(self) -> None:
-        """Commit until cancelled. Raises OSError when the store fails."""
+        """Write batches to the store until cancelled. Raises OSError if the store fails."""
         while True:
-            await self._work.wait()
-            self._work.clear()
-            self._forget_timer()
-            pending = self._take()
-            erasing, self._erasing = self._erasing, {}
-            # One key may be written twice; a batch's later write wins, so erase first.
+            await self._has_work.wait()
+            self._has_work.clear()
+            self._cancel_timer()
+            pending = self._take_batch()
+            erasing = self._erasing
+            self._erasing = {}
+            # A group may be deleted and created again in one batch. The later write of a key wins,
+            # so the deletions go first.
             batch: dict[bytes, bytes | None] = {}
             for name in erasing:
-                batch.update(storage.erase(self._store, name))
-            for group, part in pending.items():
+                batch.update(storage.list_deletions(self._store, name))
+            for group, group_writes in pending.items():
                 if not group.closed:
-                    batch.update(part.writes)
-                    group.writing()
+                    batch.update(group_writes.writes)
+                    group.on_write_started()
             try:
                 if batch:
                     await self._store.commit(list(batch.items()))
@@ -81,32 +84,35 @@ class Writer:
                 # Put the deletions back, so that `end` fails their waiters.
                 self._erasing = {**erasing, **self._erasing}
                 raise
-            for group, part in pending.items():
+            for group, group_writes in pending.items():
                 if not group.closed:
-                    self._stored(group, part.number)
+                    self._on_stored(group, group_writes.number)
             succeed(erasing.values(), None)
 
-    def _take(self) -> dict[Group, _Pending]:
-        """Remove and return the writes for the next batch, never splitting those of one group."""
-        taken: dict[Group, _Pending] = {}
+    def _take_batch(self) -> dict[Group, _PendingWrites]:
+        """Remove and return the writes for the next batch.
+
+        One group's writes are never split between batches, because they must be atomic.
+        """
+        taken: dict[Group, _PendingWrites] = {}
         size = 0
-        for group, part in self._pending.items():
+        for group, group_writes in self._pending.items():
             if size >= BATCH_WRITES:
-                self._work.set()
+                self._has_work.set()
                 break
-            taken[group] = part
-            size += len(part.writes)
+            taken[group] = group_writes
+            size += len(group_writes.writes)
         for group in taken:
             del self._pending[group]
         return taken
 
     def end(self, reason: str) -> None:
         """Fail all waiting deletions, since nothing more will be committed."""
-        self._forget_timer()
+        self._cancel_timer()
         for done in self._erasing.values():
             fail([done], Dropped(reason))
 
-    def _forget_timer(self) -> None:
+    def _cancel_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

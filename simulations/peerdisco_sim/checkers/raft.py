@@ -206,7 +206,7 @@ class RaftChecker:
         A voter that lost its disk counts too: it may have had the entry when acknowledging it.
         """
         key = storage._log_key(storage.prefix(group), entry.index)
-        row = storage._seal(key, entry)
+        row = storage._encode_row(key, entry)
         voters = dict.fromkeys(
             node for members in counted for node in (*members.voters, *members.outgoing)
         )
@@ -226,7 +226,7 @@ def _holds(stored: bytes | None, row: bytes, key: bytes, entry: Entry) -> bool:
     """Whether a row holds an entry; another version may encode it differently."""
     if stored is None or stored == row:
         return stored is not None
-    return storage._unseal("", key, stored, Entry) == entry
+    return storage._decode_row("", key, stored, Entry) == entry
 
 
 def _state(group: str, data: bytes) -> object:

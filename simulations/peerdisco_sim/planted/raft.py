@@ -63,7 +63,7 @@ def figure_8() -> None:
     def advance(self: Leader, now: float) -> None:
         core, log = self._core, self._core.log
         before = log.committed
-        index = quorum.agreed(core.configuration, self.match())
+        index = quorum.quorum_value(core.configuration, self.match())
         if index > log.committed:
             entries = log.slice(log.committed + 1, index, 1 << 62, 1 << 62)
             self._uncommitted -= sum(len(entry.data) for entry in entries)
@@ -71,15 +71,15 @@ def figure_8() -> None:
         if log.committed > before:
             self._notify_commit(now)
             if self._reads.begin(log.committed):
-                self._ask_quorum()
+                self._confirm_leadership()
 
-    put(Leader, "_advance", advance)
+    put(Leader, "_advance_commit", advance)
 
 
 @bug("R1", "R3", "R5", "R9", schedule=with_work("small_jobs"))
 def early_vote() -> None:
     """A member votes and acknowledges before that is durable."""
-    put(Core, "promise", Core.send)
+    put(Core, "send_when_durable", Core.send)
 
 
 def _drained_in_turn(seed: int) -> Schedule:
@@ -104,12 +104,12 @@ def lonely_candidate() -> None:
     layout's group when three nodes are drained one after the other, since it has one voter
     meanwhile.
     """
-    original = Candidate._count
+    original = Candidate._count_votes
 
     def count(self: Candidate, now: float) -> None:
         if self._votes.get(self._core.me):
             self._votes[self._core.me] = self._core.log.reaches_floor
         original(self, now)
 
-    put(Candidate, "_count", count)
-    put(Core, "may_stand", Core.is_voter)
+    put(Candidate, "_count_votes", count)
+    put(Core, "may_start_election", Core.is_voter)

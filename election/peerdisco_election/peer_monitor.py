@@ -1,0 +1,306 @@
+"""`PeerMonitor`: one heartbeat between two nodes, on behalf of all the Raft groups that they share.
+
+A node may belong to hundreds of groups, and separate heartbeats for each would keep it busy. So a
+node sends each of its followers' nodes one `NodeHeartbeat` per interval, with a digest of the
+groups in which it leads that node. The receiver compares the digest with the groups in which it
+follows the sender. If they differ, the sender transmits the full list (`LedGroups`) over the
+ordered link.
+
+There are two timeouts, each one election timeout long:
+
+- A leader's node sends no matching *heartbeat*. Its groups then start elections. Other messages do
+  not count, because they do not show that the node still leads.
+- A follower's node sends *no message at all*. It then no longer counts towards the leader's check
+  that a quorum is reachable.
+
+`driver/groups.py` reports who leads each group, and acts on the timeouts. This module is pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from hashlib import blake2b
+
+from peerdisco_election.config import RaftConfig
+from peerdisco_election.messages import NodeHeartbeat, NodeHeartbeatResponse
+
+
+def digest(groups: Iterable[tuple[str, int]]) -> int:
+    """Return a hash of a set of (group name, term) pairs that does not depend on their order."""
+    total = 0
+    for group, term in groups:
+        total ^= _hash(group, term)
+    return total
+
+
+def _hash(group: str, term: int) -> int:
+    hashed = blake2b(f"{term} {group}".encode(), digest_size=8).digest()
+    # Keep 62 bits, the limit of every number on the wire.
+    return int.from_bytes(hashed) >> 2
+
+
+@dataclass(slots=True)
+class GroupSet:
+    """The Raft groups in which one node leads another, with a digest that is kept up to date."""
+
+    groups: dict[str, int] = field(default_factory=dict)
+    digest: int = 0
+
+    def add(self, group: str, hashed: int) -> None:
+        self.groups[group] = hashed
+        self.digest ^= hashed
+
+    def remove(self, group: str) -> None:
+        self.digest ^= self.groups.pop(group)
+
+
+@dataclass(slots=True)
+class PeerState:
+    """The heartbeat state for one other node with which this node shares Raft groups.
+
+    Attributes:
+        heard_at: When the peer's last message of any kind arrived.
+        heartbeat_at: When the peer last sent a heartbeat with a matching digest, or became a
+            leader.
+        hinted_at: When the last failure hint about the peer arrived, or None if it was withdrawn.
+        generation: How many times the peer has started, according to its latest heartbeat.
+        led: The groups in which this node leads the peer, and must therefore send heartbeats.
+        followed: The groups in which the peer leads this node, and must therefore send heartbeats.
+        silent: True if the peer has been reported as silent.
+        missed_at: When the peer's heartbeats were last reported missing, or None if they arrive.
+        awaits_response: True if the peer has not responded to our latest heartbeat.
+    """
+
+    heard_at: float
+    heartbeat_at: float
+    hinted_at: float | None = None
+    generation: int = 0
+    led: GroupSet = field(default_factory=GroupSet)
+    followed: GroupSet = field(default_factory=GroupSet)
+    silent: bool = False
+    missed_at: float | None = None
+    awaits_response: bool = False
+
+    @property
+    def missing_since(self) -> float:
+        """The time of the peer's last heartbeat, or of the latest report that they are missing."""
+        return self.heartbeat_at if self.missed_at is None else self.missed_at
+
+
+@dataclass(frozen=True, slots=True)
+class GroupRole:
+    """Whom this node leads or follows in one Raft group, and in which term.
+
+    Attributes:
+        led: The other members, if this node is the leader.
+        followed: The leader, if another node is known to lead.
+    """
+
+    term: int
+    led: tuple[str, ...] = ()
+    followed: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class DueEvents:
+    """The heartbeats that must be sent now, and the peers that have timed out.
+
+    Attributes:
+        heartbeats: Each peer that needs a heartbeat, with True if it should also go over the link.
+        silent: Followers' nodes that have sent no message for an election timeout.
+        missing: Leaders' nodes that have sent no matching heartbeat for an election timeout.
+    """
+
+    heartbeats: tuple[tuple[str, bool], ...] = ()
+    silent: tuple[str, ...] = ()
+    missing: tuple[str, ...] = ()
+
+
+class PeerMonitor:
+    """Schedules heartbeats and detects timeouts for all peers that share a Raft group with us."""
+
+    def __init__(self, generation: int, config: RaftConfig) -> None:
+        self._generation = generation
+        self._config = config
+        self._peers: dict[str, PeerState] = {}
+        self._roles: dict[str, GroupRole] = {}
+        self._number = 0
+        self._heartbeat_at: float | None = None
+
+    def set_role(self, group: str, role: GroupRole | None, now: float) -> list[str]:
+        """Record whom this node leads or follows in a group. Pass None if the group was deleted.
+
+        If this node leads the group, returns those members that are already known to be silent.
+        """
+        old = self._roles.get(group)
+        if old == role:
+            return []
+        if old is not None:
+            self._forget(group, old)
+        if role is None:
+            self._roles.pop(group, None)
+        else:
+            self._roles[group] = role
+            self._add(group, role, now)
+        former_peers = list(old.led) if old else []
+        if old and old.followed:
+            former_peers.append(old.followed)
+        for peer in former_peers:
+            state = self._peers.get(peer)
+            if state is not None and not (state.led.groups or state.followed.groups):
+                del self._peers[peer]
+        if not any(state.led.groups for state in self._peers.values()):
+            self._heartbeat_at = None
+        elif self._heartbeat_at is None:
+            self._heartbeat_at = now
+        return [peer for peer in (role.led if role else ()) if self._peers[peer].silent]
+
+    def led_with(self, peer: str) -> list[str]:
+        """Return the names of the groups that this node leads and that `peer` is a member of."""
+        state = self._peers.get(peer)
+        return [*state.led.groups] if state else []
+
+    def led_by(self, peer: str) -> list[str]:
+        """Return the names of the groups in which this node follows `peer` as the leader."""
+        state = self._peers.get(peer)
+        return [*state.followed.groups] if state else []
+
+    def _forget(self, group: str, role: GroupRole) -> None:
+        for peer in role.led:
+            self._peers[peer].led.remove(group)
+        if role.followed is not None:
+            self._peers[role.followed].followed.remove(group)
+
+    def _add(self, group: str, role: GroupRole, now: float) -> None:
+        hashed = _hash(group, role.term)
+        for peer in role.led:
+            state = self._peers.setdefault(peer, PeerState(heard_at=now, heartbeat_at=now))
+            if not state.led.groups:
+                state.heard_at = now
+                state.silent = False
+            state.led.add(group, hashed)
+        if role.followed is not None:
+            state = self._peers.setdefault(role.followed, PeerState(heard_at=now, heartbeat_at=now))
+            if not state.followed.groups:
+                state.heartbeat_at = now
+                state.missed_at = None
+            state.followed.add(group, hashed)
+
+    @property
+    def deadline(self) -> float | None:
+        timeout = self._config.election_timeout
+        times = [] if self._heartbeat_at is None else [self._heartbeat_at]
+        for state in self._peers.values():
+            if state.led.groups and not state.silent:
+                times.append(state.heard_at + timeout)
+            if state.followed.groups:
+                times.append(state.missing_since + timeout)
+        return min(times, default=None)
+
+    def tick(self, now: float) -> DueEvents:
+        """Return the heartbeats that are due, and the peers that have timed out."""
+        timeout = self._config.election_timeout
+        silent = []
+        missing = []
+        for peer, state in self._peers.items():
+            if state.led.groups and not state.silent and now >= state.heard_at + timeout:
+                state.silent = True
+                silent.append(peer)
+            if state.followed.groups and now >= state.missing_since + timeout:
+                # Report this after every timeout, as a late message may have reassured a group.
+                state.missed_at = now
+                missing.append(peer)
+        return DueEvents(self._due_heartbeats(now), tuple(silent), tuple(missing))
+
+    def on_stall(self, seconds: float) -> None:
+        """Extend all peers' timeouts by `seconds`, during which we could not read messages."""
+        for state in self._peers.values():
+            state.heard_at += seconds
+            state.heartbeat_at += seconds
+
+    def heartbeat(self, peer: str) -> NodeHeartbeat:
+        state = self._peers[peer]
+        return NodeHeartbeat(self._generation, self._number, state.led.digest)
+
+    def on_response(self, peer: str, response: NodeHeartbeatResponse) -> bool:
+        """Record a peer's response to our heartbeat, and return True if its digest matched ours."""
+        state = self._peers.get(peer)
+        if state is not None and response.number == self._number:
+            state.awaits_response = False
+        return response.agreed
+
+    def note_message(self, peer: str, now: float) -> bool:
+        """Record that a message came from `peer`. Returns True if it had been reported silent."""
+        state = self._peers.get(peer)
+        if state is None:
+            return False
+        state.heard_at = now
+        was_silent = state.silent
+        state.silent = False
+        return was_silent
+
+    def on_heartbeat(
+        self, peer: str, heartbeat: NodeHeartbeat, now: float
+    ) -> tuple[NodeHeartbeatResponse, bool]:
+        """Handle a peer's heartbeat. Returns the response, and True if a suspicion has ended.
+
+        Only a heartbeat with a matching digest counts as a sign of life. A node that is running but
+        no longer leads some of its groups must not hold up their elections.
+        """
+        state = self._peers.get(peer)
+        if state is None:
+            return NodeHeartbeatResponse(heartbeat.number, heartbeat.digest == 0), False
+        # A node that has restarted has lost its leaderships, so ask for its list in any case.
+        has_restarted = state.generation not in (0, heartbeat.generation)
+        agreed = heartbeat.digest == state.followed.digest and not has_restarted
+        state.generation = heartbeat.generation
+        return NodeHeartbeatResponse(heartbeat.number, agreed), agreed and self._restore_trust(
+            state, now
+        )
+
+    def note_group_list(self, peer: str, generation: int, now: float) -> bool:
+        """Record that `peer` has listed the groups it leads. Returns True if we trust it again."""
+        state = self._peers.get(peer)
+        if state is None:
+            return False
+        state.generation = generation
+        return self._restore_trust(state, now)
+
+    def note_failure_hint(self, peer: str, now: float) -> None:
+        """Record a sign that `peer` has failed, which briefly outweighs its heartbeats."""
+        state = self._peers.get(peer)
+        if state is not None:
+            state.hinted_at = now
+
+    def trust(self, peer: str, now: float) -> None:
+        """Withdraw any failure hint about `peer`, and restart the wait for its next heartbeat."""
+        state = self._peers.get(peer)
+        if state is not None:
+            state.heartbeat_at = now
+            state.missed_at = None
+            state.hinted_at = None
+
+    def _restore_trust(self, state: PeerState, now: float) -> bool:
+        # A heartbeat shortly after a failure hint may have been sent before the node died.
+        hold_s = self._config.evidence_delay_max
+        if state.hinted_at is not None and now < state.hinted_at + hold_s:
+            return False
+        was_suspected = state.missed_at is not None or state.hinted_at is not None
+        state.heartbeat_at = now
+        state.missed_at = None
+        state.hinted_at = None
+        return was_suspected
+
+    def _due_heartbeats(self, now: float) -> tuple[tuple[str, bool], ...]:
+        if self._heartbeat_at is None or now < self._heartbeat_at:
+            return ()
+        self._heartbeat_at = now + self._config.heartbeat_interval
+        self._number += 1
+        due = []
+        for peer, state in self._peers.items():
+            if state.led.groups:
+                # After a missing response the link is used too, in case datagrams are lost.
+                due.append((peer, state.awaits_response))
+                state.awaits_response = True
+        return tuple(due)
