@@ -1,8 +1,11 @@
-"""DDFS: replicated blobs and tags in a Kademlia key space, under an agreed layout.
+"""The distributed file system (DDFS): replicated blobs, and the tags that name them.
 
-`Storage` is the storage of one node; `LayoutMachine` is the state that the Raft group
-"layout" replicates, and `plan` says which changes are due. This package does no gossip, no
-elections and no jobs; what it needs of them is declared in `ports.py`. Start with `storage.py`.
+`Storage` is one node's part of the file system, and `storage.py` is the place to start reading.
+Data is placed according to the *layout*, which is the agreed list of storage nodes. `LayoutMachine`
+is the state machine with which Raft replicates the layout, and `plan` proposes changes to it.
+
+This package does not implement membership, elections or jobs. `ports.py` declares the interfaces
+that it needs from them.
 """
 
 from peerdisco_dht.blobs.acknowledgement import Durability

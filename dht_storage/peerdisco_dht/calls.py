@@ -1,4 +1,4 @@
-"""Methods that nodes call on each other, with the types of their requests and responses."""
+"""Typed descriptions of the remote methods that storage nodes call on each other."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 class Nothing(Message, frozen=True, array_like=True):
-    """A request or a response without content; no bytes on the wire."""
+    """An empty request or response, which is sent as zero bytes."""
 
 
 NOTHING = Nothing()
@@ -22,7 +22,7 @@ NOTHING = Nothing()
 
 @dataclass(frozen=True, slots=True)
 class Method(Generic[Q, A]):
-    """A method's name, with the types of its request and its response."""
+    """The name of a remote method, and the types of its request and response."""
 
     name: str
     request: type[Q]
@@ -30,17 +30,20 @@ class Method(Generic[Q, A]):
 
 
 def pack(message: object) -> bytes:
-    """Encode a request or a response."""
+    """Encode the request or response of a remote call as bytes."""
     return b"" if message is NOTHING else encode(message)
 
 
 def unpack(data: bytes, kind: type[T]) -> T:
-    """Decode a request or a response; raises BadMessage."""
+    """Decode a request or response of the type `kind`. Raises BadMessage if `data` is malformed."""
     return NOTHING if kind is Nothing else decode(data, kind)  # type: ignore[return-value]  # T is Nothing
 
 
 def complete(peer: str, responses: Sequence[T], requests: Sized) -> Sequence[T]:
-    """Return the responses if there is one for each request; raises BadMessage otherwise."""
+    """Check that a peer has sent exactly one response per request, and return the responses.
+
+    Raises BadMessage if the counts differ.
+    """
     if len(responses) != len(requests):
         raise BadMessage(
             f"incomplete response from {peer}: {len(responses)} of {len(requests)} items"

@@ -1,4 +1,4 @@
-"""What the parts of one node's storage share: the node, its machine, its peers, the layout."""
+"""The state that all storage components of one node share, and their background tasks."""
 
 from __future__ import annotations
 
@@ -21,25 +21,27 @@ from peerdisco_dht.ports import Disk, Members, NodeId, Rpc, Store
 logger = logging.getLogger(__name__)
 
 TASKS_MAX = 20_000
-"""Maximum number of background tasks; further work is refused."""
+"""Maximum number of background tasks. Further work is refused."""
 
 
 @dataclass(frozen=True)
 class StorageContext:
-    """The shared state of one node's storage; there is one for each start of the node.
+    """The dependencies and shared state of a node's storage. Each start of a node creates one.
 
     Attributes:
-        log: Store whose every commit is synced: register rows and the layout.
-        index: Store of the local blobs.
-        rpc: Calls to and from peers; methods are registered under "dht/".
-        rng: Random stream of this package, for pauses; never for names.
-        entropy: Unpredictable bytes, for names that must be unique.
-        wall_time: The wall clock, for the times of tags and the leases of blobs.
-        token_key: The cluster's 32-byte key for the tokens of tags; without it tokens can be
-            checked, but not read back.
-        is_ephemeral: Whether this node may vanish at any time, so that its copies never count.
-        is_internal_tag: Whether the system manages the tag of this name, which keeps no versions.
-        all_keep_versions: Whether all nodes run a release that keeps the versions of tags.
+        me: This node's ID.
+        log: The store for registers and the layout. It syncs every commit to disk.
+        index: The store that indexes this node's blobs.
+        rpc: Remote calls to and from peers. Storage methods are named "dht/...".
+        members: The nodes that appear to be alive.
+        rng: A random generator for retry pauses. It may repeat, so it must not generate names.
+        entropy: Returns unpredictable bytes, for names that must be unique.
+        wall_time: Returns the wall-clock time, for the timestamps of tags and the leases of blobs.
+        token_key: The cluster's 32-byte key for encrypting the access tokens of tags. Without it,
+            tokens can be verified but not read back.
+        is_ephemeral: True if this node may vanish at any time, so that its copies never count.
+        is_internal_tag: Returns True for the name of a system tag, which keeps no earlier versions.
+        all_keep_versions: Returns True if all nodes run a release that keeps versions of tags.
     """
 
     me: NodeId
@@ -70,22 +72,29 @@ class StorageContext:
         return EpochRpc(self.rpc, self.layouts)
 
     @cached_property
-    def _names(self) -> Callable[[], str]:
-        beginning, numbers = self.entropy(10).hex(), count(1)
-        return lambda: f"{beginning}-{next(numbers)}"
+    def _make_unique_name(self) -> Callable[[], str]:
+        prefix = self.entropy(10).hex()
+        numbers = count(1)
+        return lambda: f"{prefix}-{next(numbers)}"
 
     async def call(
         self, peer: NodeId, method: Method[Q, A], request: Q, *, timeout_s: float | None = None
     ) -> A:
-        """Call a peer and return its response; raises OSError or BadMessage."""
+        """Call a remote method on `peer`, and return the decoded response.
+
+        Raises OSError if the call fails, and BadMessage if the response is malformed.
+        """
         timeout_s = self.config.call_timeout_s if timeout_s is None else timeout_s
         data = await self.rpc.call(peer, method.name, pack(request), timeout=timeout_s)
         return unpack(data, method.response)
 
     def serve(self, method: Method[Q, A], handler: Callable[[NodeId, Q], Awaitable[A]]) -> None:
-        """Serve a method. A malformed request gets a malformed response."""
+        """Register `handler` to serve a remote method.
 
-        async def guarded(peer: NodeId, data: bytes) -> bytes:
+        A malformed request is logged, and answered with an empty response.
+        """
+
+        async def handle(peer: NodeId, data: bytes) -> bytes:
             try:
                 request = unpack(data, method.request)
             except BadMessage as error:
@@ -93,10 +102,10 @@ class StorageContext:
                 return b""
             return pack(await handler(peer, request))
 
-        self.rpc.serve(method.name, guarded)
+        self.rpc.serve(method.name, handle)
 
     def why_unversioned(self, tag: str) -> str:
-        """Return why a tag does not begin to keep its earlier versions; empty if it does."""
+        """Return the reason why `tag` may not start keeping earlier versions, or "" if it may."""
         if self.is_internal_tag(tag):
             return "internal tags keep no earlier versions"
         if not self.config.quarantine_s:
@@ -106,26 +115,25 @@ class StorageContext:
         return ""
 
     def unique(self) -> str:
-        """A name that was never used before, of letters, digits and a hyphen."""
-        return self._names()
+        """Return a new, globally unique name that consists of letters, digits and a hyphen."""
+        return self._make_unique_name()
 
 
 class Background:
-    """Runs work that outlives the call that began it, as child tasks of `run`.
+    """Runs background tasks that outlive the request that started them.
 
-    A put returns after two acknowledgements while the third copy is still being sent, and a quorum
-    round returns after a majority while the last acceptor still receives the value. The number of
-    such tasks is limited, and their expected failures are only logged.
+    For example, an upload returns after two replicas have acknowledged it, while the third copy is
+    still being sent. All such tasks are children of `run`, and are cancelled with it.
     """
 
     def __init__(self) -> None:
         self._group: asyncio.TaskGroup | None = None
         self._running = 0
         self.started = asyncio.Event()
-        """Set as soon as work can be started."""
+        """Set once `run` has begun, and tasks can be started."""
 
     async def run(self) -> None:
-        """Be the parent of all tasks until cancelled."""
+        """Accept background tasks until cancelled, and then cancel those that are still running."""
         async with asyncio.TaskGroup() as group:
             self._group = group
             self.started.set()
@@ -139,10 +147,10 @@ class Background:
         return self._group is not None
 
     def start(self, work: Coroutine[object, object, None]) -> asyncio.Task[None]:
-        """Run `work` in the background. Raises Unavailable when not running, or at the limit.
+        """Start `work` as a background task, and return the task.
 
-        OSError and Unavailable end the task and are logged; any other exception is a bug, and stops
-        the storage.
+        If `work` raises OSError or Unavailable, that is only logged. Any other exception is a bug,
+        and stops the storage. Raises Unavailable if the storage is stopped or has too many tasks.
         """
         if self._group is None or self._running >= TASKS_MAX:
             work.close()
@@ -150,15 +158,15 @@ class Background:
                 "the storage is overloaded" if self.is_running else "the storage is not running"
             )
         self._running += 1
-        task = self._group.create_task(self._guarded(work))
-        task.add_done_callback(lambda _: self._ended(work))
+        task = self._group.create_task(self._log_failures(work))
+        task.add_done_callback(lambda _: self._on_done(work))
         return task
 
-    def _ended(self, work: Coroutine[object, object, None]) -> None:
+    def _on_done(self, work: Coroutine[object, object, None]) -> None:
         self._running -= 1
         work.close()  # closes a coroutine whose task was cancelled before its first step
 
-    async def _guarded(self, work: Coroutine[object, object, None]) -> None:
+    async def _log_failures(self, work: Coroutine[object, object, None]) -> None:
         try:
             await work
         except (OSError, Unavailable) as error:

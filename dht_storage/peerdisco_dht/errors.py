@@ -1,7 +1,6 @@
-"""The errors of the storage, and what each of them left unchanged. Pure.
+"""The errors that the storage raises to its callers. This module is pure.
 
-Errors between machines are plain OSErrors and stay inside this package; a user of `Storage` sees
-only the errors below.
+Failed calls between nodes raise OSError, which stays inside this package.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ class TagDeleted(NoSuchTag):
 
     @staticmethod
     def describe(name: str) -> str:
-        """Return the message for users."""
+        """Return an error message that tells the user how to restore the deleted tag `name`."""
         return (
             f"tag {name!r} does not exist: it was deleted, and `peerdisco ddfs undelete {name}` "
             "restores it"
@@ -32,27 +31,27 @@ class TagDeleted(NoSuchTag):
 
 
 class NoSuchVersion(StorageError, LookupError):
-    """A version of a tag cannot be read; the message says why. Nothing was changed."""
+    """The requested version of a tag does not exist, or is no longer kept. Nothing was changed."""
 
 
 class NoSuchBlob(StorageError, LookupError):
-    """All nodes responded that they do not hold the blob."""
+    """The blob does not exist: every node that was asked has reported that it has no copy."""
 
 
 class Conflict(StorageError):
-    """The condition of a write did not hold. Nothing was changed."""
+    """A write's precondition, such as an expected version, was not met. Nothing was changed."""
 
 
 class Limit(StorageError, ValueError):
-    """The request is larger than what one tag or blob may hold. Nothing was changed."""
+    """The request exceeds a size limit of tags or blobs. Nothing was changed."""
 
 
 class StorageFull(StorageError):
-    """This node has no free space for a blob; another one may. Nothing was stored."""
+    """This node has too little free space for the blob. Another node may accept it."""
 
 
 class OverQuota(StorageError):
-    """A quota would be exceeded; the message names it, its usage and its limit."""
+    """The request would exceed a quota. The message names the quota, its usage and its limit."""
 
 
 class Unavailable(StorageError):
@@ -69,11 +68,11 @@ class Unavailable(StorageError):
 
 
 class Forgotten(StorageError):
-    """A retry came too late to know whether its first attempt took effect.
+    """A retry arrived too late to tell whether the first attempt took effect.
 
-    It was not applied now: applying an operation twice would be worse than refusing it.
+    The retry was not applied, because applying an operation twice would be worse than refusing it.
     """
 
 
 class Denied(StorageError, PermissionError):
-    """The caller's token does not allow this with the tag. Nothing was changed."""
+    """The caller's token does not permit this operation on the tag. Nothing was changed."""

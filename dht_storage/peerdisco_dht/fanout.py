@@ -16,13 +16,14 @@ T = TypeVar("T")
 async def ask_all(
     peers: Sequence[NodeId], ask: Callable[[NodeId], Awaitable[T]]
 ) -> dict[NodeId, T | Exception]:
-    """Ask all peers at once; return each one's response, OSError, StaleEpoch or BadMessage.
+    """Call `ask` for all peers concurrently, and return each peer's response or error.
 
-    The result is in the order of `peers`. This waits for the slowest; each call has its deadline.
+    OSError, StaleEpoch and BadMessage are returned as values, and other exceptions propagate. The
+    result is in the order of `peers`. This waits for the slowest call, so `ask` needs a timeout.
     """
     responses: dict[NodeId, T | Exception] = dict.fromkeys(peers, ConnectionError("not asked"))
 
-    async def one(peer: NodeId) -> None:
+    async def ask_peer(peer: NodeId) -> None:
         try:
             responses[peer] = await ask(peer)
         except (OSError, StaleEpoch, BadMessage) as error:
@@ -30,5 +31,5 @@ async def ask_all(
 
     async with asyncio.TaskGroup() as group:
         for peer in peers:
-            group.create_task(one(peer))
+            group.create_task(ask_peer(peer))
     return responses

@@ -1,7 +1,7 @@
-"""The health of the storage: what nodes hold, how full they are, their background work.
+"""Reports on the health of the storage: stored data, free space, repair and scrubbing.
 
-An inventory counts rows on request. A condition counts nothing: each node responds from memory, so
-it may be requested often.
+An *inventory* counts a node's blobs, and is expensive. A *condition* is a summary that each node
+keeps in memory, so it may be requested often.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from peerdisco_dht.repair.scrub import Scrub, ScrubState
 
 
 class Condition(Message, frozen=True, array_like=True):
-    """The state of one node's storage: its repair, its scrub and its disk."""
+    """A summary of one node's repair progress, checksum scrubbing and free disk space."""
 
     repair: RepairProgress = RepairProgress()
     scrub: ScrubState = ScrubState(0.0)
@@ -40,10 +40,11 @@ REPAIR = Method("dht/repair/now", Nothing, Nothing)
 
 
 class Health:
-    """Runs this node's scrub and cache eviction, and collects the condition of all nodes.
+    """Monitors the cluster's storage, and runs this node's scrubbing and cache eviction.
 
     Attributes:
-        news: Set when the condition has suddenly become worse; the waiting task clears it.
+        news: An event that is set when this node's condition suddenly gets worse. The task that
+            waits for it must clear it.
     """
 
     def __init__(
@@ -68,9 +69,7 @@ class Health:
             disk_space,
             blob_store,
             repair.missing.replicated_elsewhere,
-            lambda: any(
-                each.id == context.me for each in context.layouts.layout.placement.candidates()
-            ),
+            self._is_storage_node,
             context.wall_time,
             context.config.lease_s,
         )
@@ -79,8 +78,12 @@ class Health:
         context.serve(SCRUB, self._begin_scrub)
         context.serve(REPAIR, self._begin_repair)
 
+    def _is_storage_node(self) -> bool:
+        candidates = self._context.layouts.layout.placement.candidates()
+        return any(node.id == self._context.me for node in candidates)
+
     async def run(self) -> None:
-        """Scrub, and evict caches when space is low, until cancelled."""
+        """Verify stored blobs, and evict cached copies when space is low, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._scrub.run())
             group.create_task(self._evictor.run())
@@ -89,55 +92,59 @@ class Health:
         return await self._counter.inventory()
 
     async def copies(self, blobs: Sequence[str], attributes: Mapping[str, str]) -> Copies:
-        """Count the copies of some blobs of a tag with these attributes."""
+        """Count the copies of `blobs`, and report how many a tag with `attributes` wants."""
         return await count_copies(self._context, blobs, attributes)
 
     async def is_drained(self) -> bool | None:
-        """Whether all of this node's data has moved to others; None unless it is being drained."""
+        """Return True if this node has moved all its data to other nodes, and False if not yet.
+
+        Returns None if the node is not being drained.
+        """
         layout = self._context.layouts.layout
         entry = layout.node(self._context.me)
         if entry is None or entry.state is NodeState.UP:
             return None
-        old = (one.id for placement in layout.previous for one in placement.candidates())
-        return self._context.me not in old and not await self._counter.has_replicas()
+        old_nodes = (node.id for placement in layout.previous for node in placement.candidates())
+        return self._context.me not in old_nodes and not await self._counter.has_replicas()
 
     def condition(self) -> Condition:
         return Condition(self._repair.progress(), self._scrub.state, self._disk_space.space)
 
     @property
     def stored_bytes(self) -> int:
-        """The size of the copies that were written on this node since it started."""
+        """The number of bytes of blobs that this node has written since it started."""
         return self._blob_store.stored_bytes
 
     @property
     def repaired_bytes(self) -> int:
-        """The size of the copies that this node's repair has sent since it started."""
+        """The number of bytes that this node has sent to restore replicas since it started."""
         return self._repair.sent_bytes
 
     async def space(self) -> Space:
         return await self._disk_space.measure()
 
     def usable_bytes(self) -> int:
-        """How much more this node could store, as last measured; -1 before that."""
+        """Return how many more bytes this node can store, or -1 if it has not measured that yet."""
         return self._disk_space.usable_bytes
 
     async def conditions(self) -> Mapping[NodeId, Condition]:
-        """The condition of each node of the layout that responds."""
+        """Ask every live storage node for its health summary. Nodes that fail are omitted."""
         alive = self._context.members.alive()
         nodes = [node.id for node in self._context.layouts.layout.nodes if node.id in alive]
         responses = await ask_all(nodes, lambda node: self._context.call(node, CONDITION, NOTHING))
-        return {node: each for node, each in responses.items() if isinstance(each, Condition)}
+        return {node: reply for node, reply in responses.items() if isinstance(reply, Condition)}
 
     async def is_low(self) -> bool:
+        """Return True if any responding storage node is low on disk space."""
         conditions = await self.conditions()
-        return any(each.space.state is not SpaceState.OK for each in conditions.values())
+        return any(condition.space.state is not SpaceState.OK for condition in conditions.values())
 
     async def scrub(self) -> tuple[NodeId, ...]:
-        """Let every node begin to scrub now; returns those that do not respond."""
+        """Ask every storage node to verify its blobs now, and return those that did not respond."""
         return await self._call_all(SCRUB)
 
     async def repair(self) -> tuple[NodeId, ...]:
-        """Let every node look for missing copies now; returns those that do not confirm it."""
+        """Ask every storage node to restore missing copies now, and return those that failed."""
         return await self._call_all(REPAIR)
 
     async def _call_all(self, method: Method[Nothing, Nothing]) -> tuple[NodeId, ...]:

@@ -1,6 +1,6 @@
-"""The 160-bit key space that nodes, blobs and names share, and its 4096 partitions.
+"""Pure functions for the 160-bit key space that nodes, blobs and register names share.
 
-Pure functions. `layout/placement.py` assigns the partitions to nodes.
+The key space is divided into 4,096 partitions, which `layout/placement.py` assigns to nodes.
 """
 
 from __future__ import annotations
@@ -16,27 +16,27 @@ KEY_BYTES = 20
 PARTITION_BITS = 12
 PARTITIONS = 1 << PARTITION_BITS
 NAMES_CACHED_MAX = 4096
-"""Names whose partition is cached: each operation needs it several times."""
+"""How many names have their partition cached. Each operation needs it several times."""
 
 
 def key_of_name(name: str) -> bytes:
-    """The key of a register: the first 160 bits of its name's SHA-256."""
+    """Return the key of a register, which is the first 160 bits of the SHA-256 hash of its name."""
     return hashlib.sha256(name.encode()).digest()[:KEY_BYTES]
 
 
 def partition_of_key(key: bytes) -> int:
-    """The partition of a key: its first 12 bits."""
+    """Return the number of the partition that contains `key`, which is the key's first 12 bits."""
     return key[0] << 4 | key[1] >> 4
 
 
 @lru_cache(NAMES_CACHED_MAX)
 def partition_of_name(name: str) -> int:
-    """The partition of a register's name."""
+    """Return the number of the partition that stores the register `name`."""
     return partition_of_key(key_of_name(name))
 
 
 def key_of_node(node: str) -> bytes:
-    """The 160 bits of a printed node id; raises BadMessage when it is invalid."""
+    """Decode a base32 node ID into its 160-bit key. Raises BadMessage if the ID is invalid."""
     try:
         key = base64.b32decode(node.upper())
     except (binascii.Error, ValueError):
@@ -47,5 +47,5 @@ def key_of_node(node: str) -> bytes:
 
 
 def node_of_key(key: bytes) -> str:
-    """The printed form of a node's 160 bits."""
+    """Encode a node's 160-bit key as its lowercase base32 ID."""
     return base64.b32encode(key).decode().lower()

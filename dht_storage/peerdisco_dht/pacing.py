@@ -1,10 +1,8 @@
-"""Rate limits of background work, which are lower while there is foreground work.
+"""Rate limits for background work, so that it does not slow down clients and jobs.
 
-Repair and scrub take their bytes from a `Throttle` before they move them. While clients put or read
-blobs through this node, or tasks run on it, the busy rate applies; a moment after the last of them
-the full one, so that an idle node rebuilds as fast as it can.
-
-`Pace` never reads a clock; `Traffic` and `Throttle` know the loop's clock.
+Repair and scrubbing ask a `Throttle` for permission before they move data. A lower rate applies
+while the node serves clients or runs tasks. The full rate returns a moment afterwards, so that an
+idle node rebuilds lost replicas as fast as it can.
 """
 
 from __future__ import annotations
@@ -17,24 +15,27 @@ from typing import TypeVar
 T = TypeVar("T")
 
 STEP = 1000
-"""Items that a loop may handle before other tasks have their turn."""
+"""How many items a loop may handle before it yields to the event loop."""
 QUIET_S = 1.0
-"""How long the foreground counts as busy after its last operation."""
+"""How long the node still counts as busy after its last foreground operation."""
 STEP_S = 0.125
-"""Movers are given the bytes of this time at once."""
+"""A transfer process is granted this many seconds' worth of bytes at a time."""
 WAIT_S_MAX = 5.0
-"""The longest wait for the next piece: a transfer without progress would time out."""
+"""The longest pause that a throttle imposes. With longer pauses, transfers would time out."""
 
 
 async def in_steps(items: Iterable[T]) -> AsyncIterator[T]:
-    """Yield the items, with a turn for other tasks after every STEP: millions take seconds."""
+    """Iterate over `items`, and let other tasks run after every STEP items.
+
+    Use this in long loops, which would otherwise block the event loop for seconds.
+    """
     for number, item in enumerate(items, 1):
         yield item
         if number % STEP == 0:
             await asyncio.sleep(0)
 
 
-class Pace:
+class RateLimiter:
     """A rate limiter whose rate may differ from one reservation to the next."""
 
     def __init__(self) -> None:
@@ -48,48 +49,56 @@ class Pace:
 
 
 class Traffic:
-    """Knows whether this node has foreground work; `also` reports work other than for blobs."""
+    """Tracks whether this node is busy with foreground work, such as serving clients.
 
-    def __init__(self, also: Callable[[], bool] = lambda: False) -> None:
-        self._also = also
+    Args:
+        has_other_work: Returns True while the node is busy with something else, such as tasks.
+    """
+
+    def __init__(self, has_other_work: Callable[[], bool] = lambda: False) -> None:
+        self._has_other_work = has_other_work
         self._running = 0
-        self._ended = -QUIET_S
+        self._ended_at = -QUIET_S
 
     @contextmanager
     def foreground(self) -> Iterator[None]:
-        """Count the block as foreground work."""
-        loop = asyncio.get_running_loop()  # an abandoned generator ends the block outside of it
+        """Mark the node as busy for the duration of a `with` block."""
+        # Fetch the loop now, because an abandoned generator may leave the block outside the loop.
+        loop = asyncio.get_running_loop()
         self._running += 1
         try:
             yield
         finally:
             self._running -= 1
-            self._ended = loop.time()
+            self._ended_at = loop.time()
 
     def busy(self, now: float) -> bool:
-        """Whether foreground work is under way, or ended a moment ago."""
-        return self._running > 0 or now - self._ended < QUIET_S or self._also()
+        """Return True if foreground work is in progress, or ended less than QUIET_S seconds ago."""
+        return self._running > 0 or now - self._ended_at < QUIET_S or self._has_other_work()
 
 
 class Throttle:
-    """Limits one kind of background work on this node.
+    """Limits the bandwidth of one kind of background work, such as repair, on this node.
 
     Args:
-        bytes_per_s: The limit without foreground work.
-        busy_bytes_per_s: The limit while there is foreground work.
+        bytes_per_s: The limit while the node is otherwise idle.
+        busy_bytes_per_s: The limit while the node serves clients or runs tasks.
     """
 
     def __init__(self, traffic: Traffic, bytes_per_s: int, busy_bytes_per_s: int) -> None:
         self._traffic = traffic
-        self._full = bytes_per_s
-        self._busy = min(bytes_per_s, busy_bytes_per_s)
-        self._pace = Pace()
-        self.step_bytes = int(self._busy * STEP_S)
+        self._idle_rate = bytes_per_s
+        self._busy_rate = min(bytes_per_s, busy_bytes_per_s)
+        self._limiter = RateLimiter()
+        self.step_bytes = int(self._busy_rate * STEP_S)
 
     async def take(self, size: int, *, hurry: bool = False) -> None:
-        """Wait until this many bytes may move; with `hurry` the full rate always applies."""
+        """Wait until the rate limit allows another `size` bytes.
+
+        With `hurry`, the higher limit for an idle node applies even if the node is busy.
+        """
         now = asyncio.get_running_loop().time()
-        rate = self._busy if self._traffic.busy(now) and not hurry else self._full
-        wait_s = self._pace.reserve(size, rate, now)
+        rate = self._busy_rate if self._traffic.busy(now) and not hurry else self._idle_rate
+        wait_s = self._limiter.reserve(size, rate, now)
         if wait_s:
             await asyncio.sleep(wait_s)

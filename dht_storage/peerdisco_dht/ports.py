@@ -1,6 +1,6 @@
-"""What this package needs from outside, as Protocols: the machine, the peers, the members.
+"""The interfaces that the storage needs from its environment: network, disk and membership.
 
-The composition root passes in the real ones, the simulator and the tests theirs.
+The node passes in the real implementations. The simulator and the tests pass in their own.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 NodeId = str
-"""32 lower-case base32 characters: 160 bits."""
+"""A node's 160-bit ID, written as 32 lowercase base32 characters."""
 Address = tuple[str, int]
 Write = tuple[bytes, bytes | None]
 """One change of a store: a key and its new value, or None to delete the key."""
@@ -25,15 +25,15 @@ DatagramHandler = Callable[[NodeId, Address, bytes], None]
 
 
 class Rpc(Protocol):
-    """Calls between authenticated peers; `timeout` is seconds without progress.
+    """Remote calls between authenticated peers. A `timeout` is in seconds without progress.
 
-    Every failure is an OSError: ConnectionError when the call was not delivered, TimeoutError or
-    ConnectionResetError when it may have run.
+    Every failure raises an OSError. ConnectionError means that the call was not delivered, whereas
+    TimeoutError and ConnectionResetError mean that it may have run.
     """
 
     @property
     def movers(self) -> Movers:
-        """What carries large blobs."""
+        """The helper processes that transfer large blobs outside the event loop."""
 
     async def call(self, peer: NodeId, method: str, body: bytes, *, timeout: float) -> bytes:
         """Send a request and return the response."""
@@ -41,7 +41,7 @@ class Rpc(Protocol):
     def fetch(
         self, peer: NodeId, method: str, body: bytes, *, timeout: float
     ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """Send a request; the response is a stream of pieces, and a truncated one raises."""
+        """Send a request, and stream the response in chunks. A truncated stream raises OSError."""
 
     async def push(
         self,
@@ -52,24 +52,28 @@ class Rpc(Protocol):
         *,
         timeout: float,
         size: int | None = None,
-    ) -> bytes: ...
+    ) -> bytes:
+        """Send a request followed by the chunks from `source`, and return the response."""
 
     def serve(self, method: str, handler: CallHandler) -> None:
-        """Serve calls of a method."""
+        """Register `handler` to answer peers' `call` requests for `method`."""
 
     def serve_fetch(self, method: str, handler: FetchHandler) -> None:
-        """Serve fetches of a method with an async generator function."""
+        """Register an async generator function to answer peers' `fetch` requests for `method`."""
 
     def serve_push(self, method: str, handler: PushHandler) -> None:
-        """Serve pushes of a method."""
+        """Register `handler` to receive the streams that peers `push` to `method`."""
 
 
 class Movers(Protocol):
-    """Copy and hash ranges of files away from the event loop; after a failure they just stop."""
+    """Helper processes that copy and hash file ranges outside the event loop.
+
+    After a failure they stop early without raising, so the caller must check how much was done.
+    """
 
     @property
     def bytes_min(self) -> int:
-        """The size from which a transfer is worth a mover."""
+        """The smallest transfer, in bytes, for which a helper process is worth its overhead."""
 
     def copy(
         self,
@@ -78,58 +82,64 @@ class Movers(Protocol):
         target: Target,
         hashes: Sequence[bytes] = (),
     ) -> AsyncGenerator[int, None]:
-        """Append ranges of a node's files that have these hashes; yield each gain in bytes."""
+        """Copy ranges of files from `node` to `target`, and verify them against `hashes`.
+
+        Yields the number of newly copied bytes as the transfer progresses.
+        """
 
     async def hash(self, ranges: Sequence[FileRange]) -> bytes:
-        """The hashes of ranges of this node's files, joined."""
+        """Hash each of the given ranges of local files, and return the concatenated hashes."""
 
 
 class Members(Protocol):
-    """The nodes that seem to be alive. A hint: it routes, and never decides a quorum."""
+    """Reports which nodes appear to be alive.
+
+    This is only a hint for choosing which node to contact. It never determines a quorum.
+    """
 
     def alive(self) -> list[NodeId]:
-        """Sorted ids of the nodes that respond or are only suspected, oneself included."""
+        """Return the sorted IDs of all nodes not known to be dead, including this node."""
 
     def address_of(self, node: NodeId) -> Address | None:
-        """Where a member receives datagrams, when known."""
+        """Return the address at which `node` receives datagrams, or None if it is unknown."""
 
 
 class Datagrams(Protocol):
-    """Encrypted datagrams; the sender's id is authenticated."""
+    """Sends and receives encrypted datagrams whose senders are authenticated."""
 
     @property
     def local_address(self) -> Address:
         """The address at which this node receives datagrams."""
 
     def send(self, address: Address, channel: int, payload: bytes) -> bool:
-        """Hand a datagram to the network; False when it was dropped at once."""
+        """Send a datagram without any guarantee of delivery. Return False if it was not sent."""
 
     def subscribe(self, channel: int, handler: DatagramHandler) -> None:
-        """Receive the datagrams of a channel."""
+        """Call `handler` with every datagram that arrives on `channel`."""
 
 
 class Writer(Protocol):
     """A new file that is being written from its beginning."""
 
     async def write(self, chunks: Sequence[bytes]) -> None:
-        """Append the chunks."""
+        """Append `chunks` to the file."""
 
     async def skip(self, size: int) -> None:
-        """Go on behind bytes that a mover has written."""
+        """Advance the write position over `size` bytes that a transfer process has written."""
 
     async def sync(self) -> None:
         """Make every byte written so far survive a power cut."""
 
     async def close(self) -> None:
-        """Release the file; does not imply `sync`."""
+        """Close the file. This does not make its contents durable, which requires `sync`."""
 
 
 Target = Writer | asyncio.Transport | None
-"""Where a mover copies to: a file, a client's connection, or nowhere, which only verifies."""
+"""The destination of a copy: a file, a client's connection, or None to only verify the data."""
 
 
 class FileSystemSpace(Protocol):
-    """How full a file system is, in bytes."""
+    """The size and the free space of a file system, in bytes."""
 
     @property
     def free_bytes(self) -> int:
@@ -141,53 +151,60 @@ class FileSystemSpace(Protocol):
 
     @property
     def where(self) -> str:
-        """The directory, for messages."""
+        """The directory that was measured, for use in error messages."""
 
 
 class Disk(Protocol):
     """Files under the node's data directory, named by relative POSIX paths."""
 
     async def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
-        """Up to `size` bytes from `offset`."""
+        """Read up to `size` bytes of a file from `offset`, or the rest of it if `size` is None."""
 
     async def create(self, path: str, *, durable: bool = False, cached: bool = True) -> Writer:
-        """Create an empty file, and return its writer.
+        """Create an empty file, and return a writer for it.
 
-        A `durable` file will be synced; a file that is not `cached` need not stay in memory.
+        Pass `durable=True` if the file will be synced, and `cached=False` if its contents need not
+        stay in the page cache.
         """
 
     async def sync(self, path: str) -> None:
         """Make the bytes of an existing file survive a power cut."""
 
     async def rename(self, source: str, target: str) -> None:
-        """Rename durably: the directories are synced before this returns."""
+        """Rename a file, and sync the directories so that the new name survives a power cut."""
 
     async def size(self, path: str) -> int | None:
-        """Length in bytes, or None when there is no such file."""
+        """Return the size of a file in bytes, or None if it does not exist."""
 
     async def list(self, directory: str) -> list[str]:
-        """Sorted names in a directory; empty when there is no such directory."""
+        """Return the sorted names in a directory, or an empty list if it does not exist."""
 
     async def space(self) -> FileSystemSpace:
-        """How full the file system is."""
+        """Measure the size and the free space of the file system."""
 
     async def remove(self, path: str) -> None:
-        """Delete a file; a missing one is no error."""
+        """Delete a file, if it exists."""
 
     async def remove_tree(self, path: str) -> None:
-        """Delete a directory and all it holds; a missing one is no error."""
+        """Delete a directory and all its contents, if it exists."""
 
 
 class Store(Protocol):
-    """A durable ordered map with atomic batches; reads see committed batches only."""
+    """A durable, ordered key-value store with atomic batches. Reads see only committed data."""
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a key, or None."""
+        """Return the value of `key`, or None if it does not exist."""
 
     def scan(
         self, start: bytes, end: bytes, *, limit: int = 1000, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
-        """Up to `limit` pairs with start <= key < end, in key order or in reverse."""
+        """Return up to `limit` (key, value) pairs with start <= key < end, in key order.
+
+        With `reverse`, the pairs are returned in descending order.
+        """
 
     async def commit(self, writes: Sequence[Write]) -> None:
-        """Apply all writes or none, durably, in the order in which `commit` was called."""
+        """Apply `writes` atomically, and return when they are durable.
+
+        Batches take effect in the order in which `commit` was called.
+        """

@@ -1,8 +1,15 @@
-"""The storage of one node: its parts, and how they are connected.
+"""`Storage`: assembles one node's part of the distributed file system.
 
-Read this first. A node's storage offers `blobs`, `tags` and `registers` to the node's other parts
-and the same services to its peers. All of it follows one layout, which the composition root adopts
-from the Raft group "layout" (or from gossip); there are no elections here.
+It offers `blobs`, `tags` and `registers` to the rest of the node, and serves the same data to its
+peers. The components build on each other:
+
+    tags         mutable lists of blobs, with their earlier versions      tags/, versions/
+    registers    small values, replicated by consensus, which hold tags   registers/
+    blobs        immutable data, named by its hash                        blobs/
+    layout       which nodes store which partition of the keys            layout/
+
+Repair, scrubbing and garbage collection maintain the data in the background. The storage does not
+agree on the layout itself. The node passes each new layout to `adopt`, from Raft or from gossip.
 """
 
 from __future__ import annotations
@@ -78,17 +85,20 @@ from peerdisco_dht.versions.versioned_tags import VersionedTags
 
 
 class Storage:
-    """The storage of one node.
+    """One node's access to the cluster's blobs, tags and registers, and its share of that data.
+
+    Operations work only while `run` is running.
 
     Args:
-        datagrams: For Kademlia; None for a node without it.
-        owner_of: The owner that a plain register keeps alive, by key and value, if any: the garbage
-            collection keeps what a live owner has put.
-        is_over: Whether a plain register, by key and value, is as good as deleted.
-        busy: Whether the node has other foreground work, so that repair must yield.
+        datagrams: The transport for Kademlia lookups, or None to disable them.
+        owner_of: Given a plain register's key and value, returns the owner, such as a job, whose
+            blobs garbage collection must keep. Returns None if there is no such owner.
+        is_over: Given a plain register's key and value, returns True if the register is obsolete,
+            and may be removed like a deleted one.
+        busy: Returns True while the node has other foreground work, which slows repair down.
 
     Attributes:
-        few_copies: The tags on this node that request only one or two copies, with that number.
+        few_copies: The locally stored tags that request only one or two copies, with that number.
     """
 
     def __init__(
@@ -100,25 +110,23 @@ class Storage:
         is_over: Callable[[str, bytes], bool] = lambda _key, _value: False,
         busy: Callable[[], bool] = lambda: False,
     ) -> None:
-        config, self._background, self._layouts = (
-            context.config,
-            context.background,
-            context.layouts,
-        )
+        config = context.config
+        self._background = context.background
+        self._layouts = context.layouts
         self._why_unversioned = context.why_unversioned
-        self._owner_of, self._is_over = owner_of, is_over
+        self._owner_of = owner_of
+        self._is_over = is_over
         router = self._make_registers(context)
-        self._blob_store = BlobStore(context, leases := Leases(context.wall_time, config.lease_s))
-        traffic, disk_space, replica_sets = (
-            Traffic(busy),
-            DiskSpace(context.disk, config),
-            ReplicaSets(context.layouts),
-        )
-        throttle = partial(_throttle, traffic, config)
-        verifier, sender = (
-            Verifier(self._blob_store, throttle()),
-            Sender(context, self._blob_store),
-        )
+
+        # Blobs. Components that are not assigned to a name register their own RPC handlers.
+        leases = Leases(context.wall_time, config.lease_s)
+        self._blob_store = BlobStore(context, leases)
+        traffic = Traffic(busy)
+        disk_space = DiskSpace(context.disk, config)
+        replica_sets = ReplicaSets(context.layouts)
+        throttle = partial(_make_throttle, traffic, config)
+        verifier = Verifier(self._blob_store, throttle())
+        sender = Sender(context, self._blob_store)
         BlobService(
             context,
             self._blob_store,
@@ -144,14 +152,18 @@ class Storage:
             traffic,
             disk_space.check_put,
         )
-        segments = _Segments(self.blobs)
-        self._compactor = Compactor(router, context.background, segments)
-        self._pages = Pages(router, context.background, segments)
-        self.tags = VersionedTags(context, router, segments, pinner, self._pages)
-        self.few_copies = Watch(self._rows, router, TAG_PREFIX, _few_copies)
+
+        # Tags, and the accounting of their space.
+        segment_store = _BlobSegmentStore(self.blobs)
+        self._compactor = Compactor(router, context.background, segment_store)
+        self._pages = Pages(router, context.background, segment_store)
+        self.tags = VersionedTags(context, router, segment_store, pinner, self._pages)
+        self.few_copies = Watch(self._rows, router, TAG_PREFIX, _get_low_copy_count)
         self.usage = Usage(context, self.tags)
         self.tree = TagTree(self.usage, context.background)
         self.quotas = Quotas(self.registers, self.usage, context.background)
+
+        # Maintenance.
         self._requests = ReplicaRequests(
             context, self._blob_store, replica_sets, self.tags.named, self._repair.check_soon
         )
@@ -159,9 +171,9 @@ class Storage:
             context, self._blob_store, disk_space, self._repair, traffic, replica_sets
         )
         self.collector = self._make_collector(context, router)
-        objects = self.collector.object_to_earlier_release
+        objection = self.collector.object_to_earlier_release
         Participant(
-            context, self._blob_store, leases, replica_sets, self._repair, disk_space, objects
+            context, self._blob_store, leases, replica_sets, self._repair, disk_space, objection
         )
         self._tombstones = Tombstones(context, self._rows, self._is_dead)
         self.tombstone_collector = TombstoneCollector(context, router, self.collector)
@@ -174,21 +186,21 @@ class Storage:
         )
 
     def _make_registers(self, context: StorageContext) -> Router:
-        """Create this node's part of all registers; returns the router that reaches them."""
+        """Create this node's acceptor and proposer, and return a router that uses them."""
         self._rows = AcceptorRows(context.log, context.layouts, context.me)
         acceptors = Acceptors(context, self._rows)
-        proposer = Proposer(context, acceptors, self._rows, self._kind_of, self._observe)
+        proposer = Proposer(context, acceptors, self._rows, self._kind_of, self._on_commit)
         serve_registers(context, self._rows, proposer)
         self._handover = Handover(context, proposer)
         self.on_forgetting(proposer.drop_promises)
         return Router(context, proposer, acceptors)
 
     def _make_collector(self, context: StorageContext, router: Router) -> Collector:
-        """Create the parts of the garbage collection that find out which blobs are needed."""
+        """Create the components for the mark phase of garbage collection, and its coordinator."""
         is_low = self.health.is_low
         self._quarantine = Quarantine(router, context.wall_time, context.config.quarantine_s)
         self._retention = Retention(context, router, self.tags, self._pages, self.usage, is_low)
-        Marker(context, router, self._references)
+        Marker(context, router, self._read_references)
         return Collector(context, self.registers, is_low, self._retention.objection)
 
     async def run(self) -> None:
@@ -208,7 +220,7 @@ class Storage:
                 group.create_task(self.kademlia.run())
 
     async def wait_started(self) -> None:
-        """Return when `run` has begun to serve; before that operations raise Unavailable."""
+        """Wait until `run` has started the storage. Before that, operations raise Unavailable."""
         await self._background.started.wait()
 
     @property
@@ -216,15 +228,18 @@ class Storage:
         return self._layouts.layout
 
     def adopt(self, layout: Layout) -> bool:
-        """Adopt a newer layout, from any source; False when it is not newer."""
+        """Switch to `layout` if it is newer than the current one, and return True if it was."""
         return self._layouts.adopt(layout)
 
     def subscribe(self, listener: Callable[[Layout], None]) -> None:
-        """Call the listener with every layout that is adopted from now on, from any source."""
+        """Call `listener` with each new storage layout that this node adopts from now on."""
         self._layouts.subscribe(listener)
 
     def on_forgetting(self, listener: Callable[[], None]) -> None:
-        """Call the listener before the names of dead registers can be used again."""
+        """Call `listener` whenever the tombstones of deleted registers are about to be removed.
+
+        The names of those registers can then be used again, so cached facts about them must go.
+        """
         epoch = self.layout.forgetting.epoch
 
         def on_layout(layout: Layout) -> None:
@@ -236,11 +251,14 @@ class Storage:
         self.subscribe(on_layout)
 
     def replica_set(self, key: bytes) -> tuple[NodeId, ...]:
-        """The replica set of a 160-bit key, first choice first; empty without a layout."""
+        """Return the nodes that should store the blob with this key, in order of preference.
+
+        The result is empty if this node has not received a layout yet.
+        """
         return self._layouts.replica_set_of_key(key)
 
     def register_set(self, key: bytes) -> tuple[NodeId, ...]:
-        """Like `replica_set`, for the key of a register instead of a blob."""
+        """Return the nodes that store the register with this key, in order of preference."""
         return self._layouts.register_set(partition_of_key(key))
 
     async def put(
@@ -254,10 +272,10 @@ class Storage:
         durability: Durability | None = None,
         owner: str = TAG_OWNER,
     ) -> BlobInfo:
-        """Store a blob that the tag is to name, within the quotas of the tag and of the user.
+        """Store the data from `source` as a blob, within the quotas of `tag` and `user`.
 
-        If `size` is known, the quotas are checked before the first byte. Without `durability`
-        the tag's attribute counts.
+        This does not add the blob to the tag. If `size` is given, the quotas are checked against it
+        before any data is read. `durability` defaults to the tag's setting.
         """
         if replicas is not None:
             check_replicas(str(replicas))
@@ -279,32 +297,34 @@ class Storage:
             await self.quotas.admit(quotas, tags=int(is_new), named=named)
 
     async def movement(self, command: Command) -> Movement:
-        """What a change of the layout would move; nothing is changed."""
+        """Estimate how much data a change to the layout would move, without making the change."""
         sizes = (await self.health.inventory()).sizes()
         await asyncio.sleep(0)  # with hundreds of nodes, both `sizes` and `movement` take a while
         return movement(self.layout, command, sizes)
 
     def shares(self) -> dict[NodeId, int]:
-        """How many partitions each node stores."""
+        """Return the number of partitions that each storage node is assigned."""
         return shares_of([self._layouts.replica_set(partition) for partition in range(PARTITIONS)])
 
     async def handed_over(self, since: int | None = None) -> bool:
-        """Whether all registers are handed over to the current placement.
+        """Return True if all registers have moved to their new replicas after a layout change.
 
-        The leader of the layout asks this before it proposes FinishHandover; see `planner.plan`.
-        With `since` the result is False unless the current placement began in that epoch, so that a
-        leader whose state machine is ahead of this node cannot finish the wrong handover.
+        With `since`, the result is False unless the current placement began in that epoch. This
+        keeps a leader that knows a newer layout from finishing the wrong handover.
         """
         if since is not None and since != self.layout.since:
             return False
         return await self._handover.is_finished()
 
     def handover_s(self) -> float:
-        """How long this node's share of the handover still takes; -1 while that is unknown."""
+        """Estimate the seconds until this node has moved its registers, or return -1 if unknown."""
         return self._handover.estimate_remaining_s()
 
     def awaited(self) -> tuple[NodeId, ...]:
-        """Silent nodes that the handover waits for; if they never return, see `GiveUp`."""
+        """Return the dead nodes without which registers cannot move to their new replicas.
+
+        If these nodes never return, an operator must give them up (see `GiveUp`).
+        """
         return self._handover.find_blocking_nodes()
 
     def _kind_of(self, name: str) -> Kind:
@@ -315,45 +335,58 @@ class Storage:
             return VersionedKind(lambda: not self._why_unversioned(tag))
         raise BadMessage(f"unknown kind of register: {name!r:.40}")
 
-    async def _references(self, name: str, value: RegisterValue, generation: int) -> References:
-        """What a register names, for a generation of the garbage collection; 0 is a dry run."""
+    async def _read_references(
+        self, name: str, value: RegisterValue, generation: int
+    ) -> References:
+        """Return the blobs and owners that a register protects from garbage collection.
+
+        This also expires old versions and deleted tags, unless `generation` is 0 for a dry run.
+        """
+        # An unknown kind of register may reference blobs too, so it must fail the collection.
         self._kind_of(name)
         if name.startswith(TAG_PREFIX):
-            head = await self._quarantine.kept(name, value, generation)
-            if head is None:
-                return References()
-            try:
-                if generation:
-                    head = await self._retention.release(name, head, generation)
-                kept = await self._retention.kept_blobs(head)
-                blobs = [*await self.tags.named(head), *kept.blobs]
-            except StorageError as error:
-                tag = name.removeprefix(TAG_PREFIX)
-                raise Unavailable(
-                    f"cannot tell which blobs tag {tag} references: {error}"
-                ) from error
-            replicas = replicas_of(head.attributes)
-            return References(blobs, replicas=replicas, segments=[*segments(head), *kept.vital])
+            return await self._read_tag_references(name, value, generation)
         if value.data is None:
             return References()
         owner = self._owner_of(name.removeprefix(PLAIN_PREFIX), value.data)
         return References(owners=(owner,) if owner is not None else ())
 
+    async def _read_tag_references(
+        self, register: str, value: RegisterValue, generation: int
+    ) -> References:
+        head = await self._quarantine.kept(register, value, generation)
+        if head is None:
+            return References()
+        try:
+            if generation:
+                head = await self._retention.release(register, head, generation)
+            kept = await self._retention.kept_blobs(head)
+            blobs = [*await self.tags.named(head), *kept.blobs]
+        except StorageError as error:
+            tag = register.removeprefix(TAG_PREFIX)
+            raise Unavailable(f"cannot tell which blobs tag {tag} references: {error}") from error
+        replicas = replicas_of(head.attributes)
+        return References(blobs, replicas=replicas, segments=[*segments(head), *kept.vital])
+
     def _is_dead(self, name: str, value: RegisterValue) -> bool:
+        """Return True if a register is permanently deleted or obsolete, and may be removed."""
         if value.data is None:
             return value.hidden is None
         is_plain = name.startswith(PLAIN_PREFIX)
         return is_plain and self._is_over(name.removeprefix(PLAIN_PREFIX), value.data)
 
-    def _observe(self, name: str, content: object | None) -> None:
+    def _on_commit(self, name: str, content: object | None) -> None:
         if isinstance(content, TagHead) and not content.deleted:
             self._compactor.observe(name, content)
             self._pages.observe(name, content)
             self._requests.observe(name, content)
 
 
-def _few_copies(data: bytes) -> int | None:
-    """The copies of a tag that asks for one or two; also 1 if its puts wait for one only."""
+def _get_low_copy_count(data: bytes) -> int | None:
+    """Return how many copies an encoded tag requests if that is one or two, or else None.
+
+    A tag whose uploads wait only for the local copy counts as requesting one.
+    """
     if RESERVED.encode() not in data:  # most heads need not be decoded
         return None
     head = decode(data, TagHead)
@@ -362,13 +395,13 @@ def _few_copies(data: bytes) -> int | None:
     return copies if copies in (1, 2) and not head.deleted else None
 
 
-def _throttle(traffic: Traffic, config: StorageConfig) -> Throttle:
-    """Make a throttle for repair, which has one each for sending, receiving and reading."""
+def _make_throttle(traffic: Traffic, config: StorageConfig) -> Throttle:
+    """Create a bandwidth limit for repair. Sending, receiving and reading each have their own."""
     return Throttle(traffic, config.repair_bytes_per_s, config.repair_busy_bytes_per_s)
 
 
-class _Segments:
-    """Stores and reads the segments of tags as blobs."""
+class _BlobSegmentStore:
+    """Stores the older entries of long tags as blobs, and reads them back."""
 
     def __init__(self, blobs: Blobs) -> None:
         self._blobs = blobs

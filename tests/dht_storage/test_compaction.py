@@ -7,9 +7,9 @@ import asyncio
 import pytest
 
 from peerdisco_dht import Unavailable
-from peerdisco_dht.storage import _Segments
+from peerdisco_dht.storage import _BlobSegmentStore
 from peerdisco_dht.tags import compaction, head
-from peerdisco_dht.tags.compaction import run_to_merge
+from peerdisco_dht.tags.compaction import find_segments_to_merge
 from peerdisco_dht.tags.head import Entry, Item, Segment, TagHead
 from tests.dht_storage.conftest import in_cluster
 
@@ -36,7 +36,7 @@ def test_neighbours_are_merged_when_they_fill_a_segment(counts, behind, run):
     items: list[Item] = [
         Segment("b", abs(count), full=count < 0) if count else Entry(("u",)) for count in counts
     ]
-    due = run_to_merge(TagHead(tuple(reversed(items))))
+    due = find_segments_to_merge(TagHead(tuple(reversed(items))))
     found = [item.count for item in reversed(due[1]) if isinstance(item, Segment)] if due else []
     assert (due[0] if due else 0, found) == (behind, run)
 
@@ -90,7 +90,7 @@ def test_segments_with_long_urls_are_left_alone(world, monkeypatch):
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_an_unreadable_segment_does_not_prevent_other_merges(world, monkeypatch, is_silent):
     monkeypatch.setattr(head, "ITEMS_MAX", 40)
-    read = _Segments.read
+    read = _BlobSegmentStore.read
     tried: list[str] = []
 
     async def read_others(segments, blob, *, limit_bytes):
@@ -102,7 +102,7 @@ def test_an_unreadable_segment_does_not_prevent_other_merges(world, monkeypatch,
             await asyncio.Event().wait()
         raise Unavailable("its holders are gone")
 
-    monkeypatch.setattr(_Segments, "read", read_others)
+    monkeypatch.setattr(_BlobSegmentStore, "read", read_others)
 
     async def story(cluster):
         for number in range(60):

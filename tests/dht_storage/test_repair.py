@@ -16,7 +16,7 @@ from peerdisco_dht import Durability, RemoveNodes, SetVoters
 from peerdisco_dht.blobs.messages import Offer
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.blobs.service import HOLD, PUSH
-from peerdisco_dht.pacing import WAIT_S_MAX, Pace, Throttle, Traffic
+from peerdisco_dht.pacing import WAIT_S_MAX, RateLimiter, Throttle, Traffic
 from peerdisco_dht.repair import backlog as backlog_module
 from peerdisco_dht.repair import repair as repair_module
 from peerdisco_dht.repair.backlog import BACKOFF_S_MAX, BACKOFF_S_MIN, Backlog, Transfer
@@ -143,7 +143,7 @@ def test_what_is_left_is_what_was_added_and_not_finished(adds):
 
 
 def test_a_pace_lets_so_many_bytes_pass_and_no_more():
-    pace = Pace()
+    pace = RateLimiter()
     assert pace.reserve(50, 100, 7.0) == 0.0
     assert pace.reserve(50, 100, 7.0) == 0.5
     assert pace.reserve(10, 100, 7.0) == 1.0

@@ -93,7 +93,7 @@ async def test_versions_cost_what_their_changes_removed(cluster):
         del entries[hour * 7]
         entries.append((f"new-{hour}",))
         await tags.replace("a", entries)
-    _, head = await tags._open("a")
+    _, head = await tags._read_head("a")
     assert len(encode(head)) < 20_000
     kept = await cluster[0].storage._retention.kept_blobs(head)
     assert 0 < sum((await cluster[0].storage.usage.sizes(kept.blobs)).values()) < 30_000

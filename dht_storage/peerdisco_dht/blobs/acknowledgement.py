@@ -1,4 +1,4 @@
-"""When a put may be acknowledged, and which nodes get copies: pure rules."""
+"""Pure rules for which nodes receive a new blob, and when its upload may be acknowledged."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ QUORUM_COPIES = 2
 
 
 class Durability(enum.StrEnum):
-    """What an acknowledged put promises."""
+    """How many copies of a blob must be on disk before its upload is acknowledged."""
 
     LOCAL = "local"
     """This node has a synced copy; for data that can be recreated."""
@@ -25,14 +25,14 @@ class Durability(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Targets:
-    """Which nodes should receive copies.
+    """The nodes that should receive a new blob, and how many must confirm it.
 
     Attributes:
-        replica_set: The blob's first replicas, as many as were requested, first choice first.
-        now: Nodes to send to at once.
-        spares: Nodes to try, in order, when one of those fails.
-        copies: How many nodes must have a synced copy before the put is acknowledged.
-        zones: How many zones those copies must be in, unless no other node is left.
+        replica_set: The nodes where the blob belongs, in order of preference.
+        now: The nodes to send the blob to immediately.
+        spares: The nodes to try next, in order, if one of those fails.
+        copies: The number of synced copies that are needed to acknowledge the upload.
+        zones: The number of zones that those copies must span, if enough zones are available.
     """
 
     replica_set: tuple[NodeId, ...]
@@ -42,7 +42,7 @@ class Targets:
     zones: int
 
     def satisfied(self, holders: Sequence[NodeId], zone: Callable[[NodeId], str]) -> bool:
-        """Whether these holders are enough, in number and in zones, to acknowledge the put."""
+        """Return True if `holders` are enough nodes, in enough zones, to acknowledge the upload."""
         zones = dict.fromkeys(zone(node) for node in holders)
         return len(holders) >= self.copies and len(zones) >= self.zones
 
@@ -58,33 +58,45 @@ def choose_targets(
     durability: Durability,
     survives: int = 0,
 ) -> Targets:
-    """Choose the nodes that should receive a new blob.
+    """Choose the nodes that should receive a new blob, and how many copies to wait for.
 
-    Replicas that seem dead are not waited for: live nodes replace them, and repair moves the
-    copies later. `me` has the bytes already. `candidates` is the blob's whole replica set in the
-    layout, `nodes` are all nodes that store data, and `replicas` is the requested number of copies.
+    With quorum durability, live nodes stand in for dead replicas, and repair moves the copies
+    later.
 
-    A blob that replaces acknowledged data, such as a segment of a tag, must be as safe as that was
-    at once: it waits for enough copies that it `survives` so many losses, if enough nodes are left.
+    Args:
+        blob: The blob's ID.
+        me: This node, which already has the data, and is therefore the preferred substitute.
+        candidates: The blob's full replica set, in order of preference.
+        nodes: All nodes that store data.
+        alive: The nodes that appear to be alive.
+        zone: Returns a node's zone.
+        replicas: The requested number of copies.
+        durability: How many copies must be on disk before the upload is acknowledged.
+        survives: How many node failures the blob must survive immediately, if enough nodes are
+            left. A blob that replaces acknowledged data must be as safe as that data was.
     """
     replica_set = tuple(candidates[:replicas])
     if durability is Durability.LOCAL:
-        return Targets(replica_set, tuple(dict.fromkeys((me, *replica_set))), (), 1, 1)
-    living = [node for node in replica_set if node in alive]
+        receivers = tuple(dict.fromkeys((me, *replica_set)))
+        return Targets(replica_set, now=receivers, spares=(), copies=1, zones=1)
+    live_replicas = [node for node in replica_set if node in alive]
     others = [node for node in nodes if node in alive and node not in replica_set]
     spares = sorted(others, key=lambda node: (node != me, rank(blob, node)))
     if durability is Durability.ALL:
-        return Targets(replica_set, replica_set, (), len(replica_set), 1)
-    safe = min(survives + 1, len(living) + len(spares))
-    copies = min(max(QUORUM_COPIES, safe), len(replica_set))
-    zones = dict.fromkeys(zone(node) for node in (*living, *spares))
-    now = [*living, *spares[: max(0, copies - len(living))]]
+        return Targets(replica_set, now=replica_set, spares=(), copies=len(replica_set), zones=1)
+    safe_copies = min(survives + 1, len(live_replicas) + len(spares))
+    copies = min(max(QUORUM_COPIES, safe_copies), len(replica_set))
+    zones = dict.fromkeys(zone(node) for node in (*live_replicas, *spares))
+    now = [*live_replicas, *spares[: max(0, copies - len(live_replicas))]]
     rest = [node for node in spares if node not in now]
-    rest += [node for node in replica_set if node not in living]
+    # Replicas that seem dead are the last resort, because the failure detector may be wrong.
+    rest += [node for node in replica_set if node not in live_replicas]
     wanted_zones = max(1, min(copies, QUORUM_COPIES, len(zones)))
-    return Targets(replica_set, tuple(now), tuple(rest), copies, wanted_zones)
+    return Targets(
+        replica_set, now=tuple(now), spares=tuple(rest), copies=copies, zones=wanted_zones
+    )
 
 
 def rank(blob: str, node: NodeId) -> bytes:
-    """Sort key for nodes that differs between blobs and is the same on all nodes."""
+    """Return a sort key that orders nodes differently for each blob, as in rendezvous hashing."""
     return hashlib.sha256(f"{blob}/{node}".encode()).digest()

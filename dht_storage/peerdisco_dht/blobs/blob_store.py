@@ -1,11 +1,11 @@
-"""The blobs on this node: files, and small ones in the index; durable, and verified on every read.
+"""`BlobStore`: the blobs on this node's disk.
 
-A blob of more than 64 KiB is a plain file that can be recovered with `cp`. Smaller ones are rows of
-the index store, whose group commit is their only sync. The row of a blob is written last, so a blob
-with a row is complete, synced and verified. A corrupt copy is moved aside and its row removed, so
-that repair sends a good one.
+A blob of more than 64 KiB is a plain file, which can be recovered with `cp`. Smaller blobs are
+stored in the index, where many writes share one sync. A blob's row in the index is written last, so
+a blob that has a row is complete, synced and verified. A corrupt copy is moved aside and its row is
+removed, so that repair sends a good one.
 
-Nothing here communicates with other nodes; see `service.py`, `putting.py` and `reading.py`.
+Nothing here contacts other nodes. For that, see `service.py`, `putting.py` and `reading.py`.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ logger = logging.getLogger(__name__)
 
 INLINE_BYTES_MAX = 64 << 10
 BATCH_BYTES = 2 << 20
-"""Bytes that are passed to the disk at a time: each write costs a thread switch."""
+"""Writes are buffered up to this size, because each one costs a thread switch."""
 ROWS = b"dht/blob/"
 CHUNKS = b"dht/chunks/"
 INLINE = b"dht/inline/"
@@ -64,7 +64,7 @@ class CorruptCopy(Exception):
 
 
 class Spool:
-    """A file that is being received and may still become a blob."""
+    """A temporary file that receives a blob's data until the blob is complete and verified."""
 
     def __init__(self, path: str, writer: Writer) -> None:
         self.path = path
@@ -73,7 +73,7 @@ class Spool:
         self._waiting_bytes = 0
 
     async def write(self, parts: Sequence[bytes]) -> None:
-        """Append the parts of a chunk; they reach the file in batches."""
+        """Append `parts` to the file. Small writes are buffered."""
         self._waiting += parts
         self._waiting_bytes += sum(map(len, parts))
         if self._waiting_bytes >= BATCH_BYTES:
@@ -89,28 +89,33 @@ class Spool:
         await self.writer.close()
 
     async def flush(self) -> None:
-        batch, self._waiting, self._waiting_bytes = self._waiting, [], 0
+        batch = self._waiting
+        self._waiting = []
+        self._waiting_bytes = 0
         if batch:
             await self.writer.write(batch)
 
 
 class BlobStore:
-    """All copies of blobs on this node. Each gets a lease when it is put, pinned or handed over."""
+    """Stores this node's copies of blobs, and indexes their pins and leases.
+
+    Changes to one blob are serialized by a lock, and are durable when the method returns.
+    """
 
     def __init__(self, context: StorageContext, leases: Leases) -> None:
         self._context = context
         self._leases = leases
         self._locks = KeyedLocks()
         self._inline_files: dict[str, str] = {}
-        self._lost: list[Callable[[str], None]] = []
-        self._stored: list[Callable[[str], None]] = []
-        self._claimed: list[Callable[[str], None]] = []
+        self._lost_listeners: list[Callable[[str], None]] = []
+        self._stored_listeners: list[Callable[[str], None]] = []
+        self._claim_listeners: list[Callable[[str], None]] = []
         self._suspects: dict[str, None] = {}
         self.stored_bytes = 0
         """The size of all copies that were written since the node started."""
 
     async def clean(self) -> None:
-        """Remove the unfinished files of a crash; call before anything else."""
+        """Delete the temporary files of the previous run. Call this before any other method."""
         for directory in (SPOOL, INLINE_FILES):
             try:
                 await self._context.disk.remove_tree(directory)
@@ -118,68 +123,71 @@ class BlobStore:
                 logger.warning(f"event=remove_failed {directory=} {error=}")
 
     def on_lost(self, listener: Callable[[str], None]) -> None:
-        """Call the listener with the id of every copy that proves corrupt or unreadable."""
-        self._lost.append(listener)
+        """Call `listener` with a blob's ID whenever its copy appears corrupt or unreadable."""
+        self._lost_listeners.append(listener)
 
     def on_stored(self, listener: Callable[[str], None]) -> None:
-        """Call the listener with the id of every copy that has been written."""
-        self._stored.append(listener)
+        """Call `listener` with a blob's ID whenever a copy of it has been written here."""
+        self._stored_listeners.append(listener)
 
     def on_claimed(self, listener: Callable[[str], None]) -> None:
-        """Call the listener with each owner that has got a pin on another copy."""
-        self._claimed.append(listener)
+        """Call `listener` with an owner's name whenever that owner pins another local blob."""
+        self._claim_listeners.append(listener)
 
     def row(self, blob: str) -> BlobRow | None:
-        """This node's row of a blob, also of a released blob; None if there is no row."""
+        """Return a blob's index entry, or None. The entry may outlive the blob's data."""
         data = self._context.index.get(ROWS + blob.encode())
-        return self._row_of(blob, data) if data is not None else None
+        return self._decode_row(blob, data) if data is not None else None
 
-    def _row_of(self, blob: str, data: bytes) -> BlobRow:
-        """Decode a row; a corrupt one counts as having no copy."""
+    def _decode_row(self, blob: str, data: bytes) -> BlobRow:
+        """Decode a blob's index entry. A corrupt entry is treated as if there were no copy."""
         try:
             return decode(data, BlobRow)
         except BadMessage as error:
             if blob not in self._suspects:
                 logger.warning(f"event=corrupt_row {blob=} {error=}")
                 self.suspect(blob)
-            return BlobRow(0, Where.NOWHERE, Role.CACHE, Pins())
+            return BlobRow(size=0, where=Where.NOWHERE, role=Role.CACHE, pins=Pins())
 
     def holds(self, blob: str) -> bool:
         row = self.row(blob)
         return row is not None and row.where is not Where.NOWHERE
 
     def has_good(self, blob: str) -> bool:
-        """Whether a copy is here and is not suspected of being corrupt."""
+        """Return True if this node has a copy of the blob that is not suspected to be corrupt."""
         return self._is_usable(blob, self.row(blob))
 
     def _is_usable(self, blob: str, row: BlobRow | None) -> bool:
         return row is not None and row.where is not Where.NOWHERE and blob not in self._suspects
 
     def counts(self, blob: str) -> bool:
-        """Whether a copy is here that others may rely on: not a cache, which may be evicted."""
+        """Return True if this node has a healthy replica of the blob, and not just a cache."""
         row = self.row(blob)
         return row is not None and row.role is Role.REPLICA and self._is_usable(blob, row)
 
     def suspect(self, blob: str) -> None:
-        """Do not rely on a copy that may be corrupt or unreadable, until it is replaced."""
+        """Mark a copy as possibly corrupt, so that nothing relies on it until it is replaced."""
         self._suspects[blob] = None
-        for listener in self._lost:
+        for listener in self._lost_listeners:
             listener(blob)
 
     def count(self, after: str, limit: int) -> tuple[int, str]:
-        """Count up to `limit` rows after an id; also return the last id, or "" at the end."""
+        """Count up to `limit` index entries after the blob ID `after`.
+
+        Returns the count, and the ID at which to continue, which is empty at the end of the index.
+        """
         start = ROWS + after.encode() + b"\0"
         rows = self._context.index.scan(start, ROWS + b"\xff", limit=limit)
-        return len(rows), _id_in(rows[-1][0]) if len(rows) == limit else ""
+        return len(rows), _parse_id(rows[-1][0]) if len(rows) == limit else ""
 
     def scan(self, after: str, limit: int) -> list[tuple[str, BlobRow]]:
         start = ROWS + after.encode() + b"\0"
         rows = self._context.index.scan(start, ROWS + b"\xff", limit=limit)
-        named = [(_id_in(key), data) for key, data in rows]
-        return [(blob, self._row_of(blob, data)) for blob, data in named if is_id(blob)]
+        named = [(_parse_id(key), data) for key, data in rows]
+        return [(blob, self._decode_row(blob, data)) for blob, data in named if is_id(blob)]
 
     def owned_by(self, owner: str, after: str, limit: int) -> list[str]:
-        """Ids of the blobs that an owner has pinned here, after an id and in their order."""
+        """Return up to `limit` IDs of local blobs that `owner` has pinned, following `after`."""
         first = _owned_key(owner, "")
         rows = self._context.index.scan(
             first + after.encode() + b"\0", first + b"\xff", limit=limit
@@ -187,12 +195,15 @@ class BlobStore:
         return [key[len(first) :].decode(errors="replace") for key, _ in rows]
 
     async def spool(self, *, cached: bool = True) -> Spool:
-        """Create a file to receive a blob into; unless `cached`, it need not stay in memory."""
+        """Create a temporary file for an incoming blob.
+
+        With `cached=False`, its contents need not stay in the page cache.
+        """
         path = f"{SPOOL}/{self._context.unique()}"
         return Spool(path, await self._context.disk.create(path, durable=True, cached=cached))
 
     async def discard(self, spool: Spool) -> None:
-        """Remove a spool that did not become a blob."""
+        """Close and delete the temporary file of a blob that was not completed."""
         await spool.close()
         await self._delete(spool.path)
 
@@ -205,9 +216,10 @@ class BlobStore:
         lease: float | None = None,
         replicas: int = 0,
     ) -> Stored:
-        """Turn a synced file whose chunks were verified against the list into a durable replica.
+        """Move a file into the store as a blob, and record it durably in the index.
 
-        Without `lease`, the copy gets a fresh lease.
+        The file must already be synced, and verified against `chunks`. Without `lease`, the copy
+        gets a fresh lease.
         """
         blob = chunks.id
         async with self._locks.hold(blob):
@@ -218,11 +230,11 @@ class BlobStore:
             return await self._keep(blob, new, [hashes])
 
     def whole_copy(self, data: bytes, pins: Pins) -> Keep:
-        """Build the request that stores a blob from memory on another node."""
+        """Build a request that asks another node to store `data` as a blob with a fresh lease."""
         blob = chunk_list_of(data).id
         row = self.row(blob)
         replicas = row.replicas if row is not None and row.where is not Where.NOWHERE else 0
-        return Keep(blob, pins, data, self._leases.fresh(), replicas)
+        return Keep(id=blob, pins=pins, data=data, lease=self._leases.fresh(), replicas=replicas)
 
     async def keep_inline(
         self,
@@ -233,7 +245,10 @@ class BlobStore:
         lease: float | None = None,
         replicas: int = 0,
     ) -> Stored:
-        """Store a small, verified blob durably in the index; by default with a fresh lease."""
+        """Store a small blob durably in the index. The caller must have verified `data`.
+
+        Without `lease`, the copy gets a fresh lease.
+        """
         async with self._locks.hold(blob):
             content: Write = (INLINE + blob.encode(), data)
             lease = self._leases.of_copy(lease)
@@ -243,9 +258,10 @@ class BlobStore:
     async def hold(
         self, blob: str, pins: Pins, lease: float, replicas: int | None = None
     ) -> Stored:
-        """Merge pins and a lease into a copy that is here, and let it count as a replica.
+        """Merge another node's pins and lease into the local copy of a blob, making it a replica.
 
-        The number of copies wanted becomes `replicas` if that is given.
+        If all pins turn out to be released, the copy is deleted. `replicas`, if given, becomes the
+        requested number of copies. The result says whether this node has the blob.
         """
         async with self._locks.hold(blob):
             row = self.row(blob)
@@ -261,6 +277,7 @@ class BlobStore:
             if replicas is None:
                 replicas = row.replicas
             new = msgspec.structs.replace(row, pins=merged, role=Role.REPLICA, replicas=replicas)
+            # Repair repeats this request. Unless it brings news, garbage must stay in the trash.
             if lease > row.lease or merged.live != row.pins.live:
                 new = self._leases.touch(new, max(lease, row.lease))
             await self._commit(blob, row, new)
@@ -268,7 +285,7 @@ class BlobStore:
             return Stored(Copy.HELD, merged, replicas=replicas, trashed=trashed)
 
     async def pin(self, blob: str, pin: str) -> Stored:
-        """Protect a copy that is about to be referenced: restore it, and renew its lease."""
+        """Add a pin to the local copy of a blob, renew its lease, and take it out of the trash."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None or not self._is_usable(blob, row):
@@ -279,7 +296,7 @@ class BlobStore:
             return Stored(Copy.HELD, pins, replicas=row.replicas)
 
     async def release(self, blob: str, owner: str) -> None:
-        """Drop an owner's pins, and the copy when no pin is left."""
+        """Release the pins of `owner` on a blob, and delete the local copy if no pin remains."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None:
@@ -291,14 +308,14 @@ class BlobStore:
                 await self._remove(blob, row, pins)
 
     async def demote(self, blob: str) -> None:
-        """Turn a copy into a cache, once all replicas have the blob."""
+        """Turn a local replica into an evictable cache. All real replicas must have the blob."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is not None and row.where is not Where.NOWHERE:
                 await self._commit(blob, row, msgspec.structs.replace(row, role=Role.CACHE))
 
     async def set_replicas(self, blob: str, replicas: int) -> bool:
-        """Record how many copies are wanted; False if that is unchanged, or there is no copy."""
+        """Record the requested number of copies of a local blob, and return True if it changed."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None or row.where is Where.NOWHERE or row.replicas == replicas:
@@ -307,27 +324,30 @@ class BlobStore:
             return True
 
     async def settle(self) -> None:
-        """Wait until every change that is under way now is durable."""
+        """Wait until all changes to blobs that are currently in progress are durable."""
         await self._locks.settle()
 
     async def judge(self, blob: str, judgement: Judgement) -> Verdict:
-        """Let a garbage collection decide about a row, and carry out what it decides."""
+        """Call `judgement` on a blob's index entry under its lock, and carry out the verdict.
+
+        Garbage collection uses this, so that no pin can arrive between deciding and deleting.
+        """
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None or (row.where is Where.NOWHERE and blob in self._suspects):
                 return Verdict.KEEP  # only the row is corrupt: the bytes may be good
-            verdict, judged = judgement(blob, row)
+            verdict, updated = judgement(blob, row)
             if verdict is Verdict.REMOVE:
                 await self._forget(blob)
                 await self._drop_files(blob, row)
             elif verdict is Verdict.FORGET:
                 await self._forget(blob)
             else:
-                await self._commit(blob, row, judged)
+                await self._commit(blob, row, updated)
             return verdict
 
     async def remove_orphan(self, directory: str, name: str) -> bool:
-        """Remove a file if a crash left it without a row; return whether it was removed."""
+        """Delete a blob file if the index has no entry for it. Return True if it was deleted."""
         async with self._locks.hold(name):
             # A suspect's file may be good, with only its row corrupt.
             if self.holds(name) or name in self._suspects:
@@ -335,7 +355,7 @@ class BlobStore:
             return await self._delete(f"{directory}/{name}")
 
     async def evict(self, blob: str) -> bool:
-        """Drop a copy if it is only a cache; False when it has become a replica, or is gone."""
+        """Delete a cached copy of a blob. Return False if it is missing or has become a replica."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None or row.role is not Role.CACHE or row.where is Where.NOWHERE:
@@ -345,7 +365,7 @@ class BlobStore:
             return True
 
     async def drop(self, blob: str) -> None:
-        """Remove a copy from a node that leaves, since all replicas have the blob."""
+        """Delete the local copy of a blob unconditionally. Its replicas must have their copies."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is not None:
@@ -361,15 +381,18 @@ class BlobStore:
         return ChunkList(row.size, self._context.index.get(CHUNKS + blob.encode()) or b"")
 
     def is_bulk(self, size: int) -> bool:
-        """Whether a blob of this size is left to movers."""
+        """Return True if a blob of `size` bytes should be transferred by a helper process."""
         return size > INLINE_BYTES_MAX and size >= self._context.rpc.movers.bytes_min
 
     def file_on(self, node: NodeId, chunks: ChunkList) -> BlobFile:
-        """The file that a node has of a large blob."""
+        """Return a handle with which helper processes can copy a large blob's file from `node`."""
         return BlobFile(self._context.rpc.movers, node, file_path(chunks.id), chunks)
 
     async def unverified(self, blob: str, chunks: ChunkList, steps: Steps) -> range:
-        """Let a mover verify a large local copy; return the chunks that are left to the caller."""
+        """Verify a large local blob in a helper process, and return the chunks it did not verify.
+
+        The caller must check those chunks itself. For a small blob, these are all of its chunks.
+        """
         is_bulk = self.is_bulk(chunks.size) and chunks.matches(blob)
         if not is_bulk or await self._context.disk.size(file_path(blob)) != chunks.size:
             return range(chunks.count)
@@ -378,10 +401,10 @@ class BlobStore:
         return range(-(-verified // CHUNK_BYTES), chunks.count)
 
     async def read_chunk(self, blob: str, chunks: ChunkList, index: int) -> bytes:
-        """Read and verify one chunk of a local copy.
+        """Read and verify chunk number `index` of a local blob.
 
-        Raises CorruptCopy when its bytes are wrong (the copy was set aside), OSError when it
-        cannot be read.
+        Raises CorruptCopy, after setting the copy aside, if the hash is wrong. Raises OSError if
+        the chunk cannot be read.
         """
         chunk = await self.read_raw(blob, chunks, index)
         # A small blob's chunk list is computed from its bytes, so it must be compared with the id.
@@ -391,13 +414,13 @@ class BlobStore:
         return chunk
 
     async def set_aside(self, blob: str, index: int) -> bool:
-        """Remove a copy with a corrupt chunk, but keep its bytes: they may be the best ones left.
+        """Take a copy out of service because chunk number `index` appears to be corrupt.
 
-        The chunk is read again, since the copy may have been replaced meanwhile. False when there
-        is no corrupt copy. The bytes are moved first, since a file without a row is garbage.
+        The data is moved to a separate directory, because it may be the best that is left. Returns
+        False if there is no copy, or if the chunk is intact when it is read again.
         """
         was_suspect = blob in self._suspects
-        # Before any await: the reader may be cancelled when another copy is quicker.
+        # This must precede any await, because the reader is cancelled if another copy is quicker.
         self.suspect(blob)
         async with self._locks.hold(blob):
             row = self.row(blob)
@@ -406,6 +429,7 @@ class BlobStore:
                     self._suspects.pop(blob, None)
                 return False
             logger.error(f"event=corrupt_copy blob={blob}")
+            # The data is moved before the row is removed, because a file without a row is garbage.
             path = f"{SET_ASIDE}/{blob}"
             if row.where is Where.INLINE:
                 await self._write(path, self._context.index.get(INLINE + blob.encode()) or b"")
@@ -416,7 +440,7 @@ class BlobStore:
         return True
 
     async def _is_good(self, blob: str, index: int) -> bool:
-        """Whether a chunk of the copy that is here now has the right bytes."""
+        """Return True if chunk number `index` of the local copy is readable and intact."""
         chunks = self.chunk_list(blob)
         if chunks is None or not chunks.matches(blob):
             return False
@@ -426,7 +450,7 @@ class BlobStore:
             return False
 
     async def read_raw(self, blob: str, chunks: ChunkList, index: int) -> bytes:
-        """Read one chunk of a local copy; the caller must verify it."""
+        """Read chunk number `index` of a local blob without verifying it."""
         if chunks.size <= INLINE_BYTES_MAX:  # saves large blobs a row lookup for each chunk
             row = self.row(blob)
             if row is not None and row.where is Where.INLINE:
@@ -435,9 +459,9 @@ class BlobStore:
         return await self._read_file(blob, index, CHUNK_BYTES + (index == chunks.count - 1))
 
     async def path(self, blob: str) -> str | None:
-        """A file with the content of a copy that is here, for readers in other processes.
+        """Return the path of a local blob for other processes to read, or None if it is not here.
 
-        A small blob is written to a file for this, which lasts until the next start of the node.
+        A small blob is first written to a temporary file, which is removed at the next restart.
         """
         row = self.row(blob)
         if row is None or row.where is Where.NOWHERE:
@@ -460,11 +484,16 @@ class BlobStore:
             await writer.close()
 
     async def _keep(self, blob: str, new: BlobRow, writes: list[Write]) -> Stored:
-        """Write the row that makes a copy count; a replica never becomes a cache this way."""
+        """Commit the index entry of a newly written copy, merged with any existing entry."""
         row = self.row(blob)
-        pins, role, lease, replicas = new.pins, new.role, new.lease, new.replicas
+        pins = new.pins
+        role = new.role
+        lease = new.lease
+        replicas = new.replicas
         if row is not None:
-            pins, lease = merge(row.pins, pins), max(row.lease, lease)
+            pins = merge(row.pins, pins)
+            lease = max(row.lease, lease)
+            # Other nodes count on an existing replica, so it must not become an evictable cache.
             if row.role is Role.REPLICA and row.where is not Where.NOWHERE:
                 role = Role.REPLICA
             if row.where is not Where.NOWHERE:
@@ -478,7 +507,7 @@ class BlobStore:
         await self._write_row(blob, row, new, writes)
         self.stored_bytes += new.size
         self._suspects.pop(blob, None)
-        for listener in self._stored:
+        for listener in self._stored_listeners:
             listener(blob)
         return Stored(Copy.HELD, pins)
 
@@ -487,19 +516,20 @@ class BlobStore:
             await self._write_row(blob, row, new)
 
     async def _remove(self, blob: str, row: BlobRow, pins: Pins) -> None:
-        """Drop the bytes; the row stays to remember the released pins."""
-        new = BlobRow(row.size, Where.NOWHERE, row.role, pins, row.lease, row.touched)
-        await self._write_row(blob, row, new, _without_content(blob))
+        """Delete a blob's data, but keep its index entry to remember the released pins."""
+        new = BlobRow(row.size, Where.NOWHERE, row.role, pins, lease=row.lease, touched=row.touched)
+        await self._write_row(blob, row, new, _make_content_deletions(blob))
         await self._drop_files(blob, row)
 
     async def _forget(self, blob: str) -> None:
-        await self._write_row(blob, self.row(blob), None, _without_content(blob))
+        await self._write_row(blob, self.row(blob), None, _make_content_deletions(blob))
 
     async def _write_row(
         self, blob: str, old: BlobRow | None, new: BlobRow | None, others: Sequence[Write] = ()
     ) -> None:
-        """Replace or remove the row of a blob, and those of its owners."""
-        before, after = (owners_that_end(row.pins) if row else [] for row in (old, new))
+        """Atomically replace or delete a blob's index entry, and update the index of owners."""
+        before = owners_that_end(old.pins) if old else []
+        after = owners_that_end(new.pins) if new else []
         added = [owner for owner in after if owner not in before]
         await self._context.index.commit(
             [
@@ -510,7 +540,7 @@ class BlobStore:
             ]
         )
         for owner in added:
-            for listener in self._claimed:
+            for listener in self._claim_listeners:
                 listener(owner)
 
     async def _read_file(self, blob: str, index: int, size: int) -> bytes:
@@ -528,9 +558,9 @@ class BlobStore:
             await self._delete(inline_file)
 
     async def _delete(self, path: str) -> bool:
-        """Delete a file that no row names any more.
+        """Delete a file that the index no longer refers to, and return True on success.
 
-        If that fails, the garbage collection or the next start tries again.
+        A failure is only logged. Garbage collection or the next start will try again.
         """
         try:
             await self._context.disk.remove(path)
@@ -541,10 +571,7 @@ class BlobStore:
 
 
 class KeyedLocks:
-    """Serialises work on the same key and nothing else.
-
-    There is one lock for each key, kept only while it is held or awaited.
-    """
+    """A separate asyncio lock for each key, which exists only while it is held or awaited."""
 
     def __init__(self) -> None:
         self._locks: dict[str, tuple[asyncio.Lock, int]] = {}
@@ -573,7 +600,7 @@ class KeyedLocks:
 
 
 def file_path(blob: str) -> str:
-    """The path of a blob's file."""
+    """Return the path of a blob's file, relative to the node's data directory."""
     return f"{BLOBS}/{blob[3:5]}/{blob}"
 
 
@@ -581,10 +608,10 @@ def _owned_key(owner: str, blob: str) -> bytes:
     return OWNED + f"{owner}\0{blob}".encode()
 
 
-def _without_content(blob: str) -> list[Write]:
+def _make_content_deletions(blob: str) -> list[Write]:
     return [(CHUNKS + blob.encode(), None), (INLINE + blob.encode(), None)]
 
 
-def _id_in(key: bytes) -> str:
-    """The blob id in a row's key. A corrupt key gives an invalid id, with the same position."""
+def _parse_id(key: bytes) -> str:
+    """Return the blob ID in an index key. A corrupt key yields an invalid ID, not an error."""
     return key[len(ROWS) :].decode(errors="replace")

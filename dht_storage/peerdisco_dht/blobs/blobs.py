@@ -1,8 +1,9 @@
-"""The interface to blobs: put, get, read, delete, from any node.
+"""`Blobs`: the interface for storing, reading and deleting blobs from any node.
 
-A blob belongs to the replica set of its id, which is computed and not stored. Other nodes may have
-copies too: the node that received it keeps a cache, and other nodes replace those that are down.
-Putting is in `putting.py`, reading in `reading.py`, this node's copies in `blob_store.py`.
+A blob belongs on the replica set that is computed from its ID. Other nodes may have copies too. The
+node that received the upload keeps a cached copy, and other nodes stand in for dead replicas.
+
+`putting.py` implements uploads, `reading.py` reads, and `blob_store.py` this node's copies.
 """
 
 from __future__ import annotations
@@ -30,9 +31,9 @@ from peerdisco_dht.ports import NodeId
 
 
 class Blobs:
-    """The blobs of the cluster.
+    """Stores, reads and deletes immutable, content-addressed blobs anywhere in the cluster.
 
-    Methods raise BadName for an invalid blob id.
+    Methods that take a blob ID raise BadName if it is malformed.
     """
 
     def __init__(
@@ -64,43 +65,52 @@ class Blobs:
         owner: str = "",
         vital: bool = False,
     ) -> BlobInfo:
-        """Store a stream.
+        """Store the data from `source` as a blob, and return its ID and size.
 
-        When this returns, as many nodes as `durability` says have verified the hash and synced
-        their copies; the others follow. Equal content gives the same blob; each owner's claim to it
-        is tracked separately, see `delete`. A blob that is `vital` for the cluster's operation is
-        held in memory, and accepted even by a node whose disk is full; copies of a small one also
-        by nodes that are low on space.
+        When this returns, as many nodes as `durability` requires have verified and synced their
+        copies. The remaining copies follow in the background. Equal data yields the same blob, and
+        each `owner` holds its own pin on it (see `delete`).
 
-        Raises StorageFull when this node has no free space, Unavailable when too few nodes could
-        store it, Limit when it is too large, and whatever `source` raises.
+        Set `vital` for a blob that the cluster needs in order to operate. It is buffered in memory,
+        and accepted even if this node's disk is full.
+
+        Raises:
+            StorageFull: This node has no free space.
+            Unavailable: Too few nodes could store the blob.
+            Limit: The blob is too large.
         """
         if not vital:
             await self._admit()
-        options = PutOptions(replicas, durability, owner, vital)
+        options = PutOptions(replicas=replicas, durability=durability, owner=owner, vital=vital)
         return await self._tracked(options, self._putter.put(source, options))
 
     async def adopt(self, path: str, size: int, *, owner: str = "") -> BlobInfo:
-        """Store a file of this node's disk in place; it must not change any more.
+        """Turn a local file into a blob without copying it. The file must not change any more.
 
-        A large file is moved to the blobs, possibly also when this raises. Raises OSError when the
-        file has another size; otherwise as `put`.
+        A large file is moved away from `path`, possibly even if this method fails. Raises OSError
+        if the file does not have `size` bytes, and otherwise the same errors as `put`.
         """
         await self._admit()
         options = PutOptions(owner=owner)
         return await self._tracked(options, self._putter.adopt(path, size, options))
 
     async def admit(self, data: bytes) -> str:
-        """Return the id of bytes that are stored elsewhere or later; raises StorageFull if full."""
+        """Return the blob ID that `data` would have, without storing it.
+
+        Raises StorageFull if this node currently refuses uploads.
+        """
         await self._admit()
         return chunk_list_of(data).id
 
     async def pin(self, blobs: Sequence[str], *, owner: str) -> None:
-        """Claim existing blobs, as if the owner had put them. Raises NoSuchBlob and Unavailable."""
+        """Keep existing blobs alive for `owner`, as if that owner had uploaded them.
+
+        Raises NoSuchBlob if a blob is missing, and Unavailable if too few replicas respond.
+        """
         await self._pinner.pin(blobs, owner)
 
     async def _tracked(self, options: PutOptions, storing: Awaitable[BlobInfo]) -> BlobInfo:
-        """Store a blob in the foreground, and remember that it is pinned."""
+        """Await an upload as foreground work, and record that its blob needs no further pin."""
         began = asyncio.get_running_loop().time()
         with self._traffic.foreground():
             info = await storing
@@ -129,15 +139,16 @@ class Blobs:
     async def get(
         self, blob: str, *, offset: int = 0, size: int | None = None
     ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Stream at most `size` bytes from `offset`, in verified pieces of at most 1 MiB.
+        """Open a stream of up to `size` bytes of a blob, starting at `offset`.
 
-        Raises NoSuchBlob or Unavailable on entering; in mid-stream only Unavailable, when every
-        copy has failed. A range beyond the end is truncated.
+        The stream yields verified pieces of at most 1 MiB, and ends early at the end of the blob.
+        Entering the context raises NoSuchBlob or Unavailable. Reading raises Unavailable if every
+        copy fails.
         """
         check_id(blob)
         if offset < 0 or (size is not None and size < 0):
             raise Limit("invalid range: offset and size must not be negative")
-        reader = self._reader(blob)
+        reader = self._make_reader(blob)
         try:
             with self._traffic.foreground():
                 await reader.open(offset, size)
@@ -148,8 +159,12 @@ class Blobs:
 
     @asynccontextmanager
     async def open(self, blob: str) -> AsyncIterator[BlobReader]:
-        """Open a blob for a copy: `move` brings what it can, `pieces` the rest. Raises as `get`."""
-        reader = self._reader(check_id(blob))
+        """Open a reader that can copy a large blob to a file or socket outside the event loop.
+
+        Call the reader's `move` first, and then `pieces` for any bytes that `move` did not copy.
+        Raises NoSuchBlob or Unavailable if no copy can be found.
+        """
+        reader = self._make_reader(check_id(blob))
         try:
             with self._traffic.foreground():
                 await reader.open(0, None, moves=True)
@@ -170,18 +185,21 @@ class Blobs:
                 yield piece
 
     async def size(self, blob: str) -> int:
-        """Length in bytes; raises NoSuchBlob or Unavailable."""
+        """Return a blob's size in bytes. Raises NoSuchBlob or Unavailable if it is not found."""
         row = self._blob_store.row(check_id(blob)) if self._blob_store.holds(blob) else None
         if row is not None:
             return row.size
-        reader = self._reader(blob)
+        reader = self._make_reader(blob)
         try:
             return await reader.open(0, 0)
         finally:
             reader.close()
 
     async def read(self, blob: str, *, limit_bytes: int) -> bytes:
-        """Read a whole blob; raises Limit above `limit_bytes`, NoSuchBlob or Unavailable."""
+        """Return the whole contents of a blob.
+
+        Raises Limit if it exceeds `limit_bytes`, and NoSuchBlob or Unavailable if it is not found.
+        """
         parts: list[bytes] = []
         size = 0
         async with self.get(blob) as pieces:
@@ -193,42 +211,44 @@ class Blobs:
         return b"".join(parts)
 
     async def local_path(self, blob: str) -> str | None:
-        """The Disk path of this node's copy, or None when it has no good one.
+        """Return the path of this node's copy of a blob, or None if it has no intact copy.
 
-        The copy is verified first, unless it was recently, since a process that opens the file
-        verifies nothing.
+        The copy is verified first, unless that was done recently, because a process that opens the
+        file will not verify it.
         """
         if not await self._verifier.is_good(check_id(blob)):
             return None
         return await self._blob_store.path(blob)
 
     async def unverified_path(self, blob: str) -> str | None:
-        """The path of this node's copy, with only its size checked; the reader verifies it.
+        """Return the path of this node's copy of a blob, or None. Only its size is checked.
 
-        If the reader fails, `local_path` finds out whether the copy must be replaced.
+        The caller must verify the data. If that fails, it should call `local_path`, which detects a
+        corrupt copy and has it replaced.
         """
-        row, path = self._blob_store.row(check_id(blob)), await self._blob_store.path(blob)
+        row = self._blob_store.row(check_id(blob))
+        path = await self._blob_store.path(blob)
         if row is None or path is None or not self._blob_store.has_good(blob):
             return None
-        return (
-            path if await self._context.disk.size(path) == row.size else await self.local_path(blob)
-        )
+        if await self._context.disk.size(path) == row.size:
+            return path
+        return await self.local_path(blob)
 
     def replica_set(self, blob: str) -> tuple[NodeId, ...]:
-        """The nodes where the blob belongs now; computed, no I/O."""
+        """Return the nodes that should store a blob under the current layout, without any I/O."""
         return self._context.layouts.replica_set(partition_of_blob(check_id(blob)))
 
     async def holders(self, blob: str) -> list[NodeId]:
-        """Nodes that have a copy, replicas first; asks all live nodes."""
+        """Ask all nodes, and return those that have a copy of a blob, with its replicas first."""
         check_id(blob)
         holders, _ = await self._find_holders(blob)
         replica_set = self.replica_set(blob)
         return sorted(holders, key=lambda node: (node not in replica_set, node))
 
     async def exists(self, blob: str) -> bool:
-        """Whether a node that responds holds a copy.
+        """Return True if any reachable node has a copy of the blob.
 
-        Raises Unavailable when none does but some did not respond.
+        Raises Unavailable if no copy was found but some nodes did not respond.
         """
         if self._blob_store.holds(check_id(blob)):
             return True
@@ -238,10 +258,9 @@ class Blobs:
         return bool(holders)
 
     async def delete(self, blob: str, *, owner: str = "") -> None:
-        """Remove an owner's claim; the blob is deleted when no other owner has put the same bytes.
+        """Release the pin that `owner` holds on a blob. The blob is deleted if no pin remains.
 
-        Unreachable replicas learn it from the others later. Raises Unavailable when no replica can
-        be reached.
+        Unreachable replicas learn of the release later. Raises Unavailable if no replica responds.
         """
         check_id(blob)
         nodes = [
@@ -256,26 +275,29 @@ class Blobs:
             raise Unavailable(f"no replica of {blob} is reachable")
 
     async def disown(self, owners: Sequence[str], others: Sequence[str] = ()) -> None:
-        """Remove the claims of these owners on all blobs. The owners must never be used again.
+        """Release all pins of `owners` on all blobs. These owners must never be used again.
 
-        Each node is waited for at most one call timeout. Claims that a node of a release before
-        0.4.0 has recorded are not found.
+        `others` lists additional nodes that may have cached copies. Pins that were recorded by a
+        release before 0.4.0 are not found.
         """
         await self._pin_releaser.disown(owners, others)
 
     def local(self, *, after: str = "", limit: int = 1000) -> list[tuple[str, int]]:
-        """Ids and sizes of the copies on this node after an id, in order of ids."""
+        """Return one page of (ID, size) pairs for this node's blobs, ordered by ID."""
         rows = self._blob_store.scan(after, limit)
         return [(blob, row.size) for blob, row in rows if self._blob_store.holds(blob)]
 
-    def _reader(self, blob: str) -> BlobReader:
-        sources = self._sources(blob)
+    def _make_reader(self, blob: str) -> BlobReader:
+        sources = self._list_sources(blob)
         return BlobReader(
             self._context, blob, self._blob_store, sources, lambda: self._find_holders(blob)
         )
 
-    def _sources(self, blob: str) -> list[NodeId]:
-        """Nodes to ask, best first: this one, live replicas, earlier ones, the other replicas."""
+    def _list_sources(self, blob: str) -> list[NodeId]:
+        """Return the nodes to read a blob from, in order of preference.
+
+        This node comes first, then live replicas, live former replicas, and finally dead replicas.
+        """
         partition = partition_of_blob(blob)
         alive = self._context.members.alive()
         replica_set = self._context.layouts.replica_set(partition)
@@ -289,13 +311,13 @@ class Blobs:
         return [node for node in dict.fromkeys(candidates) if node != self._context.me or is_here]
 
     async def _find_holders(self, blob: str) -> tuple[list[NodeId], bool]:
-        """All nodes, alive or in the layout, that have a copy, and whether all responded."""
+        """Ask all nodes for a blob, and return those that have it and whether all responded."""
         layout = [node.id for node in self._context.layouts.layout.nodes]
         all_nodes = list(dict.fromkeys([*self._context.members.alive(), *layout]))
         responses = await ask_all(
             all_nodes, lambda node: self._context.call(node, HAS, Ids((blob,)))
         )
-        held = {node: each.held for node, each in responses.items() if isinstance(each, Held)}
+        held = {node: reply.held for node, reply in responses.items() if isinstance(reply, Held)}
         return [node for node, has in held.items() if any(has)], len(held) == len(responses)
 
 

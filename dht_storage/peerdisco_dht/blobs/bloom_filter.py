@@ -1,6 +1,6 @@
-"""A set of blob ids in two bytes each, with false positives and no false negatives. Pure.
+"""A Bloom filter for blob IDs (Bloom, 1970). This module is pure.
 
-See Bloom 1970. About one in 400 ids that were not added seems to be in it.
+It takes two bytes per ID and has no false negatives. About one lookup in 400 is a false positive.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ PROBES = struct.Struct("<4Q")
 
 
 class BloomFilter:
-    """Ids of blobs, as their 32 bytes.
+    """A compact set of 32-byte blob digests that may report false positives.
 
     Args:
-        expected: How many different ids will be added, approximately.
+        expected: The approximate number of distinct digests that will be added.
         seed: Filters with different seeds have different false positives.
     """
 

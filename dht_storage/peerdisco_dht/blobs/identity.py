@@ -1,8 +1,8 @@
-"""The name of a blob, and the chunk list with which each chunk is verified separately. Pure.
+"""Pure functions that compute a blob's ID, and verify its chunks.
 
-A blob is cut into chunks of 1 MiB. Its id is `b3-` and the BLAKE3 of its chunk hashes in order,
-followed by its size in 8 bytes. The chunk list can be verified against the id, and then each chunk
-against the list, in any order and from any source.
+A blob is split into chunks of 1 MiB. Its ID is `b3-` followed by the BLAKE3 hash of the chunks'
+hashes and the blob's size as 8 bytes. A reader verifies the list of chunk hashes against the ID,
+and can then verify each chunk on its own, in any order and from any source.
 """
 
 from __future__ import annotations
@@ -24,35 +24,35 @@ _ID = re.compile(r"b3-[0-9a-f]{64}")
 
 
 def check_id(blob: str) -> str:
-    """Return the id if it is valid; raises BadName."""
+    """Return `blob` if it is a well-formed blob ID, and raise BadName otherwise."""
     if not _ID.fullmatch(blob):
         raise BadName(f"invalid blob id: {blob!r:.80}")
     return blob
 
 
 def is_id(blob: str) -> bool:
-    """Whether this is a blob id."""
+    """Return True if `blob` is a well-formed blob ID."""
     return _ID.fullmatch(blob) is not None
 
 
 def digest_of(blob: str) -> bytes:
-    """The 32 bytes of an id."""
+    """Return the 32-byte hash that a blob ID spells in hexadecimal."""
     return bytes.fromhex(blob[3:])
 
 
 def key_of_blob(blob: str) -> bytes:
-    """The 160-bit key of a blob: the first bits of its hash."""
+    """Return a blob's position in the key space, which is the first 160 bits of its hash."""
     return bytes.fromhex(blob[3 : 3 + 2 * KEY_BYTES])
 
 
 def partition_of_blob(blob: str) -> int:
-    """The partition of a blob."""
+    """Return the number of the partition that stores the blob with this ID."""
     return partition_of_key(key_of_blob(blob))
 
 
 @dataclass(frozen=True, slots=True)
 class ChunkList:
-    """The size of a blob and the hashes of its chunks, one after the other."""
+    """A blob's size and the concatenated hashes of its 1 MiB chunks, which determine its ID."""
 
     size: int
     hashes: bytes
@@ -66,12 +66,12 @@ class ChunkList:
         return "b3-" + blake3(self.hashes + self.size.to_bytes(8, "big")).hexdigest()
 
     def matches(self, blob: str) -> bool:
-        """Whether this is the chunk list of that blob."""
+        """Return True if this size and these chunk hashes belong to the blob with the ID `blob`."""
         chunks = -(-self.size // CHUNK_BYTES)
         return len(self.hashes) == chunks * HASH_BYTES and self.id == blob
 
     def verifies(self, index: int, chunk: bytes) -> bool:
-        """Whether these are the bytes of a chunk."""
+        """Return True if `chunk` has the hash that is expected of chunk number `index`."""
         return blake3(chunk).digest() == self.hash_of(index)
 
     def hash_of(self, index: int) -> bytes:
@@ -79,10 +79,10 @@ class ChunkList:
 
 
 class Chunker:
-    """Cuts a stream of pieces into chunks, hashing them. Holds less than two chunks.
+    """Splits a stream into 1 MiB chunks and hashes them, buffering less than two chunks.
 
-    A chunk is returned as the pieces in which it arrived, and only those that cross its border are
-    copied: joining them would cost more than hashing them.
+    Each chunk is returned as a list of the pieces in which it arrived, because joining them would
+    cost more than hashing them.
     """
 
     def __init__(self) -> None:
@@ -100,20 +100,20 @@ class Chunker:
             end = start + self._missing
             self._add(piece[start:end])
             start = end
-            yield self._take()
+            yield self._finish_chunk()
         if start < len(piece):
             self._add(piece[start:])
 
     def skip(self, size: int, hashes: bytes) -> None:
-        """Add chunks that were hashed elsewhere."""
+        """Account for `size` bytes whose chunks another process has already hashed."""
         assert not self.size % CHUNK_BYTES, "they begin at a border"
         assert len(hashes) == -(-size // CHUNK_BYTES) * HASH_BYTES
         self.size += size
         self._hashes.append(hashes)
 
     def finish(self) -> list[bytes]:
-        """Return the parts of the last, shorter chunk; none if the data ended with a full chunk."""
-        return self._take() if self._parts else []
+        """End the stream, and return the pieces of the final partial chunk, if there is one."""
+        return self._finish_chunk() if self._parts else []
 
     def chunk_list(self) -> ChunkList:
         return ChunkList(self.size, b"".join(self._hashes))
@@ -123,15 +123,17 @@ class Chunker:
         self._missing -= len(part)
         self._hash.update(part)
 
-    def _take(self) -> list[bytes]:
-        parts, self._parts, self._missing = self._parts, [], CHUNK_BYTES
+    def _finish_chunk(self) -> list[bytes]:
+        parts = self._parts
+        self._parts = []
+        self._missing = CHUNK_BYTES
         self._hashes.append(self._hash.digest())
         self._hash = blake3()
         return parts
 
 
 def chunk_list_of(data: bytes) -> ChunkList:
-    """Hash bytes in memory into their chunk list."""
+    """Split `data` into chunks, and return their hashes and the total size."""
     starts = range(0, len(data), CHUNK_BYTES)
     hashes = [blake3(data[start : start + CHUNK_BYTES]).digest() for start in starts]
     return ChunkList(len(data), b"".join(hashes))

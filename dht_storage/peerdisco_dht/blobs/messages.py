@@ -1,4 +1,4 @@
-"""The messages about blobs between nodes, and the rows of blobs in the index. Pure."""
+"""The messages that nodes exchange about blobs, and their index rows. This module is pure."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Where(enum.StrEnum):
 
 
 class Verdict(enum.StrEnum):
-    """What a garbage collection decides about a row."""
+    """What garbage collection does with a node's copy of a blob."""
 
     KEEP = "keep"
     RESTORE = "revive"
@@ -43,11 +43,11 @@ class Verdict(enum.StrEnum):
 
 
 class Trashed(Message, frozen=True, array_like=True):
-    """A garbage collection marked a copy for deletion; it stays readable in the trash.
+    """Records when garbage collection marked a blob for deletion. The blob is still readable.
 
     Attributes:
-        generation: The generation of that collection.
-        at: Wall time of this node when that generation began here.
+        generation: The number of that garbage collection run.
+        at: This node's wall time when the run began here.
     """
 
     generation: int
@@ -55,14 +55,15 @@ class Trashed(Message, frozen=True, array_like=True):
 
 
 class BlobRow(Message, frozen=True, array_like=True):
-    """A node's copy of a blob.
+    """The index entry for one node's copy of a blob.
 
     Attributes:
-        lease: Wall time until which no garbage collection may trash the copy.
-        touched: The newest generation of the collection that this node knew when the blob was last
-            put, pinned or handed over; an older one may never trash it.
-        trashed: Set while the copy is marked for deletion.
-        replicas: Requested number of copies; 0 for the layout's number.
+        pins: The owners that need the blob, and those that have released it.
+        lease: The wall time until which garbage collection must keep the copy.
+        touched: The newest garbage collection run that this node knew when the blob was last stored
+            or pinned. That run and earlier ones must keep the copy.
+        trashed: When the copy was marked for deletion, or None if it is not marked.
+        replicas: The requested number of copies, or 0 for the cluster's default.
     """
 
     size: int
@@ -76,16 +77,16 @@ class BlobRow(Message, frozen=True, array_like=True):
 
 
 class Ids(Message, frozen=True, array_like=True):
-    """The blobs that a request is about."""
+    """A request that consists of a list of blob IDs."""
 
     ids: tuple[str, ...]
 
 
 class CheckRequest(Message, frozen=True, array_like=True):
-    """Ask which of these blobs a node has, and let it repair them.
+    """Asks a node which of these blobs it has, and to restore their missing replicas.
 
     Attributes:
-        report_only: Repair nothing, and report only copies that count as replicas.
+        report_only: True to repair nothing, and to report only replicas and not cached copies.
     """
 
     ids: tuple[str, ...]
@@ -93,24 +94,24 @@ class CheckRequest(Message, frozen=True, array_like=True):
 
 
 class Held(Message, frozen=True, array_like=True):
-    """For each requested blob, in order, whether the node has a copy."""
+    """A response that says, for each requested blob in order, whether the node has a copy."""
 
     held: tuple[bool, ...]
 
 
 class Sizes(Message, frozen=True, array_like=True):
-    """The size of each requested blob, in order; -1 where there is no copy."""
+    """A response with the size of each requested blob in order, or -1 if the node has no copy."""
 
     sizes: tuple[int, ...]
 
 
 class Hold(Message, frozen=True, array_like=True):
-    """Merge pins and a lease into the receiver's copy of a blob, if any; it becomes a replica.
+    """Asks a node to add pins and a lease to its copy of a blob, and to keep it as a replica.
 
     Attributes:
-        replicas: Requested number of copies, which nodes outside the replica set cannot know.
-        read_within_s: The receiver first reads its copy, unless it did within this time: the sender
-            is going to delete its own.
+        replicas: The requested number of copies, which nodes outside the replica set cannot know.
+        read_within_s: If not 0, the node must verify its copy unless it did so within this many
+            seconds, because the sender is about to delete its own.
     """
 
     id: str
@@ -121,7 +122,7 @@ class Hold(Message, frozen=True, array_like=True):
 
 
 class Holds(Message, frozen=True, array_like=True):
-    """A batch of Hold."""
+    """A batch of requests that ask a node to keep its copies of blobs as replicas."""
 
     items: tuple[Hold, ...]
 
@@ -140,14 +141,15 @@ class Copy(enum.StrEnum):
 
 
 class Stored(Message, frozen=True, array_like=True):
-    """The response to Hold, Keep and Offer.
+    """A node's response to a request to store, keep or pin a blob.
 
     Attributes:
-        pins: The pins of the copy, after merging.
-        reason: Why the request failed.
-        replicas: For an existing copy: the requested number.
-        arriving: For a missing copy: another node is sending it now.
-        trashed: For an existing copy: it is marked for deletion.
+        copy: Whether the node now has the blob, and if not, why.
+        pins: The pins of the node's copy, after merging.
+        reason: An error message, if the request failed.
+        replicas: The requested number of copies, if the node has the blob.
+        arriving: True if the blob is missing, but another node is already sending it.
+        trashed: True if the node's copy is marked for deletion.
     """
 
     copy: Copy
@@ -159,11 +161,11 @@ class Stored(Message, frozen=True, array_like=True):
 
 
 class PinRequest(Message, frozen=True, array_like=True):
-    """Pin the receiver's copies with a fresh lease, before the blobs are referenced.
+    """Asks a node to protect its copies of blobs from garbage collection before they are tagged.
 
     Attributes:
-        pin: The pin that each copy gets.
-        read: Verify the copies first, as there are few others.
+        pin: The name of the pin to add to each copy.
+        read: True to verify the copies first, because few others are left.
     """
 
     ids: tuple[str, ...]
@@ -172,13 +174,16 @@ class PinRequest(Message, frozen=True, array_like=True):
 
 
 class StoredItems(Message, frozen=True, array_like=True):
-    """The responses to Holds or a PinRequest, in order."""
+    """The responses to a batch of requests about blobs, in the order of the requests."""
 
     items: tuple[Stored, ...]
 
 
 class Keep(Message, frozen=True, array_like=True):
-    """Store this small blob as a replica; a `vital` one also on a disk that is low on space."""
+    """Asks a node to store a small blob, whose data is included, as a replica.
+
+    A `vital` blob is accepted even if the node is low on space.
+    """
 
     id: str
     pins: Pins
@@ -189,11 +194,12 @@ class Keep(Message, frozen=True, array_like=True):
 
 
 class Offer(Message, frozen=True, array_like=True):
-    """Store a blob as a replica: its bytes follow in this stream, or a mover pulls them.
+    """Asks a node to store a large blob as a replica. The data is transferred separately.
 
     Attributes:
-        background: Whether no client waits for the copy, so that it must not delay other transfers.
-        step_bytes: In the background: the most that is pulled for one Permit.
+        hashes: The concatenated hashes of the blob's chunks.
+        background: True if no client waits for the copy, so that it must not delay other transfers.
+        step_bytes: For a background transfer, the most bytes that may be pulled per Permit.
     """
 
     id: str
@@ -207,17 +213,21 @@ class Offer(Message, frozen=True, array_like=True):
 
 
 class Permit(Message, frozen=True, array_like=True):
-    """Asks to pull more bytes of an offered blob; it comes back when the sender's rate allows."""
+    """Asks a blob's sender for permission to pull `size` more bytes.
+
+    The sender returns the message when its rate limit allows the transfer.
+    """
 
     id: str
     size: int
 
 
 class Get(Message, frozen=True, array_like=True):
-    """Send a blob's chunks from `first` up to, not including, `end`; its Header comes first.
+    """Asks a node for a blob's Header, followed by the chunks from `first` up to before `end`.
 
     Attributes:
-        bulk_bytes: Unless 0: the size of blobs from which the reader's mover pulls the chunks.
+        bulk_bytes: If this is not 0 and the blob is at least this large, only the header is sent,
+            and the reader's transfer process fetches the chunks.
     """
 
     id: str
@@ -227,13 +237,13 @@ class Get(Message, frozen=True, array_like=True):
 
 
 class Header(Message, frozen=True, array_like=True):
-    """The beginning of a stream of chunks, after its own length in 4 bytes.
+    """The metadata that precedes a blob's chunks in a download. It is prefixed by a 4-byte length.
 
     Attributes:
-        found: Whether the node has a copy.
-        size: Bytes of the whole blob.
-        hashes: The hashes of the blob's chunks.
-        is_bulk: No chunks follow: they are left to the reader's mover.
+        found: True if the node has a copy.
+        size: The size of the whole blob in bytes.
+        hashes: The concatenated hashes of the blob's chunks.
+        is_bulk: True if no chunks follow, because the reader's transfer process will fetch them.
     """
 
     found: bool
@@ -243,20 +253,20 @@ class Header(Message, frozen=True, array_like=True):
 
 
 class ReplicaRequest(Message, frozen=True, array_like=True):
-    """A tag that names these blobs requests at least this number of copies."""
+    """Tells a node that a tag requires at least `replicas` copies of each of these blobs."""
 
     ids: tuple[str, ...]
     replicas: int
 
 
 class Release(Message, frozen=True, array_like=True):
-    """The owner no longer needs this blob."""
+    """Tells a node that `owner` no longer needs a blob, so that the owner's pins are released."""
 
     id: str
     owner: str
 
 
 class Disown(Message, frozen=True, array_like=True):
-    """Release all pins of these owners, which will never need a blob again."""
+    """Asks a node to release all pins of these owners, which will never need a blob again."""
 
     owners: tuple[str, ...]

@@ -1,7 +1,7 @@
-"""Has the node's movers copy, verify and hash the chunks of large blobs.
+"""Copies, verifies and hashes large blobs in *movers*, which are separate transfer processes.
 
-Movers may stop anywhere, without saying why. Callers then go on as they do for small blobs, chunk
-by chunk, which also finds out whether a copy is corrupt.
+A mover may stop at any point without giving a reason. The caller then continues chunk by chunk on
+the event loop, as for a small blob, which also reveals whether the copy is corrupt.
 """
 
 from __future__ import annotations
@@ -14,12 +14,15 @@ from peerdisco_dht.blobs.identity import CHUNK_BYTES, HASH_BYTES, ChunkList
 from peerdisco_dht.ports import FileRange, Movers, NodeId, Target, Writer
 
 STEP_BYTES_MAX = 1 << 30
-"""The most that a mover is given at once, since its order lists each chunk."""
+"""The most bytes in one request to a mover, because the request lists every chunk."""
 
 
 @dataclass(frozen=True, slots=True)
 class Steps:
-    """How a transfer is paced: `wait` gets the size of each step, before it is taken."""
+    """Rate-limits a transfer by dividing it into steps of `size_bytes`.
+
+    Before each step, the transfer awaits `wait` with the size of that step.
+    """
 
     size_bytes: int = STEP_BYTES_MAX
     wait: Callable[[int], Awaitable[object]] | None = None
@@ -30,9 +33,10 @@ UNPACED = Steps()
 
 @dataclass(slots=True)
 class FileWanted:
-    """The source of a put asks, between two chunks, for the file that a mover may write to.
+    """A request from an upload's source for the destination file, so it can write there directly.
 
-    If it gets none, it goes on with bytes.
+    The source yields this between two chunks, and the consumer sets `file`. If `file` stays None,
+    the source continues to yield bytes.
     """
 
     file: Writer | None = None
@@ -40,7 +44,10 @@ class FileWanted:
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """The next chunks of a put are in its file already. Only the blob's last one may be short."""
+    """A notice from an upload's source that `size` more bytes were written directly to the file.
+
+    `hashes` contains the hashes of these chunks. Only the blob's last chunk may be partial.
+    """
 
     size: int
     hashes: bytes
@@ -52,7 +59,7 @@ Piece = bytes | FileWanted | Moved
 
 @dataclass(frozen=True, slots=True)
 class BlobFile:
-    """The file of a large blob on some node."""
+    """The file of a large blob on some node, which transfer processes can copy and verify."""
 
     movers: Movers
     node: NodeId
@@ -62,13 +69,17 @@ class BlobFile:
     async def copy(
         self, start: int, stop: int, target: Target, steps: Steps = UNPACED
     ) -> AsyncGenerator[int, None]:
-        """Verify the chunks between two of their borders, and append them; see `Movers.copy`."""
+        """Verify the bytes from `start` to `stop`, which are chunk boundaries, and copy them.
+
+        Yields the number of bytes that were newly appended to `target`. After a failure, the
+        iteration ends early without raising.
+        """
         step = max(1, steps.size_bytes // CHUNK_BYTES) * CHUNK_BYTES
         while start < stop:
             end = min(stop, start + step)
             if steps.wait is not None:
                 await steps.wait(end - start)
-            ranges = _ranges(self.path, start, end)
+            ranges = _split_into_chunks(self.path, start, end)
             hashes = [self.chunks.hash_of(offset // CHUNK_BYTES) for _, offset, _ in ranges]
             async with aclosing(self.movers.copy(self.node, ranges, target, hashes)) as sizes:
                 async for size in sizes:
@@ -79,15 +90,15 @@ class BlobFile:
 
 
 async def hash_file(movers: Movers, path: str, size: int) -> ChunkList | None:
-    """The chunk list of the first `size` bytes of a local file; None if the movers stop."""
+    """Hash the first `size` bytes of a local file in a helper process. Return None on failure."""
     hashes: list[bytes] = []
     for start in range(0, size, STEP_BYTES_MAX):
-        ranges = _ranges(path, start, min(size, start + STEP_BYTES_MAX))
+        ranges = _split_into_chunks(path, start, min(size, start + STEP_BYTES_MAX))
         hashes.append(await movers.hash(ranges))
         if len(hashes[-1]) != len(ranges) * HASH_BYTES:
             return None
     return ChunkList(size, b"".join(hashes))
 
 
-def _ranges(path: str, start: int, stop: int) -> list[FileRange]:
+def _split_into_chunks(path: str, start: int, stop: int) -> list[FileRange]:
     return [(path, at, min(CHUNK_BYTES, stop - at)) for at in range(start, stop, CHUNK_BYTES)]

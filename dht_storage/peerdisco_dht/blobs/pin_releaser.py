@@ -1,9 +1,9 @@
-"""`PinReleaser`: releases all pins of owners that have ended, on all nodes.
+"""`PinReleaser`: releases the pins of owners that have ended, such as purged jobs, on all nodes.
 
-No list of an owner's blobs is complete: a put may succeed after its caller has given up, and copies
-lie outside of replica sets. So each node looks in its own store. One that misses the request is
-asked again for a while; after that it learns of released pins by repair, and garbage collection
-deletes the rest.
+No central list of an owner's blobs can be complete. An upload may succeed after its caller has
+given up, and copies may lie outside their replica sets. So each node searches its own index. A node
+that misses the request is asked again for a while. After that, it learns of released pins through
+repair, and garbage collection deletes the rest.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from peerdisco_dht.ports import NodeId
 
 DISOWN = Method("dht/blob/disown", Disown, Nothing)
 ENDED_MAX = 1000
-"""Ended owners that are remembered, to release late pins and to notify silent nodes."""
+"""How many ended owners are remembered, to release late pins and to notify unresponsive nodes."""
 OWNERS_AT_A_TIME = 64
-"""Owners whose pins are released together, so that they share commits."""
+"""How many owners have their pins released concurrently, so that they share commits."""
 LATE_S = 2.0
 """Late pins are released after this time, so that the put that brings them can end as usual."""
 RETRY_S = 5.0
@@ -36,11 +36,11 @@ RETRIES_MAX = 120
 
 
 class PinReleaser:
-    """Asks all nodes to release the pins of owners, and does so for this node's copies.
+    """Releases all pins of finished owners, such as purged jobs, so that their blobs are deleted.
 
     Args:
-        repair: Called with each blob that stays for another owner: a replica that has missed that
-            owner's pin deletes its copy.
+        repair: Called with each blob that stays here for another owner. A replica that has missed
+            that owner's pin deletes its copy, and needs a new one.
     """
 
     def __init__(
@@ -53,44 +53,48 @@ class PinReleaser:
         """For each ended owner, whether another release is due."""
         self._missed: dict[NodeId, BoundedDict[str, None]] = {}
         self._retries: dict[NodeId, int] = {}
-        blob_store.on_claimed(self._claimed)
+        blob_store.on_claimed(self._on_pinned)
         context.serve(DISOWN, self._serve)
 
     async def disown(self, owners: Sequence[str], others: Sequence[NodeId] = ()) -> None:
-        """Release all pins of these owners on all members; silent ones are asked again later.
+        """Release all pins of `owners` on every node. Unresponsive nodes are asked again later.
 
-        `others` are nodes that have only caches. They are asked once, since their caches expire.
+        `others` are nodes that have only cached copies. They are asked once, because caches expire.
         """
-        context, request = self._context, Disown(tuple(owners))
+        context = self._context
+        request = Disown(tuple(owners))
         alive = list(dict.fromkeys([context.me, *context.members.alive()]))
         asked = list(dict.fromkeys([*alive, *others]))
         responses = await ask_all(asked, lambda node: context.call(node, DISOWN, request))
-        for node in dict.fromkeys([*alive, *(one.id for one in context.layouts.layout.nodes)]):
+        storage_nodes = [node.id for node in context.layouts.layout.nodes]
+        for node in dict.fromkeys([*alive, *storage_nodes]):
             if isinstance(responses.get(node), Nothing):
                 continue
             if node not in self._missed:
-                context.background.start(self._ask_again(node))
+                context.background.start(self._retry(node))
                 self._missed[node] = BoundedDict(ENDED_MAX)
             self._retries[node] = RETRIES_MAX
             for owner in owners:
                 self._missed[node][owner] = None
 
     def forget(self) -> None:
-        """Release no more pins of ended owners: their names may be used again."""
+        """Stop releasing the pins of owners that have ended, because their names may be reused."""
         self._ended.clear()
         for missed in self._missed.values():
             missed.clear()
 
-    async def _ask_again(self, node: NodeId) -> None:
-        context, missed = self._context, self._missed[node]
+    async def _retry(self, node: NodeId) -> None:
+        context = self._context
+        missed = self._missed[node]
         while missed and self._retries[node]:
             self._retries[node] -= 1
             await asyncio.sleep(RETRY_S)
             request = Disown(tuple(missed))
             nodes = [node] if node == context.me or node in context.members.alive() else []
             responses = await ask_all(nodes, partial(context.call, method=DISOWN, request=request))
-            for owner in request.owners if isinstance(responses.get(node), Nothing) else ():
-                missed.pop(owner, None)
+            if isinstance(responses.get(node), Nothing):
+                for owner in request.owners:
+                    missed.pop(owner, None)
         del self._missed[node], self._retries[node]
 
     async def _serve(self, _peer: NodeId, request: Disown) -> Nothing:
@@ -102,7 +106,9 @@ class PinReleaser:
             await asyncio.wait([self._context.background.start(releasing)])
         return NOTHING
 
-    def _claimed(self, owner: str) -> None:
+    def _on_pinned(self, owner: str) -> None:
+        """Release a new pin soon if its owner has already ended, as after a delayed upload."""
+
         async def release_later() -> None:
             await asyncio.sleep(LATE_S)
             if owner in self._ended:

@@ -1,12 +1,12 @@
-"""Pinning: a blob must exist before a tag names it, and must not be collected afterwards.
+"""`Pinner`: ensures that a blob exists before a tag references it, and is not collected after.
 
-Before a change of a tag commits, the blobs that it names are pinned at their replicas: a node that
-has the bytes renews the lease of its copy, takes it out of the trash, and only then confirms. So no
-order of upload, tagging and garbage collection loses a blob: the collection skips leased and
-recently touched copies, and the next one finds the tag.
+Before a change to a tag commits, the blobs that it adds are pinned on their replicas. A node that
+has the blob renews the lease, takes the copy out of the trash, and only then confirms. So no order
+of uploading, tagging and garbage collection loses a blob. The current collection keeps copies that
+are leased or were recently touched, and the next collection finds the tag.
 
-A blob that was stored through this node for the same owner a moment ago was pinned and leased by
-its put, and is skipped here.
+A blob that the same owner has just uploaded through this node is skipped, because the upload has
+already pinned and leased it.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ EPOCH_CHANGES_MAX = 4
 RECENT_MAX = 50_000
 RECENT_S = 600.0
 LONE_COPY_READ_S = 60.0
-"""A scarce copy that was read this recently is not read again: that may outlast a call."""
+"""A copy that was verified this recently is not verified again, which could outlast a call."""
 REPLICATION_WAIT_S = 5.0
 """How long a change of a tag waits for repair when only one replica of a blob is left."""
 RECENT_SHARE = 4
@@ -43,10 +43,10 @@ RECENT_SHARE = 4
 
 
 class Pinner:
-    """Pins blobs at their replicas, and serves the same request for this node's copies.
+    """Protects blobs from garbage collection by pinning them on the nodes that store them.
 
     Args:
-        repair: Called with each blob here that has too few replicas.
+        repair: Called with the ID of each local blob that turns out to have too few replicas.
     """
 
     def __init__(
@@ -65,7 +65,10 @@ class Pinner:
         context.epochs.serve(PIN, self._serve)
 
     def note_put(self, blob: str, owner: str, began: float) -> None:
-        """Record an acknowledged put that started at `began`: its blob needs no further pin."""
+        """Record that `owner` has uploaded a blob, so that pinning it again soon can be skipped.
+
+        `began` is the event loop's time at the start of the upload.
+        """
         self._recent.put((blob, owner), began)
         since = began - self._recent_s
         while next(iter(self._recent.values())) < since:
@@ -74,16 +77,15 @@ class Pinner:
     async def pin_urls(
         self, entries: Sequence[Sequence[str]], owner: str, *, missing_ok: bool = False
     ) -> None:
-        """Pin every blob among the URLs of entries; raises NoSuchBlob, Unavailable or BadName."""
+        """Pin every blob that the URLs in `entries` refer to. Errors are as for `pin`."""
         blobs = [blob_id(url) for entry in entries for url in entry if url.startswith(BLOB)]
         await self.pin(blobs, owner, missing_ok=missing_ok)
 
     async def pin(self, blobs: Sequence[str], owner: str, *, missing_ok: bool = False) -> None:
-        """Pin blobs; return when enough copies of each are safe from the garbage collection.
+        """Pin `blobs` for `owner`, and return when enough copies are safe from garbage collection.
 
-        Raises NoSuchBlob when all nodes responded and none has one of them, and Unavailable when
-        too few nodes responded. With `missing_ok` a blob is skipped when no node that responds has
-        it: a silent node may be gone permanently, and collects nothing meanwhile.
+        Raises NoSuchBlob if all nodes report that a blob is missing, and Unavailable if too few
+        nodes respond. With `missing_ok`, a blob that no responding node has is skipped.
         """
         since = asyncio.get_running_loop().time() - self._recent_s
         wanted = [
@@ -108,7 +110,7 @@ class Pinner:
         }
         if not all(replica_sets.values()):
             raise Unavailable("this node has not received the storage layout yet")
-        held, _ = await self._ask(replica_sets, name)
+        held, _ = await self._pin_on_nodes(replica_sets, name)
         lacking = [
             blob
             for blob in blobs
@@ -116,25 +118,28 @@ class Pinner:
         ]
         if not lacking:
             return
+        # Copies may lie outside the replica set, for example on nodes that stood in for dead ones.
         nodes = [node.id for node in self._context.layouts.layout.nodes]
         all_nodes = tuple(dict.fromkeys([*self._context.members.alive(), *nodes]))
-        asks = dict.fromkeys(lacking, all_nodes)
+        blobs_by_node = dict.fromkeys(lacking, all_nodes)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + REPLICATION_WAIT_S
         while True:
             # The copies are verified too: if the others were collected, nothing could replace one
             # that is silently corrupt.
-            held, silent = await self._ask(asks, name, read=True)
+            held, silent = await self._pin_on_nodes(blobs_by_node, name, read=True)
             scarce = ""
             for blob in lacking:
                 copies = held.get(blob, 0)
                 enough = min(QUORUM_COPIES, len(replica_sets[blob]))
+                # With `missing_ok`, do not wait for a silent node, which may be gone for good.
                 if copies >= enough or (not copies and missing_ok):
                     continue
-                # Repair gives a last copy a stand-in, if the layout survives the silent nodes.
+                # Repair copies a last replica to another node, provided that the layout survives
+                # the loss of the silent nodes. Then it is worth waiting.
                 placement = self._context.layouts.layout.placement
-                is_mended = copies and len(silent) > 1 and placement.survives(silent)
-                if silent and (missing_ok or not is_mended):
+                can_be_repaired = copies and len(silent) > 1 and placement.survives(silent)
+                if silent and (missing_ok or not can_be_repaired):
                     raise Unavailable(
                         f"only {copies} replicas of {blob} are reachable; "
                         f"{silent[0]} does not respond"
@@ -148,19 +153,20 @@ class Pinner:
                 raise Unavailable(f"only one replica of {scarce} is left; retry when it has others")
             await asyncio.sleep(self._context.config.retry_s)
 
-    async def _ask(
+    async def _pin_on_nodes(
         self, nodes_by_blob: dict[str, tuple[NodeId, ...]], name: str, *, read: bool = False
     ) -> tuple[dict[str, int], list[NodeId]]:
-        """Pin blobs at nodes; return the number of pinned copies of each, and the silent nodes.
+        """Pin blobs on the given nodes, and return each blob's copy count and the failed nodes.
 
-        The copy of a blob with one requested replica counts as a quorum.
+        A blob for which only one replica was requested counts as having a quorum of copies.
         """
-        asks: dict[NodeId, list[str]] = {}
+        blobs_by_node: dict[NodeId, list[str]] = {}
         for blob, nodes in nodes_by_blob.items():
             for node in nodes:
-                asks.setdefault(node, []).append(blob)
+                blobs_by_node.setdefault(node, []).append(blob)
         responses = await ask_all(
-            list(asks), lambda node: self._ask_node(node, asks[node], name, read=read)
+            list(blobs_by_node),
+            lambda node: self._pin_on_node(node, blobs_by_node[node], name, read=read),
         )
         held: dict[str, int] = {}
         silent: list[NodeId] = []
@@ -174,18 +180,18 @@ class Pinner:
                 held[blob] = held.get(blob, 0) + (QUORUM_COPIES if replicas == 1 else 1)
         return held, silent
 
-    async def _ask_node(
+    async def _pin_on_node(
         self, node: NodeId, blobs: list[str], name: str, *, read: bool
     ) -> list[tuple[str, int]]:
-        """Pin blobs at one node; return those that it holds, each with its requested copies."""
+        """Pin blobs on one node, and return (ID, requested copies) for each blob that it has."""
         held = []
         for start in range(0, len(blobs), BATCH_MAX):
-            some = blobs[start : start + BATCH_MAX]
-            request = PinRequest(tuple(some), name, read)
+            batch = blobs[start : start + BATCH_MAX]
+            request = PinRequest(tuple(batch), name, read)
             timeout_s = self._context.config.call_timeout_s
             stored = await self._context.epochs.call(node, PIN, request, timeout_s=timeout_s)
-            responses = zip(some, complete(node, stored.items, some), strict=True)
-            held += [(blob, each.replicas) for blob, each in responses if each.copy is Copy.HELD]
+            responses = zip(batch, complete(node, stored.items, batch), strict=True)
+            held += [(blob, reply.replicas) for blob, reply in responses if reply.copy is Copy.HELD]
         return held
 
     async def _serve(self, _peer: NodeId, request: PinRequest) -> StoredItems:

@@ -1,10 +1,13 @@
-"""Which owners still need a blob: pure rules.
+"""Pure rules for pins, which record the owners that still need a blob.
 
-Equal content has one id, so two jobs may have made the same blob, and deleting the output of one
-must not delete that of the other. Every put leaves a *pin*: its owner and a unique number. A delete
-releases the pins of one owner that the replica knows, and a blob without pins is deleted. Replicas
-merge their pins: a released pin stays released, and an unreleased one holds the blob (an
-observed-remove set), so a merge never loses an acknowledged put.
+Equal content has one ID, so two jobs may produce the same blob. Deleting one job's output must not
+delete the other's. Every upload therefore leaves a *pin*, made of its owner and a unique number. A
+deletion releases those pins of one owner that the replica knows, and a blob without pins is
+deleted.
+
+Replicas merge their pins as an observed-remove set. A released pin stays released, and any other
+pin keeps the blob, so a merge never loses an acknowledged upload. For example, merging the live
+pins {a/1} with the live pins {b/2} and the released pins {a/1} leaves only b/2 live.
 """
 
 from __future__ import annotations
@@ -24,41 +27,41 @@ SEGMENT_OWNER = "tags"
 
 
 class Pins(Message, frozen=True, array_like=True):
-    """The pins of a blob, sorted: those that are `live` hold it, those `gone` were released."""
+    """The names of the pins that keep a blob (`live`), and of those released (`gone`)."""
 
     live: tuple[str, ...] = ()
     gone: tuple[str, ...] = ()
 
 
 def pin(owner: str, number: str) -> str:
-    """Make the name of a pin for an owner; `number` must never have been used before."""
+    """Return the name of a new pin for `owner`. `number` must never have been used before."""
     return f"{owner}/{number}"
 
 
 def owner_of(pin: str) -> str:
-    """The owner of a pin."""
+    """Return the owner's name from a pin name of the form "owner/number"."""
     return pin.rpartition("/")[0]
 
 
 def owners_that_end(pins: Pins) -> list[str]:
-    """The owners of live pins, except the shared one and those of tags, which never end."""
+    """Return the owners of live pins that can be released in bulk, such as jobs but not tags."""
     owners = map(owner_of, pins.live)
     return [owner for owner in owners if owner not in ("", TAG_OWNER, SEGMENT_OWNER)]
 
 
 def merge(ours: Pins, theirs: Pins) -> Pins:
-    """Merge the pins of two replicas. Each owner keeps one live pin, preferably from `ours`.
+    """Combine two replicas' pins of a blob. A pin that either replica has released stays released.
 
-    So an owner that deletes a blob and then puts it again can lose the copy of a replica that
-    missed the delete, until repair sends another. Only caches do this, which may lose blobs:
-    a job's claims end with its purge, after which its name is refused, and those of tags end only
-    with garbage collection.
+    Each owner keeps only one live pin, preferably the one in `ours`.
     """
     gone = sorted({*ours.gone, *theirs.gone})
     live: dict[str, str] = {}
-    for each in (*ours.live, *theirs.live):
-        if each == SHARED or each not in gone:
-            live.setdefault(each if each == SHARED else owner_of(each) + "/", each)
+    # With one pin per owner, an owner that deletes a blob and uploads it again can lose the copy on
+    # a replica that missed the deletion, until repair sends another. Only caches do this, and they
+    # may lose blobs. A purged job's name is refused, and tags never release their pins.
+    for name in (*ours.live, *theirs.live):
+        if name == SHARED or name not in gone:
+            live.setdefault(name if name == SHARED else owner_of(name) + "/", name)
     shared = SHARED in live or len(live) > LIVE_MAX
     pins = [SHARED] if shared else sorted(live.values())
     return Pins(tuple(pins), tuple(gone[-GONE_MAX:]))
@@ -66,7 +69,7 @@ def merge(ours: Pins, theirs: Pins) -> Pins:
 
 def release(pins: Pins, owner: str) -> Pins:
     """Return the pins with those of one owner moved from `live` to `gone`."""
-    mine = [each for each in pins.live if each != SHARED and owner_of(each) == owner]
-    live = tuple(each for each in pins.live if each not in mine)
-    gone = sorted({*pins.gone, *mine})
+    released = [name for name in pins.live if name != SHARED and owner_of(name) == owner]
+    live = tuple(name for name in pins.live if name not in released)
+    gone = sorted({*pins.gone, *released})
     return Pins(live, tuple(gone[-GONE_MAX:]))

@@ -1,16 +1,18 @@
-"""Storing a blob: receive, hash, store locally, replicate, acknowledge.
+"""`Putter`: receives a blob, hashes and stores it, and replicates it.
 
-The replica set of a stream is unknown until its last byte, so the receiving node spools it while
-hashing. Then it keeps its own copy (a replica if it belongs to the replica set, else a cache) and
-sends copies to the replica set in parallel (`sending.py`). A small blob is in memory, so that all
-nodes sync it at the same time. The put is acknowledged as soon as enough nodes have synced copies;
-the remaining ones continue in the background, and repair handles failures.
+A blob's replica set depends on its hash, which is unknown until the last byte. So the receiving
+node spools the stream to disk while hashing it. It keeps that copy, as a replica or a cache, and
+sends copies to the replica set in parallel (`sending.py`). A small blob stays in memory, so that
+all nodes sync it at the same time.
 
-A vital blob has no client that could try another node. If this node's disk cannot take it, it is
-sent from memory.
+The upload is acknowledged as soon as enough nodes have synced their copies. The remaining transfers
+continue in the background, and repair makes up for those that fail.
 
-Few streams are written at a time, but a slow client does not block others from the disk: it holds a
-slot only while there is something to write.
+A *vital* blob is written by the system itself, so there is no client that could try another node.
+If this node's disk cannot take it, it is sent from memory.
+
+Only a few streams are written at a time. An upload holds one of these slots only while it has data
+to write, so a slow client does not block the others.
 """
 
 from __future__ import annotations
@@ -52,11 +54,12 @@ _Results = asyncio.Queue[tuple[NodeId, Stored]]
 
 @dataclass(frozen=True, slots=True)
 class BlobInfo:
-    """A blob that was stored.
+    """The result of uploading a blob.
 
     Attributes:
-        id: The blob's id, without the scheme of its URL.
-        copies: Nodes that had a synced copy when the put was acknowledged.
+        id: The blob's ID, without a URL scheme.
+        size: The blob's size in bytes.
+        copies: The number of nodes that had a synced copy when the upload was acknowledged.
     """
 
     id: str
@@ -66,12 +69,12 @@ class BlobInfo:
 
 @dataclass(frozen=True, slots=True)
 class PutOptions:
-    """Options of a put.
+    """The options for uploading a blob.
 
     Attributes:
-        replicas: Requested copies, at most the replica set; None for the layout's number.
-        owner: Whose pin holds the blob.
-        vital: Whether the cluster's operation depends on the blob; see Blobs.put.
+        replicas: The number of copies, up to the size of the replica set, or None for the default.
+        owner: The owner for whom the blob is pinned.
+        vital: True if the cluster needs the blob to operate, so a full disk must not reject it.
     """
 
     replicas: int | None = None
@@ -81,7 +84,7 @@ class PutOptions:
 
 
 class Putter:
-    """Stores blobs that arrive at this node."""
+    """Stores the blobs that are uploaded to this node, and sends them to their replicas."""
 
     def __init__(
         self,
@@ -134,7 +137,8 @@ class Putter:
         return await self._spread(chunks.id, chunks.size, *kept)
 
     async def _hash(self, path: str, size: int) -> ChunkList:
-        disk, movers = self._context.disk, self._context.rpc.movers
+        disk = self._context.disk
+        movers = self._context.rpc.movers
         if self._blob_store.is_bulk(size) and (chunks := await hash_file(movers, path, size)):
             _check_size(path, await disk.size(path) or 0, size)
             return chunks
@@ -150,8 +154,10 @@ class Putter:
             raise Unavailable("this node has not received the storage layout yet")
 
     async def _put_whole(self, data: bytes, options: PutOptions) -> BlobInfo:
-        whole = replace(self._blob_store.whole_copy(data, self._pins(options)), vital=options.vital)
-        targets = self._targets(whole.id, options)
+        whole = replace(
+            self._blob_store.whole_copy(data, self._make_pins(options)), vital=options.vital
+        )
+        targets = self._choose_targets(whole.id, options)
         return await self._spread(whole.id, len(data), whole.pins, targets, whole)
 
     async def _put_large(
@@ -182,15 +188,18 @@ class Putter:
     async def _keep_file(
         self, path: str, chunks: ChunkList, options: PutOptions
     ) -> tuple[Pins, Targets]:
-        """Keep the local copy; returns its pins, and which nodes should have copies."""
-        pins, targets = self._pins(options), self._targets(chunks.id, options)
-        _check_held(await self._blob_store.keep_file(path, chunks, pins, self._role(targets)))
+        """Store a file as the local copy of a blob, and return its pins and target nodes."""
+        pins = self._make_pins(options)
+        targets = self._choose_targets(chunks.id, options)
+        _check_held(
+            await self._blob_store.keep_file(path, chunks, pins, self._choose_role(targets))
+        )
         return pins, targets
 
-    def _pins(self, options: PutOptions) -> Pins:
+    def _make_pins(self, options: PutOptions) -> Pins:
         return Pins((pin(options.owner, self._context.unique()),))
 
-    def _role(self, targets: Targets) -> Role:
+    def _choose_role(self, targets: Targets) -> Role:
         return Role.REPLICA if self._context.me in targets.now else Role.CACHE
 
     async def _write(self, spool: Spool, chunker: Chunker, piece: Piece) -> None:
@@ -208,43 +217,46 @@ class Putter:
         if chunker.size > BLOB_BYTES_MAX:
             raise Limit(f"blob too large: at most {BLOB_BYTES_MAX} bytes are allowed")
 
-    def _targets(self, blob: str, options: PutOptions) -> Targets:
+    def _choose_targets(self, blob: str, options: PutOptions) -> Targets:
         layout = self._context.layouts.layout
         nodes = [node.id for node in layout.nodes if node.state is NodeState.UP]
         durability = options.durability
+        # An ephemeral node may vanish at any time, so its own copy is never enough.
         if durability is Durability.LOCAL and self._context.is_ephemeral:
             durability = Durability.QUORUM
         return choose_targets(
-            blob,
-            self._context.me,
-            self._context.layouts.replica_set(partition_of_blob(blob)),
-            nodes,
-            self._members.alive(),
-            self._context.layouts.zone,
-            options.replicas or layout.replicas,
-            durability,
-            layout.failures_tolerated if options.vital else 0,
+            blob=blob,
+            me=self._context.me,
+            candidates=self._context.layouts.replica_set(partition_of_blob(blob)),
+            nodes=nodes,
+            alive=self._members.alive(),
+            zone=self._context.layouts.zone,
+            replicas=options.replicas or layout.replicas,
+            durability=durability,
+            survives=layout.failures_tolerated if options.vital else 0,
         )
 
     async def _spread(
         self, blob: str, size: int, pins: Pins, targets: Targets, whole: Keep | None = None
     ) -> BlobInfo:
-        """Send copies until enough are synced; leave the rest to the background.
+        """Send a blob to its target nodes, and return once enough of them have synced it.
 
-        The blob is on this node already, unless it comes `whole`. A small one is then written
-        meanwhile; for a large one this node is asked like any other, and may refuse.
+        The remaining transfers continue in the background. If `whole` is given, it contains the
+        data, which is not yet on this node's disk. Raises Unavailable if too few nodes succeed.
         """
         results: _Results = asyncio.Queue()
         spares = deque(targets.spares)
+        # A small blob is written locally below. For a large blob in memory, this node is asked like
+        # any other, and may refuse.
         is_here = whole is None or size <= INLINE_BYTES_MAX
         holders = [self._context.me] if is_here and self._context.me in targets.now else []
         asked = [node for node in targets.now if node not in holders]
         for node in asked:
-            self._begin(node, blob, pins, results, whole)
+            self._start_sending(node, blob, pins, results, whole)
         waiting = len(asked)
         if is_here and whole is not None:
             keep = self._blob_store.keep_inline
-            role = self._role(targets)
+            role = self._choose_role(targets)
             _check_held(await keep(blob, whole.data, pins, role, whole.lease, whole.replicas))
         if any(node not in targets.now for node in targets.replica_set):
             self._repair(blob)
@@ -264,37 +276,43 @@ class Putter:
                 )
             stored = None
             if waiting:
-                node, stored = await self._next(results, hurry=bool(spares))
+                node, stored = await self._wait_for_result(results, hurry=bool(spares))
             if stored is not None:
                 waiting -= 1
             if stored is not None and stored.copy is Copy.HELD:
                 holders.append(node)
                 continue
             reason = stored.reason if stored is not None else reason
+            # The transfer has failed or is slow, so involve another node.
             if spares:
-                self._begin(spares.popleft(), blob, pins, results, whole)
+                self._start_sending(spares.popleft(), blob, pins, results, whole)
                 waiting += 1
         return BlobInfo(blob, size, len(holders))
 
-    async def _next(self, results: _Results, *, hurry: bool) -> tuple[NodeId, Stored | None]:
-        """Wait for the next response; with `hurry`, return None after a call timeout."""
+    async def _wait_for_result(
+        self, results: _Results, *, hurry: bool
+    ) -> tuple[NodeId, Stored | None]:
+        """Wait for the next transfer to end, and return its node and result.
+
+        With `hurry`, give up after one call timeout, and return None as the result.
+        """
         try:
             async with asyncio.timeout(self._context.config.call_timeout_s if hurry else None):
                 return await results.get()
         except TimeoutError:
             return "", None
 
-    def _begin(
+    def _start_sending(
         self, node: NodeId, blob: str, pins: Pins, results: _Results, whole: Keep | None
     ) -> None:
-        """Send a copy in the background; the result also arrives when the storage stops."""
+        """Send a blob to `node` in the background, and always put the outcome into `results`."""
 
-        def ended(task: asyncio.Task[None]) -> None:
+        def on_done(task: asyncio.Task[None]) -> None:
             if task.cancelled() or task.exception():
                 results.put_nowait((node, Stored(Copy.FAILED, reason="the storage is stopping")))
 
         sending = self._send(node, blob, pins, results, whole)
-        self._context.background.start(sending).add_done_callback(ended)
+        self._context.background.start(sending).add_done_callback(on_done)
 
     async def _send(
         self,

@@ -1,11 +1,11 @@
-"""Reading a blob: nearest copy first, verified chunk by chunk, failing over in mid-stream.
+"""`BlobReader`: reads a blob from the nearest copy, and fails over in the middle of the stream.
 
-A *pump* is a background task that reads chunks from one source into a short queue. The reader
-starts a second pump when the first is slow to begin, takes the first that delivers a verified
-chunk, and when one fails continues from the same chunk with the next source. Only whole verified
-chunks reach the caller, so no byte is ever wrong or repeated.
+A *download* is a background task that reads chunks from one node into a short queue. If the first
+download is slow to begin, the reader starts another, and keeps whichever delivers a verified chunk
+first. If a download fails, the reader continues from the same chunk on the next node. Only whole,
+verified chunks reach the caller, so no byte is ever wrong or repeated.
 
-For a caller that wants a large blob in a file, a pump only finds a copy, and a mover brings it.
+If the caller wants a large blob in a file, a download only locates a copy, and a mover fetches it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from peerdisco_dht.errors import NoSuchBlob, Unavailable
 from peerdisco_dht.ports import NodeId, Target
 
 AHEAD_CHUNKS = 2
-"""Chunks that a pump reads ahead."""
+"""How many chunks a download reads ahead."""
 HEADER_BYTES_MAX = 64 << 20
 PASSES_MAX = 3
 """Maximum number of tries of one source in one read."""
@@ -36,11 +36,11 @@ FindHolders = Callable[[], Awaitable[tuple[list[NodeId], bool]]]
 
 
 class NotHeld(Exception):
-    """The source does not hold the blob."""
+    """The node that was asked for a blob has no copy of it."""
 
 
-class _Pump:
-    """Chunks from one source, from chunk `first` on."""
+class _Download:
+    """The state of a background task that reads a blob's chunks from one node into a queue."""
 
     def __init__(self, node: NodeId) -> None:
         self.node = node
@@ -57,15 +57,15 @@ class _Pump:
 
 
 class BlobReader:
-    """One read of one blob.
+    """Reads one blob, verifies every chunk, and switches to another copy if a node fails.
 
     Args:
-        sources: The nodes to ask, best first.
-        find_holders: Asked when all of them fail.
+        sources: The nodes to read from, in order of preference.
+        find_holders: Searches the whole cluster for copies, if all of `sources` fail.
 
     Attributes:
-        size: The blob's size, once it is open.
-        file: The copy that `move` reads; None if the blob is not for movers.
+        size: The blob's size in bytes, once `open` has returned.
+        file: The file that `move` copies, or None if the blob must be read with `pieces`.
     """
 
     def __init__(
@@ -81,37 +81,42 @@ class BlobReader:
         self._blob_store = blob_store
         self._sources = deque(sources)
         self._tried: dict[NodeId, int] = {}
-        self._again: list[NodeId] = []
+        self._retry_later: list[NodeId] = []
         self._find_holders = find_holders
         self._all_asked = False
         self._all_responded = False
         self._found = False
-        self._pump: _Pump | None = None
-        self._running: list[_Pump] = []
-        self._first = 0
+        self._download: _Download | None = None
+        self._running: list[_Download] = []
+        self._next_index = 0
         self._end: int | None = None
-        self._moves = False
+        self._uses_mover = False
         self.size = 0
         self.file: BlobFile | None = None
 
     async def open(self, offset: int, size: int | None, *, moves: bool = False) -> int:
-        """Find a copy; returns the size of the blob. With `moves`, a large one is not read yet.
+        """Find a copy of the blob, start reading at `offset`, and return the blob's total size.
 
-        Raises NoSuchBlob when all responded that they do not hold it, Unavailable when some could
-        not be reached.
+        With `moves`, a large blob is only located, so that `move` can copy it. Raises NoSuchBlob if
+        no node has the blob, and Unavailable if no copy is readable or some nodes did not respond.
         """
-        self._first, self._moves = offset // CHUNK_BYTES, moves
+        self._next_index = offset // CHUNK_BYTES
+        self._uses_mover = moves
         if size is not None:
-            self._end = max(self._first, -(-(offset + size) // CHUNK_BYTES))
-        self._pump = await self._connect()
-        assert self._pump.chunks is not None
-        self.size = self._pump.chunks.size
-        if self._pump.is_bulk:
-            self.file = self._blob_store.file_on(self._pump.node, self._pump.chunks)
+            self._end = max(self._next_index, -(-(offset + size) // CHUNK_BYTES))
+        self._download = await self._connect()
+        assert self._download.chunks is not None
+        self.size = self._download.chunks.size
+        if self._download.is_bulk:
+            self.file = self._blob_store.file_on(self._download.node, self._download.chunks)
         return self.size
 
     async def move(self, offset: int, size: int, target: Target) -> AsyncGenerator[int, None]:
-        """Let a mover append as much of a range as it can; yield each gain. Works after `close`."""
+        """Copy as much of a byte range as possible to `target`, using a transfer process.
+
+        Yields the number of newly copied bytes as it progresses. The caller must read the rest with
+        `pieces`. This method still works after `close`.
+        """
         stop = offset + size
         stop = self.size if stop >= self.size else stop - stop % CHUNK_BYTES
         if self.file is None or offset % CHUNK_BYTES:
@@ -124,128 +129,141 @@ class BlobReader:
             self.file = None  # its node may be silent, and must not delay each range
 
     async def pieces(self, offset: int, size: int | None) -> AsyncGenerator[bytes, None]:
-        """Yield the bytes of the range; call `open` first."""
-        assert self._pump is not None
+        """Yield up to `size` verified bytes from `offset`, in pieces. Call `open` first."""
+        assert self._download is not None
         stop = self.size if size is None else min(self.size, offset + size)
-        if self._pump.is_bulk:
+        if self._download.is_bulk:
             if offset >= stop:
                 return
-            self._sources.appendleft(self._pump.node)
+            self._sources.appendleft(self._download.node)
             await self.open(offset, size)
-        while self._first * CHUNK_BYTES < stop:
+        while self._next_index * CHUNK_BYTES < stop:
             chunk = await self._next_chunk()
-            start = self._first * CHUNK_BYTES
-            self._first += 1
-            low, high = max(0, offset - start), min(len(chunk), stop - start)
+            start = self._next_index * CHUNK_BYTES
+            self._next_index += 1
+            low = max(0, offset - start)
+            high = min(len(chunk), stop - start)
             if low < high:
                 yield chunk if high - low == len(chunk) else chunk[low:high]
 
     def close(self) -> None:
-        for pump in self._running:
-            pump.stop()
+        for download in self._running:
+            download.stop()
 
     async def _next_chunk(self) -> bytes:
         while True:
-            assert self._pump is not None
-            item = await self._pump.queue.get()
+            assert self._download is not None
+            item = await self._download.queue.get()
             if isinstance(item, bytes):
                 return item
-            self._note_failure(self._pump, item)
-            self._pump = await self._connect()
+            self._note_failure(self._download, item)
+            self._download = await self._connect()
 
-    async def _connect(self) -> _Pump:
-        """Try sources until one delivers its header and any first chunk; return its pump."""
-        ready: asyncio.Queue[_Pump] = asyncio.Queue()
-        pending: list[_Pump] = []
+    async def _connect(self) -> _Download:
+        """Try nodes until one starts to deliver the blob, and return that download."""
+        ready: asyncio.Queue[_Download] = asyncio.Queue()
+        pending: list[_Download] = []
         while True:
             if not pending and not self._sources:
-                await self._more_sources()
+                await self._find_more_sources()
             if not pending:
                 pending.append(self._start(self._sources.popleft(), ready))
             try:
                 async with asyncio.timeout(self._context.config.hedge_s if self._sources else None):
-                    pump = await ready.get()
+                    download = await ready.get()
             except TimeoutError:
+                # Hedge: ask the next node too, and keep whichever responds first.
                 pending.append(self._start(self._sources.popleft(), ready))
                 continue
-            pending.remove(pump)
-            if pump.error is None:
+            pending.remove(download)
+            if download.error is None:
                 for other in pending:
                     other.stop()
                     self._sources.append(other.node)
-                self._running = [pump]
-                return pump
-            self._note_failure(pump, pump.error)
+                self._running = [download]
+                return download
+            self._note_failure(download, download.error)
 
-    def _note_failure(self, pump: _Pump, error: Exception | None) -> None:
+    def _note_failure(self, download: _Download, error: Exception | None) -> None:
         """Remember a source whose failure may be transient, to retry it after all others."""
         if error is None or isinstance(error, OSError):
-            self._again.append(pump.node)
+            self._retry_later.append(download.node)
 
-    async def _more_sources(self) -> None:
+    async def _find_more_sources(self) -> None:
         if not self._all_asked:
             self._all_asked = True
             holders, self._all_responded = await self._find_holders()
             self._found = bool(holders)
             self._sources.extend(node for node in holders if node not in self._tried)
         if not self._sources:
-            again = dict.fromkeys(n for n in self._again if self._tried[n] < PASSES_MAX)
+            again = dict.fromkeys(
+                node for node in self._retry_later if self._tried[node] < PASSES_MAX
+            )
             self._sources.extend(again)
-            self._again.clear()
+            self._retry_later.clear()
         if self._sources:
             return
         if self._all_responded and not self._found:
             raise NoSuchBlob(self._blob)
         raise Unavailable(f"no replica of {self._blob} is readable at the moment")
 
-    def _start(self, node: NodeId, ready: asyncio.Queue[_Pump]) -> _Pump:
-        pump = _Pump(node)
+    def _start(self, node: NodeId, ready: asyncio.Queue[_Download]) -> _Download:
+        download = _Download(node)
         self._tried[node] = self._tried.get(node, 0) + 1
-        pump.task = self._context.background.start(self._run_pump(pump, ready))
+        download.task = self._context.background.start(self._run_download(download, ready))
         # A task that is cancelled before its first step runs no `finally`.
-        pump.task.add_done_callback(lambda _: _ended(pump, ready))
-        self._running.append(pump)
-        return pump
+        download.task.add_done_callback(lambda _: _on_download_done(download, ready))
+        self._running.append(download)
+        return download
 
-    async def _run_pump(self, pump: _Pump, ready: asyncio.Queue[_Pump]) -> None:
+    async def _run_download(self, download: _Download, ready: asyncio.Queue[_Download]) -> None:
         try:
-            async with aclosing(self._read(pump)) as chunks:
+            async with aclosing(self._read(download)) as chunks:
                 async for chunk in chunks:
-                    await pump.queue.put(chunk)
-                    if not pump.announced:
-                        pump.announced = True
-                        ready.put_nowait(pump)
+                    await download.queue.put(chunk)
+                    if not download.announced:
+                        download.announced = True
+                        ready.put_nowait(download)
         except (OSError, BadMessage, CorruptCopy, NotHeld) as error:
-            pump.error = error
-        if not pump.announced:
-            ready.put_nowait(pump)
-        elif pump.error is not None:
-            await pump.queue.put(pump.error)
+            download.error = error
+        if not download.announced:
+            ready.put_nowait(download)
+        elif download.error is not None:
+            await download.queue.put(download.error)
         else:
-            await pump.queue.put(None)
+            await download.queue.put(None)
 
-    async def _read(self, pump: _Pump) -> AsyncGenerator[bytes, None]:
-        reading = self._local(pump) if pump.node == self._context.me else self._remote(pump)
+    async def _read(self, download: _Download) -> AsyncGenerator[bytes, None]:
+        reading = (
+            self._read_local(download)
+            if download.node == self._context.me
+            else self._read_remote(download)
+        )
         async with aclosing(reading) as chunks:
             async for chunk in chunks:
                 yield chunk
 
-    async def _local(self, pump: _Pump) -> AsyncGenerator[bytes, None]:
-        pump.chunks = chunks = self._blob_store.chunk_list(self._blob)
+    async def _read_local(self, download: _Download) -> AsyncGenerator[bytes, None]:
+        chunks = self._blob_store.chunk_list(self._blob)
+        download.chunks = chunks
         if chunks is None:
             raise NotHeld
-        if self._moves and self._blob_store.is_bulk(chunks.size) and chunks.matches(self._blob):
-            pump.is_bulk = True
+        if (
+            self._uses_mover
+            and self._blob_store.is_bulk(chunks.size)
+            and chunks.matches(self._blob)
+        ):
+            download.is_bulk = True
             return
-        for index in range(self._first, self._last(chunks)):
+        for index in range(self._next_index, self._get_end_chunk(chunks)):
             yield await self._blob_store.read_chunk(self._blob, chunks, index)
 
-    async def _remote(self, pump: _Pump) -> AsyncGenerator[bytes, None]:
-        first = self._first
-        bulk_bytes = self._context.rpc.movers.bytes_min if self._moves else 0
-        body = encode(Get(self._blob, first, self._end, bulk_bytes))
+    async def _read_remote(self, download: _Download) -> AsyncGenerator[bytes, None]:
+        first = self._next_index
+        bulk_bytes = self._context.rpc.movers.bytes_min if self._uses_mover else 0
+        body = encode(Get(id=self._blob, first=first, end=self._end, bulk_bytes=bulk_bytes))
         timeout_s = self._context.config.transfer_timeout_s
-        async with self._context.rpc.fetch(pump.node, GET, body, timeout=timeout_s) as pieces:
+        async with self._context.rpc.fetch(download.node, GET, body, timeout=timeout_s) as pieces:
             stream = _Stream(pieces)
             size = LENGTH.unpack(await stream.take(LENGTH.size))[0]
             if size > HEADER_BYTES_MAX:
@@ -256,31 +274,32 @@ class BlobReader:
             chunks = ChunkList(header.size, header.hashes)
             if not chunks.matches(self._blob):
                 raise BadMessage("the chunk list does not match the blob")
-            pump.chunks, pump.is_bulk = chunks, header.is_bulk
+            download.chunks = chunks
+            download.is_bulk = header.is_bulk
             if header.is_bulk:
                 await anext(pieces, None)  # a connection is kept only if its response was read
                 return
-            for index in range(first, self._last(chunks)):
+            for index in range(first, self._get_end_chunk(chunks)):
                 length = min(CHUNK_BYTES, chunks.size - index * CHUNK_BYTES)
                 chunk = await stream.take(length)
                 if not chunks.verifies(index, chunk):
                     raise BadMessage(f"chunk {index} is corrupt")
                 yield chunk
 
-    def _last(self, chunks: ChunkList) -> int:
+    def _get_end_chunk(self, chunks: ChunkList) -> int:
         return chunks.count if self._end is None else min(self._end, chunks.count)
 
 
-def _ended(pump: _Pump, ready: asyncio.Queue[_Pump]) -> None:
-    """Notify the reader that a pump was stopped, perhaps with the whole storage."""
-    if pump.task is None or not pump.task.cancelled():
+def _on_download_done(download: _Download, ready: asyncio.Queue[_Download]) -> None:
+    """If a download was cancelled, for example at shutdown, wake its reader with an error."""
+    if download.task is None or not download.task.cancelled():
         return
-    pump.error = ConnectionError("the storage is stopping")
-    while not pump.queue.empty():
-        pump.queue.get_nowait()
-    pump.queue.put_nowait(pump.error)
-    if not pump.announced:
-        ready.put_nowait(pump)
+    download.error = ConnectionError("the storage is stopping")
+    while not download.queue.empty():
+        download.queue.get_nowait()
+    download.queue.put_nowait(download.error)
+    if not download.announced:
+        ready.put_nowait(download)
 
 
 class _Stream:
@@ -291,7 +310,7 @@ class _Stream:
         self._rest = b""
 
     async def take(self, size: int) -> bytes:
-        """The next `size` bytes; raises ConnectionError when the stream ends before."""
+        """Return exactly `size` bytes. Raises ConnectionError if the stream ends early."""
         parts = [self._rest]
         have = len(self._rest)
         while have < size:

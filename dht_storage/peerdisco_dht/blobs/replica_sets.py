@@ -1,13 +1,11 @@
-"""Replication factor and durability of tags, and the nodes that should therefore have copies.
+"""The replication settings of tags, and the nodes that should therefore store a blob.
 
-A tag's attribute `ddfs:replicas` is the number of copies of what it names. Of several tags the
-largest number counts, and a tag without the attribute means the layout's number. Replicas store the
-number in the row of the blob. Fewer copies are on the first nodes of the replica set; additional
-ones are on the next nodes in the blob's own order. Depends on the layout and the number only.
+A tag's attribute `ddfs:replicas` sets the number of copies of its blobs, and defaults to the
+layout's number. An append may raise it. If several tags reference a blob, the largest number
+applies, and the replicas record it in the blob's row. A smaller number uses the first nodes of the
+replica set. A larger number adds nodes in an order that depends on the blob.
 
-An append may request a number, too: it becomes the attribute unless the tag has more already.
-
-The attribute `ddfs:durability` sets what a put for the tag waits for.
+The attribute `ddfs:durability` sets how many copies an upload for the tag waits for.
 """
 
 from __future__ import annotations
@@ -26,20 +24,21 @@ RESERVED = "ddfs:"
 ATTRIBUTE = "ddfs:replicas"
 DURABILITY = "ddfs:durability"
 USUAL = 0
-"""The layout's own number of copies."""
+"""Stands for the layout's default number of copies."""
 
 
 def check_replicas(value: str) -> int:
-    """Parse the value of `ddfs:replicas` into a number of copies; raises Limit."""
+    """Parse a `ddfs:replicas` attribute as a number of copies. Raises Limit if it is invalid."""
     if not (value.isascii() and value.isdecimal() and 1 <= int(value[:4]) <= REPLICAS_MAX):
         raise Limit(f"invalid {ATTRIBUTE} {value!r:.40}: use a number from 1 to {REPLICAS_MAX}")
     return int(value)
 
 
 def check_setting(key: str, value: str) -> None:
-    """Raises Limit when an attribute is a setting with an invalid value.
+    """Validate a tag attribute whose name has the reserved prefix `ddfs:`.
 
-    Raises BadName for an unknown setting: a misspelt one would be stored and have no effect.
+    Raises Limit for an invalid value. Raises BadName for an unknown name, because a misspelled
+    setting would silently have no effect.
     """
     if key.startswith(RESERVED) and key not in (ATTRIBUTE, DURABILITY):
         raise BadName(
@@ -53,13 +52,13 @@ def check_setting(key: str, value: str) -> None:
 
 
 def durability_of(attributes: Mapping[str, str]) -> Durability:
-    """The durability of puts for a tag with these attributes; QUORUM by default."""
+    """Return the upload durability that a tag's attributes request, or QUORUM by default."""
     value = attributes.get(DURABILITY, "")
     return Durability(value) if value in list(Durability) else Durability.QUORUM
 
 
 def replicas_of(attributes: Mapping[str, str]) -> int:
-    """The number of copies that a tag's attributes request; USUAL without a valid one."""
+    """Return the number of copies that a tag's attributes request, or 0 for the default."""
     try:
         return check_replicas(attributes[ATTRIBUTE])
     except (KeyError, Limit):
@@ -67,9 +66,10 @@ def replicas_of(attributes: Mapping[str, str]) -> int:
 
 
 def raised(attributes: Mapping[str, str] | None, replicas: int, usual: int) -> dict[str, str]:
-    """Attributes of a tag (None for a new one) after an append that requests a number of copies.
+    """Return a tag's attributes with its number of copies raised to at least `replicas`.
 
-    A request never reduces the number. `usual` is that of a tag without the attribute.
+    `attributes` is None for a new tag, which simply takes the requested number. `usual` is the
+    number of copies of an existing tag that has not set one.
     """
     current = 0 if attributes is None else replicas_of(attributes) or usual
     changed = {ATTRIBUTE: str(replicas)} if replicas > current else {}
@@ -83,7 +83,10 @@ class ReplicaSets:
         self._layouts = layouts
 
     def nodes(self, blob: str, replicas: int) -> tuple[NodeId, ...]:
-        """The nodes that should have a copy, first choice first; empty without a layout."""
+        """Return the nodes that should store `replicas` copies of a blob, in order of preference.
+
+        The result is empty if this node has no layout yet.
+        """
         replica_set = self._layouts.replica_set(partition_of_blob(blob))
         if replicas == USUAL or not replica_set:
             return replica_set
@@ -92,7 +95,7 @@ class ReplicaSets:
         return (*replica_set, *self.others(blob)[: replicas - len(replica_set)])
 
     def others(self, blob: str) -> list[NodeId]:
-        """The storing nodes outside the blob's replica set, ranked by a hash of blob and node."""
+        """Return the storage nodes outside a blob's replica set, in the order for extra copies."""
         replica_set = self._layouts.replica_set(partition_of_blob(blob))
         nodes = [node.id for node in self._layouts.layout.nodes if node.state is NodeState.UP]
         return sorted(
@@ -100,10 +103,13 @@ class ReplicaSets:
         )
 
     def defers(self, node: NodeId, peer: NodeId, blob: str) -> bool:
-        """Whether `node` takes a blob's number of copies from `peer`: only replicas know it."""
+        """Return True if `node` should accept the number of copies that `peer` reports for a blob.
+
+        Only the nodes in the blob's replica set know that number reliably.
+        """
         replica_set = self._layouts.replica_set(partition_of_blob(blob))
         return node not in replica_set and peer in replica_set
 
     def count(self, replicas: int) -> int:
-        """The number of copies, with USUAL resolved by the current layout."""
+        """Return `replicas`, or the cluster's default number of copies if it is USUAL."""
         return replicas if replicas != USUAL else self._layouts.layout.replicas

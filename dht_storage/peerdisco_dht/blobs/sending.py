@@ -1,6 +1,7 @@
-"""Sends one copy of a blob to a peer, from this node's blob store or from memory.
+"""`Sender`: sends one copy of a blob to a peer, from this node's disk or from memory.
 
-The peer's mover pulls a large one. If it fails, or the peer's release has none, the copy is pushed.
+A large blob is pulled by the peer's mover. If that fails, or the peer runs an older release without
+movers, the blob is pushed as a stream.
 """
 
 from __future__ import annotations
@@ -24,12 +25,14 @@ from peerdisco_dht.pacing import Throttle
 from peerdisco_dht.ports import NodeId
 
 UNOFFERED_BYTES_MAX = 4 << 20
-"""A larger blob, and any that repair sends, is offered before it is sent: the peer may have it. A
-smaller one is rarely there, and the offer would be a large part of its cost."""
+"""Before sending a larger blob, or any blob for repair, ask whether the peer already has it.
+
+A smaller blob is rarely there, and the question would be a large part of its cost.
+"""
 
 
 class Sender:
-    """Sends copies, a bounded number of streams at a time."""
+    """Sends copies of blobs to other nodes, with a limit on concurrent foreground transfers."""
 
     def __init__(self, context: StorageContext, blob_store: BlobStore) -> None:
         self._context = context
@@ -48,20 +51,21 @@ class Sender:
         throttle: Throttle | None = None,
         hurry: bool = False,
     ) -> Stored:
-        """Replicate a blob from this node's blob store to a peer.
+        """Copy a local blob to `peer`, and return the outcome. Failures are returned, not raised.
 
-        Background work passes its throttle and limits its own concurrency; it skips blobs that the
-        peer is already receiving. Failures are returned as Stored with Copy.FAILED.
+        Passing `throttle` makes this a rate-limited background transfer, which is skipped if the
+        peer is already receiving the blob. The caller must limit the number of such transfers.
         """
         try:
-            row, chunks = self._blob_store.row(blob), self._blob_store.chunk_list(blob)
+            row = self._blob_store.row(blob)
+            chunks = self._blob_store.chunk_list(blob)
             if row is None or chunks is None:
                 return Stored(Copy.MISSING, reason="no longer on this node")
             if chunks.size <= INLINE_BYTES_MAX:
                 if throttle is not None:
                     await throttle.take(chunks.size, hurry=hurry)
-                data = b"".join([chunk async for chunk in self._chunks(blob, chunks)])
-                keep = Keep(blob, pins, data, row.lease, row.replicas)
+                data = b"".join([chunk async for chunk in self._read_verified(blob, chunks)])
+                keep = Keep(id=blob, pins=pins, data=data, lease=row.lease, replicas=row.replicas)
                 return await self.send_small(peer, keep)
             background = throttle is not None
             if background or chunks.size > UNOFFERED_BYTES_MAX:
@@ -69,26 +73,32 @@ class Sender:
                 if held.copy is not Copy.MISSING or (held.arriving and background):
                     return held
             offer = Offer(
-                blob, pins, chunks.size, chunks.hashes, row.lease, background, row.replicas
+                id=blob,
+                pins=pins,
+                size=chunks.size,
+                hashes=chunks.hashes,
+                lease=row.lease,
+                background=background,
+                replicas=row.replicas,
             )
-            source = self._unverified(blob, chunks, throttle, hurry=hurry)
+            source = self._read_unverified(blob, chunks, throttle, hurry=hurry)
             async with nullcontext() if background else self._streams:
                 if self._blob_store.is_bulk(chunks.size):
-                    stored = await self._let_pull(peer, offer, throttle, hurry=hurry)
+                    stored = await self._request_pull(peer, offer, throttle, hurry=hurry)
                     if stored.copy is not Copy.FAILED:
                         return stored
                 stored = await self._push(peer, offer, source)
                 if stored.copy is Copy.FAILED:
                     # The receiver verifies the bytes, so the sender need not. But if it fails, our
                     # own copy may be corrupt, and reading it to the end shows this.
-                    async for _ in self._chunks(blob, chunks):
+                    async for _ in self._read_verified(blob, chunks):
                         pass
             return stored
         except (OSError, BadMessage, CorruptCopy) as error:
             return Stored(Copy.FAILED, reason=f"{peer}: {error}")
 
     async def send_whole(self, peer: NodeId, keep: Keep) -> Stored:
-        """Send a blob of any size from memory; a failure is returned as Copy.FAILED."""
+        """Send a blob of any size from memory to `peer`. Failures are returned, not raised."""
         if len(keep.data) <= INLINE_BYTES_MAX:
             return await self.send_small(peer, keep)
 
@@ -98,7 +108,12 @@ class Sender:
 
         chunks = chunk_list_of(keep.data)
         offer = Offer(
-            keep.id, keep.pins, chunks.size, chunks.hashes, keep.lease, replicas=keep.replicas
+            id=keep.id,
+            pins=keep.pins,
+            size=chunks.size,
+            hashes=chunks.hashes,
+            lease=keep.lease,
+            replicas=keep.replicas,
         )
         try:
             async with self._streams:
@@ -107,18 +122,21 @@ class Sender:
             return Stored(Copy.FAILED, reason=f"{peer}: {error}")
 
     async def send_small(self, peer: NodeId, keep: Keep) -> Stored:
-        """Send a small blob in one call; a failure is returned as Copy.FAILED."""
+        """Send a small blob to `peer` in a single call. Failures are returned, not raised."""
         try:
             return await self._context.call(peer, KEEP, keep)
         except (OSError, BadMessage) as error:
             return Stored(Copy.FAILED, reason=f"{peer}: {error}")
 
     async def hold(self, peer: NodeId, items: list[Hold]) -> Sequence[Stored]:
-        """Merge pins into copies that a peer has; raises OSError or BadMessage."""
+        """Ask `peer` to add pins to its copies of some blobs, and return the result for each.
+
+        Raises OSError or BadMessage if the call fails.
+        """
         stored = await self._context.call(peer, HOLD, Holds(tuple(items)))
         return complete(peer, stored.items, items)
 
-    async def _let_pull(
+    async def _request_pull(
         self, peer: NodeId, offer: Offer, throttle: Throttle | None, *, hurry: bool
     ) -> Stored:
         if throttle is not None:
@@ -129,7 +147,8 @@ class Sender:
             async with self._context.rpc.fetch(
                 peer, PULL, encode(offer), timeout=timeout_s
             ) as pieces:
-                return decode(b"".join([one async for one in pieces]).lstrip(PROGRESS), Stored)
+                response = b"".join([piece async for piece in pieces])
+                return decode(response.lstrip(PROGRESS), Stored)
         except ConnectionError as error:  # also the response of an earlier release
             return Stored(Copy.FAILED, reason=str(error))
         finally:
@@ -152,11 +171,11 @@ class Sender:
         )
         return decode(data, Stored)
 
-    async def _chunks(self, blob: str, chunks: ChunkList) -> AsyncIterator[bytes]:
+    async def _read_verified(self, blob: str, chunks: ChunkList) -> AsyncIterator[bytes]:
         for index in range(chunks.count):
             yield await self._blob_store.read_chunk(blob, chunks, index)
 
-    async def _unverified(
+    async def _read_unverified(
         self, blob: str, chunks: ChunkList, throttle: Throttle | None, *, hurry: bool
     ) -> AsyncIterator[bytes]:
         for index in range(chunks.count):

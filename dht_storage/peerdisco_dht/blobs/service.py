@@ -1,8 +1,9 @@
-"""The blob service that every node offers to its peers.
+"""`BlobService`: the remote methods through which a node serves its blobs to its peers.
 
-Small blobs arrive whole (`keep`). Others come with an Offer, whose chunk list is verified first: a
-mover copies a large one from the sender's file (`pull`), and else it follows as a stream (`push`).
-A response of HELD means: the hash was verified, and file, directory and index row are synced.
+A small blob arrives whole (`keep`). A larger blob is announced by an Offer, whose chunk list is
+verified first. Then either a mover copies it from the sender's file (`pull`), or it follows as a
+stream (`push`). A response of HELD means that the hash was verified, and that the file, its
+directory and its index row are synced.
 """
 
 from __future__ import annotations
@@ -71,12 +72,13 @@ Fill = Callable[[Offer, ChunkList, Spool], AsyncGenerator[None, None]]
 
 
 class BlobService:
-    """Serves this node's blob store to its peers.
+    """Handles peers' requests to store, read, pin and release this node's blobs.
 
     Args:
-        replica_sets: Which nodes should have copies, and which know the requested number.
-        refusal: Takes whether a new copy is vital; returns why it is refused now, or "".
-        throttle: Limits how fast background copies are received.
+        refusal: Given whether a new blob is vital, returns the reason why there is no space for it,
+            or an empty string.
+        traffic: Records that the node is busy while it serves foreground transfers.
+        throttle: Limits how fast background transfers are received.
     """
 
     def __init__(
@@ -114,7 +116,7 @@ class BlobService:
 
     async def _sizes(self, _peer: NodeId, request: Ids) -> Sizes:
         rows = map(self._blob_store.row, request.ids[:BATCH_MAX])
-        return Sizes(tuple(_size(row) for row in rows))
+        return Sizes(tuple(_get_size(row) for row in rows))
 
     async def _hold(self, peer: NodeId, request: Holds) -> StoredItems:
         """Merge pins into copies, all at once, so that the changed rows share one commit."""
@@ -130,7 +132,7 @@ class BlobService:
             else:
                 good = await self._verifier.may_count(item.id)
             if not good:
-                return await self._full() or self._missing(item.id)
+                return await self._refuse_if_full() or self._report_missing(item.id)
             replicas = (
                 item.replicas
                 if self._replica_sets.defers(self._context.me, peer, item.id)
@@ -138,21 +140,21 @@ class BlobService:
             )
             stored = await self._blob_store.hold(item.id, item.pins, item.lease, replicas)
             if stored.copy is Copy.MISSING:
-                return await self._full() or self._missing(item.id)
+                return await self._refuse_if_full() or self._report_missing(item.id)
             return stored
         except OSError as error:
             return Stored(Copy.FAILED, reason=str(error))
 
-    async def _full(self, *, vital: bool = False) -> Stored | None:
-        """The response that refuses a new copy, while this node must not accept any."""
+    async def _refuse_if_full(self, *, vital: bool = False) -> Stored | None:
+        """Return a refusal if this node has no space for another blob, and None if it has."""
         reason = await self._refusal(vital)
         return Stored(Copy.FULL, reason=reason) if reason else None
 
-    def _missing(self, blob: str) -> Stored:
+    def _report_missing(self, blob: str) -> Stored:
         return Stored(Copy.MISSING, arriving=blob in self._arriving)
 
     @contextmanager
-    def _arrival(self, blob: str) -> Iterator[None]:
+    def _mark_arriving(self, blob: str) -> Iterator[None]:
         """Report the blob as arriving during the block, so that other nodes need not send it."""
         self._arriving[blob] += 1
         try:
@@ -169,7 +171,7 @@ class BlobService:
             full = (
                 None
                 if self._blob_store.holds(request.id)
-                else await self._full(vital=request.vital)
+                else await self._refuse_if_full(vital=request.vital)
             )
             return full or await self._blob_store.keep_inline(
                 request.id,
@@ -190,14 +192,17 @@ class BlobService:
         return Stored(Copy.RELEASED)
 
     async def _push(self, peer: NodeId, body: bytes, pieces: AsyncIterator[bytes]) -> bytes:
-        responses = self._take_in(peer, body, partial(self._from_stream, pieces))
+        responses = self._receive(peer, body, partial(self._from_stream, pieces))
         return [response async for response in responses][-1]
 
     def _pull(self, peer: NodeId, body: bytes) -> AsyncIterator[bytes]:
-        return self._take_in(peer, body, partial(self._from_file, peer))
+        return self._receive(peer, body, partial(self._from_file, peer))
 
-    async def _take_in(self, peer: NodeId, body: bytes, fill: Fill) -> AsyncGenerator[bytes, None]:
-        """Store an offered blob unless it is here; yield `PROGRESS`, and at last a Stored."""
+    async def _receive(self, peer: NodeId, body: bytes, fill: Fill) -> AsyncGenerator[bytes, None]:
+        """Receive and store an offered blob, unless this node already has it.
+
+        Yields PROGRESS markers to keep the sender waiting, and finally an encoded Stored response.
+        """
         try:
             offer = decode(body, Offer)
             chunks = ChunkList(offer.size, offer.hashes)
@@ -221,13 +226,11 @@ class BlobService:
 
     @asynccontextmanager
     async def _spooling(self, offer: Offer) -> AsyncIterator[Spool]:
-        """Wait for a free slot, and lend a spool that is discarded if the block fails.
-
-        The file need not stay in the page cache: the sender has the blob in its own already.
-        """
+        """Wait for a transfer slot, and provide a temporary file that is deleted on failure."""
         traffic = nullcontext() if offer.background else self._traffic.foreground()
-        with self._arrival(offer.id), traffic:
+        with self._mark_arriving(offer.id), traffic:
             async with self._rebuilding if offer.background else self._receiving:
+                # The sender already has the blob in its page cache, so this node need not.
                 spool = await self._blob_store.spool(cached=False)
                 try:
                     yield spool
@@ -239,7 +242,9 @@ class BlobService:
         self, pieces: AsyncIterator[bytes], offer: Offer, chunks: ChunkList, spool: Spool
     ) -> AsyncGenerator[None, None]:
         chunker = Chunker()
-        while (piece := await _next(pieces, self._context.config.transfer_timeout_s)) is not None:
+        while (
+            piece := await _read_piece(pieces, self._context.config.transfer_timeout_s)
+        ) is not None:
             _check(chunker.size + len(piece) <= chunks.size, "received more bytes than announced")
             if offer.background:
                 await self._throttle.take(len(piece))
@@ -261,15 +266,17 @@ class BlobService:
         _check(self._blob_store.is_bulk(chunks.size), "too small for this node's movers")
         step_bytes = min(offer.step_bytes, self._throttle.step_bytes)
         steps = Steps(step_bytes, pace) if offer.background else UNPACED
-        source, missing = self._blob_store.file_on(peer, chunks), chunks.size
+        source = self._blob_store.file_on(peer, chunks)
+        missing = chunks.size
         async with aclosing(source.copy(0, chunks.size, spool.writer, steps)) as sizes:
             async for size in sizes:
-                if missing := missing - size:
+                missing -= size
+                if missing:
                     yield
         _check(not missing, "the mover stopped")
 
     async def _get(self, peer: NodeId, body: bytes) -> AsyncIterator[bytes]:
-        """Stream a header and chunks. Raising aborts the stream, so it never looks complete."""
+        """Stream a blob's header and requested chunks to a peer. An error aborts the stream."""
         del peer
         request = decode(body, Get)
         chunks = self._blob_store.chunk_list(request.id)
@@ -291,16 +298,16 @@ class BlobService:
 
 
 def frame(header: Header) -> bytes:
-    """Encode a header, preceded by its length."""
+    """Encode a download's header, prefixed by its length as 4 bytes."""
     data = encode(header)
     return LENGTH.pack(len(data)) + data
 
 
-async def _next(pieces: AsyncIterator[bytes], silence_s: float) -> bytes | None:
-    """The next piece, or None at the end; raises TimeoutError after `silence_s` without one.
+async def _read_piece(pieces: AsyncIterator[bytes], silence_s: float) -> bytes | None:
+    """Return the next piece of a stream, or None at its end.
 
-    A machine that loses power closes no connection: its stream would stay open forever, and the
-    blob would be reported as arriving.
+    Raises TimeoutError after `silence_s` seconds without data. A sender that loses power never
+    closes its connection, and its blob would be reported as arriving forever.
     """
     try:
         async with asyncio.timeout(silence_s):
@@ -309,10 +316,10 @@ async def _next(pieces: AsyncIterator[bytes], silence_s: float) -> bytes | None:
         raise TimeoutError(f"no data from the sender for {silence_s:.0f} s") from None
 
 
-def _size(row: BlobRow | None) -> int:
+def _get_size(row: BlobRow | None) -> int:
     return row.size if row is not None and row.where is not Where.NOWHERE else -1
 
 
-def _check(holds: bool, otherwise: str) -> None:
+def _check(holds: bool, message: str) -> None:
     if not holds:
-        raise BadMessage(otherwise)
+        raise BadMessage(message)

@@ -1,11 +1,11 @@
-"""Reading copies to their end before others rely on them without verifying them.
+"""`Verifier`: reads a copy of a blob to its end before others rely on it.
 
-Others rely on a copy when a process opens the file itself, a tag names the blob, or another copy is
-deleted because this one counts from now on. In the trash, or as a cache, the copy may have become
-corrupt.
+Others rely on a copy when a process opens the file directly, when a tag references the blob, or
+when another node deletes its own copy because this one exists. A copy may have become corrupt
+unnoticed, especially in the trash or as a cache.
 
-A good copy is trusted for a day. That is remembered in memory only, so after a restart a copy is
-read once more than needed. The scrub reads everything too, but takes two weeks.
+A verified copy is trusted for a day. This is remembered only in memory, so a restart causes one
+extra read. Scrubbing verifies every copy too, but takes two weeks.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ DEPARTURES_MAX = 4
 
 
 class Verifier:
-    """Knows which copies on this node are good; `throttle` limits background reads."""
+    """Verifies the hashes of this node's blobs on demand, and caches the results.
+
+    `throttle` limits the rate of verifications that no client is waiting for.
+    """
 
     def __init__(self, blob_store: BlobStore, throttle: Throttle) -> None:
         self._blob_store = blob_store
@@ -49,10 +52,10 @@ class Verifier:
         """Blobs that a foreground caller waits for, also while they are read in the background."""
 
     async def is_good(self, blob: str, *, within_s: float = TRUSTED_S) -> bool:
-        """Whether there is a copy here with the right bytes; a corrupt one is set aside.
+        """Return True if this node has an intact copy of a blob. A corrupt copy is set aside.
 
-        The copy is read, unless it was found good within the last `within_s` seconds. Concurrent
-        callers share one read.
+        The whole copy is read, unless it was verified within the last `within_s` seconds.
+        Concurrent callers share one read.
         """
         since = asyncio.get_running_loop().time() - within_s
         self._hurried[blob] += 1
@@ -77,9 +80,10 @@ class Verifier:
             return True
 
     async def may_count(self, blob: str, *, within_s: float = 0.0) -> bool:
-        """Whether others may rely on a copy here; one that was not a replica so far is read first.
+        """Return False if the local copy of a blob fails the check for becoming a replica.
 
-        With `within_s` a replica is read too, unless it was read within that many seconds.
+        A cached or trashed copy is verified first. An existing replica is trusted, unless
+        `within_s` is given and it has not been verified within that many seconds.
         """
         row = self._blob_store.row(blob)
         counts = row is None or (row.role is Role.REPLICA and row.trashed is None)
@@ -89,19 +93,20 @@ class Verifier:
             return await self.is_good(blob, within_s=within_s or TRUSTED_S)
 
     async def may_replace(self, blob: str, *, within_s: float) -> bool:
-        """Verify the local copy, unless read within `within_s`, so a peer may delete its own.
+        """Return True if the local copy of a blob is intact, so that a peer may delete its own.
 
-        The time counts from now, not from when the read begins: a caller that timed out asks again,
-        and one read serves all of its requests.
+        The copy is read at a limited rate, unless it was verified within `within_s` seconds.
         """
+        # The time counts from now, and not from when the read begins. A caller that has timed out
+        # asks again, and one read then serves all of its requests.
         since = asyncio.get_running_loop().time() - within_s
         async with self._departures:
             return await self._is_good_since(blob, since, throttle=self._throttle)
 
     async def _read(self, blob: str, throttle: Throttle | None) -> bool:
-        """Read a copy chunk by chunk; False when it is corrupt, or unreadable.
+        """Read a local blob completely, and return True if it is intact.
 
-        In both cases other nodes are asked for a good copy.
+        If it is corrupt or unreadable, other nodes are asked for a good copy.
         """
         chunks = self._blob_store.chunk_list(blob)
         if chunks is None:

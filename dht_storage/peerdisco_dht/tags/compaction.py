@@ -1,9 +1,10 @@
-"""Compaction: old entries of a tag move from its head into segments, small segments into large.
+"""`Compactor`: keeps the heads of tags small, so that appends stay cheap.
 
-The proposer of a tag sees every new head; when one has too many entries, it writes the oldest run
-of them as a blob and proposes `Compact`. A tag that grows by single entries gets thousands of small
-segments this way, so neighbours that fill one together are merged. The timing does not matter: a
-`Compact` that comes too late finds other items and changes nothing.
+A tag's proposer sees every new head. If the head has too many entries, the proposer writes the
+oldest of them to a segment blob, and proposes `Compact`. A tag that grows by single entries would
+get thousands of small segments this way, so adjacent segments are merged when they can fill one.
+
+Compaction needs no lock. A `Compact` that comes too late finds other items, and changes nothing.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ logger = logging.getLogger(__name__)
 READ_S = 10.0
 """Timeout for reading the segments of a merge, during which the tag is not compacted."""
 UNREADABLE_S = 3600.0
-"""How long a segment that could not be read is left as it is."""
+"""How long compaction skips a segment that it could not read."""
 UNREADABLE_MAX = 1000
 """Maximum number of unreadable segments that are remembered; the oldest are forgotten first."""
 
@@ -46,7 +47,7 @@ Run = tuple[int, tuple[Item, ...]]
 
 
 class Compactor:
-    """Compacts tags in the background, one run of a tag at a time."""
+    """Moves the older entries of growing tags into blobs, in the background."""
 
     def __init__(self, router: Router, background: Background, segments: SegmentStore) -> None:
         self._router = router
@@ -57,12 +58,12 @@ class Compactor:
         """The blobs of unreadable segments, and until when compaction skips each."""
 
     def observe(self, register: str, head: TagHead) -> None:
-        """Start a compaction in the background if a tag's new head needs one."""
+        """Start compacting a tag in the background if its newly committed state is too large."""
         if register in self._busy:
             return
         now = asyncio.get_running_loop().time()
         self._unreadable = {blob: end for blob, end in self._unreadable.items() if now < end}
-        due = run_to_compact(head) or run_to_merge(head, self._unreadable)
+        due = find_entries_to_compact(head) or find_segments_to_merge(head, self._unreadable)
         if due is None:
             return
         try:
@@ -72,14 +73,14 @@ class Compactor:
         self._busy[register] = None
 
     async def _replace(self, register: str, behind: int, run: Sequence[Item]) -> None:
-        """Replace a run by a segment."""
+        """Store a run of a tag's items in one blob, and replace the run with a reference to it."""
         try:
             segments = [item for item in run if isinstance(item, Segment)]
             if segments:
                 action = await self._merge(behind, segments)
             else:
                 urls = tuple(item.urls for item in run if isinstance(item, Entry))
-                action = Compact(behind, urls, await self._write(urls))
+                action = Compact(behind=behind, run=urls, segment=await self._write(urls))
             response = await self._router.submit(register, Operation(encode(action)))
             logger.debug(f"event=compacted register={register} items={len(run)} {response.result=}")
         except (StorageError, BadMessage) as error:
@@ -88,7 +89,10 @@ class Compactor:
             del self._busy[register]
 
     async def _merge(self, behind: int, run: Sequence[Segment]) -> Compact:
-        """Merge segments into one; only the oldest of them, when the URLs of all are too long."""
+        """Write adjacent segments to one blob, and return the action that swaps it into the tag.
+
+        If their URLs are too long for one blob, only the oldest segments are merged.
+        """
         contents: list[tuple[Urls, ...]] = []
         characters = 0
         deadline = asyncio.get_running_loop().time() + READ_S
@@ -101,10 +105,10 @@ class Compactor:
         merged = tuple(run[len(run) - len(contents) :])
         urls = tuple(urls for entries in reversed(contents) for urls in entries)
         segment = await self._write(urls, full=len(merged) < len(run))
-        return Compact(behind, (), segment, merged)
+        return Compact(behind=behind, run=(), segment=segment, merged=merged)
 
     async def _read(self, blob: str, deadline: float) -> tuple[Urls, ...]:
-        """Read the entries of a segment; one that cannot be read is skipped for a while."""
+        """Return the entries in a segment blob. An unreadable blob is skipped for a while."""
         try:
             async with asyncio.timeout_at(deadline):
                 data = await self._segments.read(blob, limit_bytes=SEGMENT_BYTES_MAX)
@@ -116,20 +120,21 @@ class Compactor:
             raise Unavailable(f"cannot read segment {blob}: {error!r}") from error
 
     async def _write(self, urls: tuple[Urls, ...], *, full: bool = False) -> Segment:
-        return Segment(
-            await self._segments.put_bytes(encode(SegmentContent(urls))), len(urls), full
-        )
+        blob = await self._segments.put_bytes(encode(SegmentContent(urls)))
+        return Segment(blob=blob, count=len(urls), full=full)
 
 
-def run_to_compact(head: TagHead) -> Run | None:
-    """The oldest run of entries that is due for compaction.
+def find_entries_to_compact(head: TagHead) -> Run | None:
+    """Return the oldest consecutive entries of a tag that should move into a blob, or None.
 
-    A run is due when the head has more than TAIL_MAX entries, or few with long URLs.
+    Entries move when the tag's register holds more than TAIL_MAX of them, or their URLs are long.
+    The result is the number of older items, and the entries.
     """
     tail = [item.urls for item in head.items if isinstance(item, Entry)]
     if len(tail) <= TAIL_MAX and sum(map(len, chain.from_iterable(tail))) <= TAIL_CHARACTERS_MAX:
         return None
-    behind = characters = 0
+    behind = 0
+    characters = 0
     run: list[Item] = []
     for item in reversed(head.items):
         fits = len(run) < SEGMENT_ENTRIES_MAX and characters < SEGMENT_CHARACTERS_MAX
@@ -143,11 +148,12 @@ def run_to_compact(head: TagHead) -> Run | None:
     return behind, tuple(reversed(run))
 
 
-def run_to_merge(head: TagHead, unreadable: Container[str] = ()) -> Run | None:
-    """The oldest run of segments that is due to become one.
+def find_segments_to_merge(head: TagHead, unreadable: Container[str] = ()) -> Run | None:
+    """Return the oldest adjacent segments of a tag that should be merged into one, or None.
 
-    A run is due when the next segment would not fit into it: so no entry is merged twice. Those
-    whose blobs are unreadable stay as they are, like full ones.
+    Segments are merged only once the next segment would no longer fit, so that no entry is merged
+    twice. Full and `unreadable` segments are skipped. The result is the number of older items, and
+    the segments.
     """
     run: list[Item] = []
     entries = 0
@@ -155,12 +161,14 @@ def run_to_merge(head: TagHead, unreadable: Container[str] = ()) -> Run | None:
         is_closed = isinstance(item, Segment) and (item.full or item.blob in unreadable)
         # An entry becomes a segment later, which may still join the run.
         if isinstance(item, Entry):
-            run, entries = [], 0
+            run = []
+            entries = 0
         elif not is_closed and entries + item.count <= SEGMENT_ENTRIES_MAX:
             run.append(item)
             entries += item.count
         elif len(run) > 1:
             return behind - len(run), tuple(reversed(run))
         else:
-            run, entries = ([], 0) if is_closed else ([item], item.count)
+            run = [] if is_closed else [item]
+            entries = 0 if is_closed else item.count
     return None

@@ -1,4 +1,4 @@
-"""Describes one list of entries relative to another, and rebuilds it. See `head.Delta`."""
+"""Computes and applies the differences between versions of a tag. See `head.Delta`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ RANGES_MAX = 8192
 
 
 async def subtract(old: Sequence[Urls], new: Sequence[Urls]) -> tuple[list[Urls], list[Range]]:
-    """Return the entries that `new` lacks, and the ranges of `[*those, *new]` that form `old`."""
+    """Describe the list of entries `old` as a difference from the list `new`.
+
+    Returns the entries that only `old` has, and the slices of `[*those entries, *new]` that
+    reproduce `old` when they are concatenated.
+    """
     unmatched: dict[Urls, list[int]] = {}
     async for position in in_steps(reversed(range(len(new)))):
         unmatched.setdefault(new[position], []).append(position)
@@ -27,15 +31,16 @@ async def subtract(old: Sequence[Urls], new: Sequence[Urls]) -> tuple[list[Urls]
     ranges: list[Range] = []
     async for is_in_new, index in in_steps(sources):
         position = index + len(removed) if is_in_new else index
+        # Extend the previous range if this entry directly follows it.
         start = ranges.pop()[0] if ranges and ranges[-1][1] == position else position
         ranges.append((start, position + 1))
     return removed, ranges
 
 
 class Rewinder:
-    """A list of entries that is turned back version by version.
+    """Reconstructs an earlier version of a tag's entries by undoing one change at a time.
 
-    Undoing an append only narrows a window, so many appends cost no copies of a long list.
+    Undoing an append only narrows a window into the list, so it does not copy the entries.
     """
 
     def __init__(self, entries: Sequence[Urls]) -> None:
@@ -47,7 +52,7 @@ class Rewinder:
         return tuple(self._entries[self._window.start : self._window.stop])
 
     def undo(self, removed: Sequence[Urls], ranges: Sequence[Range]) -> None:
-        """Apply a delta whose items are the entries `removed`."""
+        """Go back one version, to the given slices of `[*removed, *current entries]`."""
         if not removed and len(ranges) == 1:
             self._window = self._window[slice(*ranges[0])]
             return

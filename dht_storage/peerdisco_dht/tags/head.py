@@ -1,17 +1,19 @@
-"""The head of a tag and the effect of its operations: pure.
+"""How a tag is stored, and pure rules for the actions that change it.
 
-A tag is a list of entries, newest first; an entry is the URLs of the replicas of one thing, as in
-Disco. The head has the newest entries itself and names immutable segment blobs for the older ones,
-so that an append never rewrites the whole tag. `Compact` replaces a run of entries, or of small
-segments, by a segment with the same content; users cannot see it.
+A tag is a list of *entries*, newest first. As in Disco, an entry is a list of alternative URLs for
+the same data. The tag's register holds its *head*, which contains the newest entries directly. The
+older entries are in immutable blobs, called *segments*, so an append never rewrites the whole tag:
 
-A deleted tag keeps its head for a quarantine, in which `Undelete` restores it; for all other
-requests it does not exist. A new tag of its name supersedes it. The quarantine ends by a change of
-the head, `EndQuarantine`, which two generations of the garbage collection must request when its
-time is over; until then the head names its blobs.
+    head.items = [entry, entry, entry, segment of 257 entries, segment of 4,096 entries]
 
-`tags.py` sends these actions, and `compaction.py` decides when a tag is compacted. The head's log
-of earlier versions is maintained by `versions/rules.py`.
+`Compact` replaces a run of entries, or of small segments, with one segment of the same content.
+Users cannot see that change, and `compaction.py` decides when to make it.
+
+A deleted tag keeps its head, and thereby its blobs, for a *quarantine* period. `Undelete` restores
+it, but for other actions it does not exist, and a new tag of the same name supersedes it. The head
+is discarded when two garbage collections have both found that the period is over (`EndQuarantine`).
+
+`tags.py` sends these actions. `versions/rules.py` maintains the head's log of earlier versions.
 """
 
 from __future__ import annotations
@@ -30,12 +32,12 @@ from peerdisco_dht.registers.value import Change, Decision, NoChange, Refuse, is
 from peerdisco_dht.tags.tokens import NO_CLAIM, Claim, Secret, TokenKind, may_write
 
 TAIL_MAX = 256
-"""Entries in a head before the oldest of them are compacted into a segment."""
+"""If a head holds more entries than this, the oldest are compacted into a segment."""
 SEGMENT_ENTRIES_MAX = 4096
 SEGMENT_CHARACTERS_MAX = 8 << 20
 """A segment ends once its URLs have this many characters; readers accept far more."""
 ITEMS_MAX = 8192
-"""Items (entries and segments) beyond which a head refuses to grow until it is compacted."""
+"""A head with this many entries and segments refuses appends until it has been compacted."""
 ATTRIBUTES_MAX = 1000
 ATTRIBUTE_NAME_BYTES_MAX = 1024
 ATTRIBUTE_VALUE_BYTES_MAX = 4096
@@ -44,7 +46,7 @@ HISTORY_MAX = 32
 """Maximum number of changes in a tag's history."""
 DETAIL_CHARACTERS_MAX = 80
 GENERATIONS_APART_MAX = 8
-"""Two findings that a quarantine is over may be this many generations apart, dry runs included."""
+"""Two garbage collections confirm an expiry only if their numbers differ by at most this."""
 
 _DISCO_BLOB = re.compile(DISCO + r"[^/]+/ddfs/(?:(name=[^/]+)|[^/]+)/blob/[^/]+/([^/$]+)\$[^/$]*")
 _NAME = re.compile(rf"[A-Za-z0-9_\-@:]{{1,{NAME_MAX}}}")
@@ -53,17 +55,18 @@ Urls = tuple[str, ...]
 
 
 class Entry(Message, frozen=True, array_like=True, tag="e"):
-    """One entry: the URLs of its replicas."""
+    """One entry of a tag: a list of alternative URLs for the same data."""
 
     urls: Urls
 
 
 class Segment(Message, frozen=True, array_like=True, tag="s"):
-    """A run of entries that is stored in a blob.
+    """A reference to consecutive entries of a long tag that are stored in a separate blob.
 
     Attributes:
-        blob: Id of the blob; it contains an encoded SegmentContent.
-        full: Whether it must not grow, since the URLs of its neighbour would not fit into it.
+        blob: The ID of the blob, which contains an encoded SegmentContent.
+        count: The number of entries in the blob.
+        full: True if the segment is too large to be merged with its neighbor.
     """
 
     blob: str
@@ -75,25 +78,25 @@ Item = Entry | Segment
 
 
 class SegmentContent(Message, frozen=True, array_like=True):
-    """What a segment blob holds: entries, newest first."""
+    """The contents of a blob that stores part of a long tag: its entries, newest first."""
 
     entries: tuple[Urls, ...]
 
 
 class Event(Message, frozen=True, array_like=True):
-    """One change of a tag, for its history.
+    """The record of one change in a tag's history.
 
     Attributes:
         version: The tag's version after the change.
-        at: Wall time, for display.
+        at: The wall time of the change, for display.
         by: The author, as given by the caller.
         what: `append`, `replace`, `revert`, `attribute`, `token`, `delete` or `undelete`.
-        entries: How many entries were added.
-        detail: The attribute or token that was set; with a leading minus if it was removed.
-            For `append` and `replace`, what has made the entries, if the caller has said so. For
-            `revert`, the restored version.
-        removed: How many entries the tag had before the change, and no longer has.
-        creates: Whether the change created the tag.
+        entries: The number of entries that were added.
+        detail: For `attribute` and `token`, the name, with a leading minus if it was removed. For
+            `append` and `replace`, the source of the entries, such as a job. For `revert`, the
+            restored version.
+        removed: The number of entries that were removed.
+        creates: True if the change created the tag.
     """
 
     version: int
@@ -111,12 +114,15 @@ Range = tuple[int, int | None]
 
 
 class Delta(Message, frozen=True, array_like=True):
-    """The entries of a version, described relative to those of the next version.
+    """The entries of an earlier version of a tag, stored as a difference from the next version.
+
+    For example, if [a, b, c] was replaced by [d, b, c], then `items` is [a]. The earlier version
+    consists of the ranges (0, 1) and (2, 4) of the concatenation [a, d, b, c].
 
     Attributes:
-        items: The entries that the next version lacks. Without `ranges`, all entries.
-        ranges: The slices of `[*items, *next version]` that form the version. They count entries,
-            so compaction does not affect them.
+        items: The entries that the next version lacks, or all entries if `ranges` is empty.
+        ranges: The slices of `[*items, *next version]` that form the earlier version. They count
+            entries rather than segments, so compaction does not affect them.
     """
 
     items: tuple[Item, ...] = ()
@@ -124,7 +130,7 @@ class Delta(Message, frozen=True, array_like=True):
 
 
 class DeletedTag(Message, frozen=True, array_like=True):
-    """The properties of a deleted tag whose name a new tag has taken."""
+    """The owner, attributes and tokens of a deleted tag whose name a new tag has taken."""
 
     owner: str
     attributes: dict[str, str]
@@ -133,14 +139,15 @@ class DeletedTag(Message, frozen=True, array_like=True):
 
 
 class KeptVersion(Message, frozen=True, array_like=True):
-    """An earlier version of a tag.
+    """An earlier version of a tag, which can still be read and restored.
 
     Attributes:
-        event: The change that created it.
-        until: The wall time at which it was superseded.
-        delta: Its entries; None if they equal those of the next version.
-        deleted: Set for a deletion and the version before it, if a new tag has taken the name.
-            The tokens in it also protect the older versions.
+        event: The change that created this version.
+        until: The wall time at which this version was superseded.
+        delta: How its entries differ from the next version's, or None if they are the same.
+        deleted: The properties of the deleted tag that this version belonged to, if a new tag has
+            taken the name. It is set on the deletion and the version before it, and its tokens
+            also protect all older versions.
     """
 
     event: Event
@@ -150,13 +157,13 @@ class KeptVersion(Message, frozen=True, array_like=True):
 
 
 class LogPage(Message, frozen=True, array_like=True):
-    """A run of earlier versions that is stored in a blob.
+    """A reference to a blob that stores consecutive earlier versions of a tag.
 
     Attributes:
-        newest: The highest version number in it.
-        newest_deleted: The highest number of a version with `deleted`; 0 for none.
-        until: The latest `until` of its versions.
-        size: Its estimated size in bytes.
+        newest: The highest version number in the blob.
+        newest_deleted: The highest number among the last versions of deleted tags, or 0 if none.
+        until: The latest wall time at which one of the versions was superseded.
+        size: The estimated size of the blob in bytes.
     """
 
     blob: str
@@ -167,14 +174,18 @@ class LogPage(Message, frozen=True, array_like=True):
 
 
 class VersionLog(Message, frozen=True, array_like=True):
-    """The earlier versions of a tag, newest first: `recent`, followed by those in `pages`.
+    """The earlier versions of a tag, newest first: those in `recent`, then those in `pages`.
 
     Attributes:
-        first: All versions from this number on are kept.
-        first_deleted: Versions with `deleted` are kept from this number on. The space budget does
+        first: The number of the oldest version that is kept.
+        first_deleted: The same limit for the last versions of deleted tags. The space budget does
             not apply to them, so it may be lower than `first`.
+        recent: The versions that are stored directly in the tag's register.
         recent_bytes: The estimated size of `recent`.
-        due_before: The versions below this number were found expired by generation `due_in`.
+        pages: The blobs that store the older versions.
+        due_before: Versions below this number will be dropped if another garbage collection
+            confirms that they have expired.
+        due_in: The garbage collection run that set `due_before`.
     """
 
     first: int
@@ -187,11 +198,16 @@ class VersionLog(Message, frozen=True, array_like=True):
 
 
 class Comparison(Message, frozen=True, array_like=True):
-    """How new entries differ from a version of the tag. The proposer cannot read segments.
+    """How the new entries of a tag differ from the entries that they replace.
+
+    The writer computes this in advance, because the node that commits the change cannot read the
+    blobs in which a long tag's entries are stored.
 
     Attributes:
-        removed: How many entries of that version the new ones lack.
-        delta: That version relative to the new entries; None if it has to be kept whole.
+        version: The version of the tag that was compared.
+        removed: The number of old entries that are not among the new entries.
+        is_equal: True if the old and new entries are the same.
+        delta: The old entries as a difference from the new, or None if they must be kept in full.
     """
 
     version: int
@@ -201,18 +217,18 @@ class Comparison(Message, frozen=True, array_like=True):
 
 
 class TagHead(Message, frozen=True, array_like=True):
-    """The content of a tag's register.
+    """The replicated state of a tag, as it is stored in the tag's register.
 
     Attributes:
-        items: Newest first.
-        modified: Wall time of the last visible change, for display.
-        owner: The creator, as given by the caller.
-        read_token: Required of readers; None allows all.
-        write_token: Required of writers; None allows all.
-        history: The last changes, newest first.
-        deleted: Whether the tag is in quarantine, since `modified`.
-        over_in: The latest generation that found the quarantine over; 0 for none.
-        log: The earlier versions; None if none is kept.
+        items: The entries, newest first. Segments stand for entries that are stored in blobs.
+        modified: The wall time of the last change that users can see.
+        owner: The tag's creator, as given by the caller.
+        read_token: The token that readers need, or None if anyone may read.
+        write_token: The token that writers need, or None if anyone may write.
+        history: The latest changes, newest first.
+        deleted: True if the tag was deleted at the time `modified`, and can still be restored.
+        over_in: The last garbage collection run that found the deleted tag expired, or 0.
+        log: The earlier versions, or None if none are kept.
     """
 
     items: tuple[Item, ...] = ()
@@ -228,18 +244,19 @@ class TagHead(Message, frozen=True, array_like=True):
 
 
 class Append(Message, frozen=True, array_like=True, tag="append"):
-    """Prepend items; creates the tag. Appending nothing to an existing tag is no change.
+    """An action that adds entries to the front of a tag, and creates the tag if necessary.
 
     Attributes:
-        items: Newest first.
-        at: Wall time, for display.
-        if_version: Only if the tag has this version (0: does not exist).
-        seen: Only if the register still has this version. It keeps growing when the tag is deleted,
-            so a condition that fails once fails permanently.
-        replicas: Requested minimum number of copies of what the tag names; USUAL for none.
-        usual: The layout's number of copies, which a tag has without a request.
-        is_internal: Whether the system makes the change for itself, and keeps no versions.
-        source: What has made the entries, for the history.
+        items: The new entries, newest first.
+        at: The wall time, for the tag's history.
+        if_version: Append only if the tag has this version. 0 means that it must not exist.
+        claim: The caller's name and token.
+        seen: Append only if the tag's register has this version. That version keeps growing when
+            the tag is deleted, so a condition that has failed once fails forever.
+        replicas: The minimum number of copies for the tag's blobs, or USUAL to leave it unchanged.
+        usual: The cluster's default number of copies.
+        is_internal: True if the system makes the change, and no earlier version should be kept.
+        source: What produced the entries, such as a job, for the tag's history.
     """
 
     items: tuple[Item, ...]
@@ -254,13 +271,13 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
 
 
 class Replace(Message, frozen=True, array_like=True, tag="replace"):
-    """Replace all items; creates the tag and keeps its attributes.
+    """An action that replaces all entries of a tag, and creates the tag if necessary.
+
+    The tag keeps its attributes. Fields that are not listed here are as in `Append`.
 
     Attributes:
-        source: What has made the entries, for the history.
-        comparison: Ignored if the tag has changed since it was made.
-        as_append: Whether the history calls the change an append if it removes nothing.
-        is_internal: As for `Append`.
+        comparison: How the new entries differ from the old. Ignored if the tag has changed since.
+        as_append: True if the history should show an append, provided that nothing is removed.
     """
 
     items: tuple[Item, ...]
@@ -274,12 +291,12 @@ class Replace(Message, frozen=True, array_like=True, tag="replace"):
 
 
 class DeleteTag(Message, frozen=True, array_like=True, tag="delete"):
-    """Delete the tag; a later append starts a new one.
+    """An action that deletes a tag. By default, the tag can be restored for some time.
 
     Attributes:
-        if_version: Only if the tag has this version (0: does not exist).
-        at: Wall time, from which the quarantine counts.
-        now: Delete without a quarantine; this also ends that of a tag that was deleted before.
+        if_version: Delete only if the tag has this version. 0 means that it must not exist.
+        at: The wall time at which the period for restoring the tag begins.
+        now: True to delete the tag permanently, even if it is already deleted and restorable.
     """
 
     claim: Claim = NO_CLAIM
@@ -289,14 +306,14 @@ class DeleteTag(Message, frozen=True, array_like=True, tag="delete"):
 
 
 class Undelete(Message, frozen=True, array_like=True, tag="undelete"):
-    """Restore a deleted tag as it was."""
+    """An action that restores a deleted tag, with its entries, attributes and tokens."""
 
     at: float
     claim: Claim = NO_CLAIM
 
 
 class SetAttribute(Message, frozen=True, array_like=True, tag="attribute"):
-    """Set an attribute of an existing tag, or remove it with None."""
+    """An action that sets an attribute of an existing tag, or removes it if `value` is None."""
 
     name: str
     value: str | None
@@ -305,7 +322,7 @@ class SetAttribute(Message, frozen=True, array_like=True, tag="attribute"):
 
 
 class SetToken(Message, frozen=True, array_like=True, tag="token"):
-    """Set a token of an existing tag, or remove it with None."""
+    """An action that sets a tag's read or write token, or removes it if `secret` is None."""
 
     kind: TokenKind
     secret: Secret | None
@@ -314,12 +331,15 @@ class SetToken(Message, frozen=True, array_like=True, tag="token"):
 
 
 class Compact(Message, frozen=True, array_like=True, tag="seal"):
-    """Replace a run of items by a segment with the same content.
+    """An action that shrinks a tag's register by moving consecutive entries into a blob.
+
+    It is refused unless the tag still has exactly these items at this position.
 
     Attributes:
-        behind: How many items are older than the run.
-        run: The entries to replace; the head must still have exactly these at that place.
-        merged: The segments to replace, instead of `run`. Older nodes refuse such a request.
+        behind: The number of older items that follow the replaced ones. Appends do not change it.
+        run: The entries to replace.
+        segment: The reference to the blob that now contains the entries.
+        merged: Small segments to replace instead of `run`. Older releases refuse such a request.
     """
 
     behind: int
@@ -329,11 +349,14 @@ class Compact(Message, frozen=True, array_like=True, tag="seal"):
 
 
 class EndQuarantine(Message, frozen=True, array_like=True, tag="end"):
-    """Discard a deleted tag's head, if a recent garbage collection has requested that too.
+    """An action by which garbage collection reports that a deleted tag has expired.
+
+    The tag is discarded when a second, later run reports the same, so that one jump of a clock
+    cannot destroy it.
 
     Attributes:
-        version: Only while the register has this version.
-        generation: The generation of the garbage collection that finds the quarantine over.
+        version: The action applies only while the tag's register has this version.
+        generation: The number of the garbage collection run.
     """
 
     version: int
@@ -346,7 +369,7 @@ Action = WriteAction | Compact | EndQuarantine
 
 
 class _Request(Message, frozen=True, array_like=True):
-    """An action as a field: the codec would analyse a bare union again for every message."""
+    """Wraps an action for decoding, because the codec would analyze a bare union on every call."""
 
     action: Action
 
@@ -360,14 +383,14 @@ TOO_MANY_ATTRIBUTES = f"{LIMIT}: too many attributes; a tag can have at most {AT
 
 
 def check_name(name: str) -> str:
-    """Return the name if it is valid for a tag; raises BadName."""
+    """Return `name` if it is a valid tag name, and raise BadName otherwise."""
     if not _NAME.fullmatch(name):
         raise BadName(f"invalid tag name {name!r:.80}: use 1-{NAME_MAX} of A-Z a-z 0-9 _ - @ :")
     return name
 
 
 def check_attribute(name: str, value: str) -> None:
-    """Raises BadName or Limit when an attribute is invalid."""
+    """Raise BadName if an attribute's name is invalid, or Limit if its value is too long."""
     size = len(name.encode())
     if not 0 < size <= ATTRIBUTE_NAME_BYTES_MAX:
         raise BadName(f"invalid attribute name: use 1 to {ATTRIBUTE_NAME_BYTES_MAX} bytes")
@@ -376,7 +399,10 @@ def check_attribute(name: str, value: str) -> None:
 
 
 def open_content(register: str, value: RegisterValue) -> TagHead | None:
-    """The head in a register's value, even a deleted one; raises Unavailable if unreadable."""
+    """Decode the tag in a register's value, including a deleted tag that can still be restored.
+
+    Returns None if there is no tag. Raises Unavailable if the value cannot be decoded.
+    """
     data = value.hidden if value.data is None else value.data
     if data is None:
         return None
@@ -387,7 +413,7 @@ def open_content(register: str, value: RegisterValue) -> TagHead | None:
 
 
 class TagKind:
-    """The `Kind` of the registers of tags."""
+    """Applies actions such as append, replace and delete to a register that stores a tag."""
 
     def load(self, data: bytes) -> object:
         return decode(data, TagHead)
@@ -396,11 +422,14 @@ class TagKind:
         return encode(content)
 
     def is_hidden(self, content: object) -> bool:
-        """Whether the tag is deleted and can be restored."""
+        """Return True if the tag is deleted, but can still be restored."""
         return isinstance(content, TagHead) and content.deleted
 
     def first_version(self, forgotten: int) -> int:
-        """No version of a name recurs, so a condition on an earlier tag of that name fails."""
+        """Start a new tag above every version that an erased tag of the same name may have had.
+
+        Otherwise a conditional write that was meant for the old tag could succeed on the new one.
+        """
         return forgotten
 
     def apply(self, content: object | None, version: int, action: bytes) -> Decision:
@@ -408,9 +437,9 @@ class TagKind:
         return self.decide(content, version, convert([load(action)], _Request).action)
 
     def decide(self, content: TagHead | None, version: int, request: Action) -> Decision:
-        """Decide what a decoded action does to the head."""
-        head = content if content is None or _concerns(content, request) else None
-        if head is not None and not _allowed(head, request):
+        """Check the caller's token, and return the effect of `request` on the tag `content`."""
+        head = content if content is None or _applies_to(content, request) else None
+        if head is not None and not _is_allowed(head, request):
             return Refuse(DENIED)
         match request:
             case Append():
@@ -431,14 +460,14 @@ class TagKind:
                 return _end_quarantine(head, version, request)
 
 
-def _concerns(head: TagHead, request: Action) -> bool:
-    """Whether a request applies to this head; for most, a tag in quarantine does not exist."""
+def _applies_to(head: TagHead, request: Action) -> bool:
+    """Return False if the tag is deleted, and `request` should treat it as nonexistent."""
     if not head.deleted or isinstance(request, Undelete | EndQuarantine):
         return True
     return isinstance(request, DeleteTag) and request.now
 
 
-def _allowed(head: TagHead, request: Action) -> bool:
+def _is_allowed(head: TagHead, request: Action) -> bool:
     return isinstance(request, Compact | EndQuarantine) or may_write(head, request.claim.token)
 
 
@@ -455,11 +484,11 @@ def _append(head: TagHead | None, version: int, request: Append) -> Decision:
     if attributes != current and len(attributes) > ATTRIBUTES_MAX:
         return Refuse(TOO_MANY_ATTRIBUTES)
     creates = head is None
-    head = head or _created(request.claim)
+    head = head or _make_head(request.claim)
     items = (*request.items, *head.items)
     if len(items) > ITEMS_MAX:
         return Refuse(f"{LIMIT}: too many appends in a short time; retry in a moment")
-    event = _event(
+    event = _make_event(
         version,
         request,
         "append",
@@ -467,7 +496,7 @@ def _append(head: TagHead | None, version: int, request: Append) -> Decision:
         detail=request.source,
         creates=creates,
     )
-    return _changed(head, event, items=items, attributes=attributes)
+    return _make_change(head, event, items=items, attributes=attributes)
 
 
 def _replace(head: TagHead | None, version: int, request: Replace) -> Decision:
@@ -476,15 +505,27 @@ def _replace(head: TagHead | None, version: int, request: Replace) -> Decision:
         return refusal
     if len(request.items) > ITEMS_MAX:
         return Refuse(f"{LIMIT}: too many items")
-    what, entries = "replace", count(request.items)
-    removed = present = count(head.items) if head is not None else 0
+    what = "replace"
+    entries = count(request.items)
+    present = count(head.items) if head is not None else 0
+    # Without a valid comparison, all present entries count as removed.
+    removed = present
     if request.comparison is not None and request.comparison.version == version:
         removed = request.comparison.removed
     if request.as_append and not removed:
-        what, entries = "append", entries - present
-    author, creates = request.claim.name, head is None
-    event = Event(version + 1, request.at, author, what, entries, request.source, removed, creates)
-    return _changed(head or _created(request.claim), event, items=request.items)
+        what = "append"
+        entries -= present
+    event = Event(
+        version=version + 1,
+        at=request.at,
+        by=request.claim.name,
+        what=what,
+        entries=entries,
+        detail=request.source,
+        removed=removed,
+        creates=head is None,
+    )
+    return _make_change(head or _make_head(request.claim), event, items=request.items)
 
 
 def _delete(head: TagHead | None, version: int, request: DeleteTag) -> Decision:
@@ -493,9 +534,10 @@ def _delete(head: TagHead | None, version: int, request: DeleteTag) -> Decision:
         return refusal
     if head is None:
         return NoChange()
-    if request.now or not request.at:  # nodes that know no quarantine send no time
+    # Releases without a quarantine send no time, and expect the deletion to be permanent.
+    if request.now or not request.at:
         return Change(None)
-    return _changed(head, _event(version, request, "delete"), deleted=True)
+    return _make_change(head, _make_event(version, request, "delete"), deleted=True)
 
 
 def _undelete(head: TagHead | None, version: int, request: Undelete) -> Decision:
@@ -503,10 +545,11 @@ def _undelete(head: TagHead | None, version: int, request: Undelete) -> Decision
         return Refuse(NO_SUCH_TAG)
     if not head.deleted:
         return Refuse(f"{CONFLICT}: a tag of this name already exists")
-    return _changed(head, _event(version, request, "undelete"), deleted=False, over_in=0)
+    return _make_change(head, _make_event(version, request, "undelete"), deleted=False, over_in=0)
 
 
 def _end_quarantine(head: TagHead | None, version: int, request: EndQuarantine) -> Decision:
+    # The tag may have been restored and deleted again, which starts a new quarantine.
     if head is None or not head.deleted or version != request.version:
         return Refuse(f"{CONFLICT}: the tag has changed")
     if is_over(head, request.generation):
@@ -517,16 +560,16 @@ def _end_quarantine(head: TagHead | None, version: int, request: EndQuarantine) 
 
 
 def is_over(head: TagHead, generation: int) -> bool:
-    """Whether an earlier generation, not long ago, found the quarantine over as well."""
+    """Return True if a recent garbage collection before `generation` found this tag expired."""
     return 0 < head.over_in < generation <= head.over_in + GENERATIONS_APART_MAX
 
 
-def _created(claim: Claim) -> TagHead:
+def _make_head(claim: Claim) -> TagHead:
     """Make the head of a new tag, with its creator's token as both read and write token."""
     return TagHead(owner=claim.name, read_token=claim.secret, write_token=claim.secret)
 
 
-def _event(
+def _make_event(
     version: int,
     request: Append | Replace | DeleteTag | Undelete | SetAttribute | SetToken,
     what: str,
@@ -535,10 +578,18 @@ def _event(
     detail: str = "",
     creates: bool = False,
 ) -> Event:
-    return Event(version + 1, request.at, request.claim.name, what, entries, detail, 0, creates)
+    return Event(
+        version=version + 1,
+        at=request.at,
+        by=request.claim.name,
+        what=what,
+        entries=entries,
+        detail=detail,
+        creates=creates,
+    )
 
 
-def _changed(head: TagHead, event: Event, **fields: object) -> Change:
+def _make_change(head: TagHead, event: Event, **fields: object) -> Change:
     """Return a Change that replaces fields of the head and adds the event to its history."""
     history = (event, *head.history[: HISTORY_MAX - 1])
     fields |= {"modified": event.at, "history": history}
@@ -550,7 +601,7 @@ def _check_version(head: TagHead | None, version: int, expected: int | None) -> 
     if expected is None or expected == current:
         return None
     reason = f"{CONFLICT}: the current version is {current}, not {expected}"
-    return Refuse(reason, is_past(expected, version))
+    return Refuse(reason, permanent=is_past(expected, version))
 
 
 def _set_attribute(head: TagHead | None, version: int, request: SetAttribute) -> Decision:
@@ -569,16 +620,16 @@ def _set_attribute(head: TagHead | None, version: int, request: SetAttribute) ->
     if len(attributes) > ATTRIBUTES_MAX:
         return Refuse(TOO_MANY_ATTRIBUTES)
     detail = request.name if request.value is not None else f"-{request.name}"
-    event = _event(version, request, "attribute", detail=detail[:DETAIL_CHARACTERS_MAX])
-    return _changed(head, event, attributes=attributes)
+    event = _make_event(version, request, "attribute", detail=detail[:DETAIL_CHARACTERS_MAX])
+    return _make_change(head, event, attributes=attributes)
 
 
 def _set_token(head: TagHead | None, version: int, request: SetToken) -> Decision:
     if head is None:
         return Refuse(NO_SUCH_TAG)
     detail = request.kind.value if request.secret is not None else f"-{request.kind.value}"
-    event = _event(version, request, "token", detail=detail)
-    return _changed(head, event, **{f"{request.kind.value}_token": request.secret})
+    event = _make_event(version, request, "token", detail=detail)
+    return _make_change(head, event, **{f"{request.kind.value}_token": request.secret})
 
 
 def _compact(head: TagHead | None, request: Compact) -> Decision:
@@ -594,33 +645,33 @@ def _compact(head: TagHead | None, request: Compact) -> Decision:
 
 
 def count(items: Sequence[Item]) -> int:
-    """How many entries the items stand for."""
+    """Return the number of entries in `items`, including those that are stored in segments."""
     return sum(item.count if isinstance(item, Segment) else 1 for item in items)
 
 
 def segments(head: TagHead) -> list[str]:
-    """Ids of the blobs that contain older entries."""
+    """Return the IDs of the blobs in which a long tag stores its older entries."""
     return [item.blob for item in head.items if isinstance(item, Segment)]
 
 
 def entry_name(entry: Urls) -> object:
-    """The key by which `append unique` compares entries.
+    """Return the key that identifies duplicate entries when a tag is appended to with `unique`.
 
-    As in Disco: for one of its blobs the name without directories and timestamp, so that a second
-    upload of the same file counts as the same; for a tag its name. Disco's names drop some
-    characters, so the file's original name is preferred. Entries of other URLs are the same when
-    all their URLs are.
+    For a Disco blob URL, the key is the file's name without directories or timestamp, so a second
+    upload of the same file is a duplicate, as in Disco. For another blob or a tag, the key is the
+    first URL. Any other entry is a duplicate only if all its URLs are equal.
     """
     for url in entry:
         blob = _DISCO_BLOB.fullmatch(url)
         if blob is not None:
+            # Disco's names drop some characters, so the file's original name is preferred.
             return blob[1] or blob[2]
     first = entry[0] if entry else ""
     return first if first.startswith((BLOB, TAG)) else entry
 
 
 def pack(urls: Sequence[Urls]) -> list[tuple[Urls, ...]]:
-    """Split entries into the contents of segments, in order."""
+    """Split a list of entries into consecutive runs that each fit into one segment blob."""
     segments: list[tuple[Urls, ...]] = []
     run: list[Urls] = []
     characters = 0
@@ -629,5 +680,6 @@ def pack(urls: Sequence[Urls]) -> list[tuple[Urls, ...]]:
         characters += sum(map(len, entry))
         if len(run) == SEGMENT_ENTRIES_MAX or characters >= SEGMENT_CHARACTERS_MAX:
             segments.append(tuple(run))
-            run, characters = [], 0
+            run = []
+            characters = 0
     return [*segments, tuple(run)] if run else segments

@@ -1,9 +1,9 @@
-"""The end of a deleted tag's quarantine, which the garbage collection triggers.
+"""Discards deleted tags when their quarantine, the period for restoring them, is over.
 
-The mark phase asks here what it has to keep of a tag's register. A quarantine that is over by this
-node's clock is reported to the register, which discards the head when a later generation reports
-the same (see `head.EndQuarantine`): a clock that jumped does no harm, and an undelete comes either
-before that change, or is refused. Until then all that the head names counts as named.
+The mark phase of garbage collection passes every tag through here. If the quarantine is over by
+this node's clock, that is reported to the tag's register, which discards the tag when a later
+generation reports the same (see `head.EndQuarantine`). So one jump of a clock does no harm. An
+undelete either commits before that change or is refused, so a restored tag has all its blobs.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from peerdisco_dht.tags.head import EndQuarantine, TagHead, is_over, open_conten
 
 
 class Quarantine:
-    """Ends the quarantines that have lasted for at least `quarantine_s`."""
+    """Permanently discards the tags that were deleted at least `quarantine_s` seconds ago."""
 
     def __init__(self, router: Router, wall_time: Callable[[], float], quarantine_s: float) -> None:
         self._router = router
@@ -25,10 +25,10 @@ class Quarantine:
         self._quarantine_s = quarantine_s
 
     async def kept(self, register: str, value: RegisterValue, generation: int) -> TagHead | None:
-        """Return the head whose blobs must be kept, or None; report a quarantine that is over.
+        """Return the tag whose blobs garbage collection must keep, or None if the tag is gone.
 
-        In generation 0, a dry run, nothing is changed. Raises Unavailable when the register
-        cannot be read or reached.
+        If a deleted tag has expired, this also records that in its register, unless `generation`
+        is 0 for a dry run. Raises Unavailable if the register cannot be read or written.
         """
         head = open_content(register, value)
         if head is None or not head.deleted or not generation:
@@ -37,5 +37,5 @@ class Quarantine:
             return head
         action = encode(EndQuarantine(value.version, generation))
         response = await self._router.submit(register, Operation(action))
-        given_up = response.result is Result.APPLIED and is_over(head, generation)
-        return None if given_up else head
+        is_discarded = response.result is Result.APPLIED and is_over(head, generation)
+        return None if is_discarded else head

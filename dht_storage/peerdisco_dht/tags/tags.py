@@ -1,10 +1,11 @@
-"""The interface to tags: append, get, replace, delete, attributes, list.
+"""`Tags`: the interface for reading, changing and listing tags.
 
-Every operation on one tag is linearizable: no acknowledged append is lost and none is applied
-twice. There is no order between two tags. The rules are in `head.py`, the consensus in
-`registers/`. Blobs that a change names are pinned before it commits. Permissions are in
-`tokens.py`: the tag's proposer checks a write together with its effect, the node that serves a read
-checks that. Quotas are checked by the callers.
+Operations on one tag are linearizable, so no acknowledged append is lost or applied twice. There is
+no ordering between different tags. `head.py` has the rules, and `registers/` the consensus.
+
+A write first pins the blobs that it adds, so that garbage collection cannot delete them before the
+write commits. The tag's proposer checks a write's token together with its effect, whereas a read's
+token is checked here (see `tokens.py`). Callers are responsible for checking quotas.
 """
 
 from __future__ import annotations
@@ -90,29 +91,28 @@ from peerdisco_dht.tags.tokens import (
 )
 
 PREFIX = "t/"
-"""The prefix of the names of tag registers, so that kinds never collide."""
+"""The names of the registers of tags have this prefix, to set them apart from plain registers."""
 SEGMENTS_AT_A_TIME = 8
 SEGMENT_BYTES_MAX = 64 << 20
-GLANCE_STEP_BYTES = 64 << 10
+DECODE_STEP_BYTES = 64 << 10
 TAIL_CHARACTERS_MAX = 1 << 18
 """Entries whose URLs are longer than this in total go into segments, however few they are."""
 UNIQUE_TRIES_MAX = 16
 """Maximum number of conflicts before an append of unique entries fails."""
 RACE_PAUSE_S = 0.02
 UNKNOWN_ACTION = "invalid _Request"
-"""How the refusal begins when a proposer of an earlier release does not know an action."""
+"""A proposer of an older release refuses an unknown action with a reason that begins like this."""
 
 OpId = tuple[str, int]
-"""A client's session, and the number of the operation within it."""
+"""An ID that makes a write safe to retry: a client's session name, and a sequence number."""
 
 
 @dataclass(frozen=True, slots=True)
 class TagInfo:
-    """The result of a write.
+    """The result of a write to a tag.
 
     Attributes:
-        version: The version that the write made, even if it was a retry; or the existing
-            version when there was nothing to change.
+        version: The tag's version after the write. A retry reports the original write's version.
     """
 
     name: str
@@ -121,16 +121,18 @@ class TagInfo:
 
 @dataclass(frozen=True, slots=True)
 class Tag:
-    """A tag, as a read returns it.
+    """The entries and metadata of a tag at one version.
 
     Attributes:
-        version: Grows with every change.
-        urls: Newest entry first; an entry is the URLs of its replicas. Empty for a long tag that
-            was requested with `brief`.
-        modified: Wall time of the last change, for display.
-        owner: The creator, as given by the caller.
-        read_protected: Whether it has a read token.
-        write_protected: Whether it has a write token.
+        version: A number that increases with every change.
+        urls: The entries, newest first. Each is a tuple of alternative URLs for the same data.
+            This is empty for a long tag that was read with `brief`.
+        attrs: The tag's attributes.
+        modified: The wall time of the last change.
+        owner: The tag's creator, as given by the caller.
+        read_protected: True if the tag has a read token.
+        write_protected: True if the tag has a write token.
+        entries: The number of entries, even if `urls` was omitted.
     """
 
     name: str
@@ -146,11 +148,11 @@ class Tag:
 
 @dataclass(frozen=True, slots=True)
 class TagHistory:
-    """The last changes of a tag, newest first.
+    """The most recent changes of a tag.
 
     Attributes:
-        owner: The creator, as given by the caller.
-        events: The last changes, at most `head.HISTORY_MAX` of them.
+        owner: The tag's creator, as given by the caller.
+        events: Up to `head.HISTORY_MAX` changes, newest first.
     """
 
     name: str
@@ -160,12 +162,12 @@ class TagHistory:
 
 @dataclass(frozen=True, slots=True)
 class TagPage:
-    """A page of tag names.
+    """One page of a listing of tag names.
 
     Attributes:
-        names: In order.
-        next: Continue with `after=next`; None at the end.
-        missing: Partitions that did not respond; names in them may be missing.
+        names: The names, in ascending order.
+        next: The value of `after` for the next page, or None if this is the last page.
+        missing: The partitions that did not respond, and whose tags may therefore be missing.
     """
 
     names: tuple[str, ...]
@@ -174,30 +176,37 @@ class TagPage:
 
 
 class SegmentStore(Protocol):
-    """Where segments are stored."""
+    """Stores the blobs that hold the older entries and versions of tags."""
 
     async def put_bytes(self, data: bytes) -> str:
-        """Store a segment durably, and return its blob id."""
+        """Store `data` durably as a blob, and return the blob's ID."""
 
     async def read(self, blob: str, *, limit_bytes: int) -> bytes:
-        """The content of a segment."""
+        """Return the contents of a blob, which may be at most `limit_bytes` long."""
 
 
 class UrlPinner(Protocol):
-    """Protects blobs that are about to be referenced from the garbage collection."""
+    """Protects blobs from garbage collection while they are being added to a tag."""
 
     async def pin_urls(
         self, entries: Sequence[Sequence[str]], owner: str, *, missing_ok: bool = False
     ) -> None:
-        """Pin every blob among the URLs; raises NoSuchBlob, BadName or Unavailable."""
+        """Pin every blob that the URLs in `entries` refer to, on behalf of `owner`.
+
+        Raises NoSuchBlob for a missing blob unless `missing_ok` is set, BadName for an invalid blob
+        ID, and Unavailable if too few nodes respond.
+        """
 
 
 class Tags:
-    """The tags of the cluster, from any node.
+    """Reads and writes the cluster's tags, which are named, mutable lists of URLs.
 
-    Methods raise BadName for an invalid tag name, Denied when the caller's token does not allow it,
-    Unavailable when too few of a tag's replicas can be reached, and Forgotten when a retry came too
-    late to be recognised.
+    Repeating a write with the same `op_id` never applies it twice. Any method may raise:
+
+    - BadName, if the tag's name is invalid;
+    - Denied, if the caller's token does not permit the operation;
+    - Unavailable, if too few of the tag's replicas can be reached;
+    - Forgotten, if a retry came too late to be recognized.
     """
 
     def __init__(
@@ -223,34 +232,41 @@ class Tags:
         is_internal: bool = False,
         source: str = "",
     ) -> TagInfo:
-        """Prepend entries, in the given order; creates the tag.
+        """Add entries to the front of a tag, and create the tag if it does not exist.
 
-        Blobs among the URLs must exist, unless `missing_ok`: NoSuchBlob is raised, and nothing is
-        changed, when one does not. They are pinned for `owner`, so that no other owner's delete
-        takes them away.
-
-        With `unique`, entries that the tag has already, or that repeat, are left out (see
-        `head.entry_name`); the new ones are prepended one by one, as Disco does, and so
-        end up reversed. Raises Conflict when the tag does not have version `if_version` (0: does
-        not exist). Giving the same `op_id` again never appends twice.
-
-        With `replicas` the tag has at least that number of copies from now on. With `is_internal`
-        it keeps no earlier versions. Its history notes the `source` of the entries.
+        Args:
+            name: The tag's name.
+            urls: The new entries. Each is a list of alternative URLs for the same data.
+            unique: Skip duplicates, as defined by `head.entry_name`. As in Disco, the remaining
+                entries are added one by one, and so end up in reverse order.
+            if_version: Raise Conflict unless the tag has this version. 0 means it must not exist.
+            op_id: An ID that makes the append safe to retry.
+            replicas: Raise the tag's number of copies to at least this.
+            owner: Pin the blobs for this owner, so that other owners' deletions leave them intact.
+            missing_ok: Accept URLs of blobs that do not exist, instead of raising NoSuchBlob.
+            caller: The caller's name and token.
+            is_internal: Keep no earlier versions of the tag.
+            source: What produced the entries, such as a job, for the tag's history.
         """
         check_name(name)
         if replicas != USUAL:
             check_replicas(str(replicas))
-        claim = self._claim(caller)
+        claim = self._make_claim(caller)
         entries = [tuple(entry) for entry in urls]
         await self._pinner.pin_urls(entries, owner, missing_ok=missing_ok)
-        usual = self._context.layouts.layout.replicas
         base = Append(
-            (), self._context.wall_time(), if_version, claim, replicas=replicas, usual=usual
+            items=(),
+            at=self._context.wall_time(),
+            if_version=if_version,
+            claim=claim,
+            replicas=replicas,
+            usual=self._context.layouts.layout.replicas,
+            is_internal=is_internal,
+            source=source,
         )
-        base = msgspec.structs.replace(base, is_internal=is_internal, source=source)
         if unique:
             return await self._append_unique(name, entries, base, op_id)
-        action = msgspec.structs.replace(base, items=await self._items(entries))
+        action = msgspec.structs.replace(base, items=await self._store_items(entries))
         return await self._write(name, action, op_id)
 
     async def replace(
@@ -266,44 +282,52 @@ class Tags:
         source: str = "",
         as_append: bool | None = None,
     ) -> TagInfo:
-        """Replace all entries; creates the tag. Its history notes the `source` of the entries.
+        """Replace all entries of a tag, and create the tag if it does not exist.
 
-        Blobs are pinned as by `append`; with `missing_ok` missing ones are accepted. Raises
-        Conflict when the tag does not have version `if_version` (0: does not exist).
-
-        With `as_append` the history calls the change an append if it removes nothing. That is the
-        default if the caller has read the tag, which `if_version` shows.
+        With `as_append`, the history shows the change as an append if it removes nothing. That is
+        the default if `if_version` is a positive version. The other arguments are as for `append`.
         """
         check_name(name)
-        claim = self._claim(caller)
+        claim = self._make_claim(caller)
         await self._pinner.pin_urls(urls, owner, missing_ok=missing_ok)
         entries = [tuple(entry) for entry in urls]
-        items = await self._items(entries)
+        items = await self._store_items(entries)
         comparison = None
+        # A comparison lets the old version be stored as a small difference from the new one.
         if if_version != 0 and not self._context.is_internal_tag(name):
             version, head = await self._head(name, stale_ok=False)
             if head is not None and if_version in (None, version) and may_write(head, claim.token):
                 comparison = await self._compare(head, version, entries)
         if as_append is None:
             as_append = bool(if_version)
-        now = self._context.wall_time()
-        action = Replace(items, now, if_version, claim, source, comparison, as_append)
+        action = Replace(
+            items=items,
+            at=self._context.wall_time(),
+            if_version=if_version,
+            claim=claim,
+            source=source,
+            comparison=comparison,
+            as_append=as_append,
+        )
         return await self._write(name, action, op_id)
 
     async def rewrite(
         self, name: str, urls: Sequence[Urls], version: int, *, caller: Caller = ANONYMOUS
     ) -> TagInfo:
-        """Replace a version of a tag with entries that name only blobs which it names already.
+        """Replace the entries of a system tag, without pinning blobs or keeping earlier versions.
 
-        The blobs stay referenced throughout, so they need no pins. Raises Conflict if the tag has
-        changed. This is for tags that the system manages, so no earlier version is kept.
+        `urls` may refer only to blobs that the tag already references at `version`, which is why
+        they need no pins. Raises Conflict if the tag no longer has that version.
         """
-        items, claim = await self._items(urls), self._claim(caller)
-        action = Replace(items, self._context.wall_time(), version, claim, is_internal=True)
+        items = await self._store_items(urls)
+        claim = self._make_claim(caller)
+        action = Replace(
+            items, at=self._context.wall_time(), if_version=version, claim=claim, is_internal=True
+        )
         return await self._write(check_name(name), action, None)
 
     async def record(self, name: str, urls: Sequence[Sequence[str]], *, owner: str) -> TagInfo:
-        """Replace a tag that belongs to an owner and records its blobs, even if they are gone."""
+        """Write a tag that lists the blobs of `owner`, such as a job, even if some are missing."""
         return await self.replace(
             name, urls, owner=owner, missing_ok=True, caller=Caller(name=owner)
         )
@@ -317,25 +341,25 @@ class Tags:
         op_id: OpId | None = None,
         caller: Caller = ANONYMOUS,
     ) -> None:
-        """Delete the tag; a missing one is no error.
+        """Delete a tag. Deleting a tag that does not exist is not an error.
 
-        `undelete` restores it during its quarantine, until there is a new tag of its name. With
-        `now` there is no quarantine, and that of a tag that was deleted before ends. Raises
-        Conflict when the tag does not have version `if_version`.
+        `undelete` can restore the tag for `quarantine_s` seconds, unless its name is reused. With
+        `now`, the deletion is permanent, even for a tag that was already deleted. Raises Conflict
+        if `if_version` is given and the tag has another version.
         """
         now = now or not self._context.config.quarantine_s
-        action = DeleteTag(self._claim(caller), if_version, self._context.wall_time(), now)
+        claim = self._make_claim(caller)
+        action = DeleteTag(claim, if_version=if_version, at=self._context.wall_time(), now=now)
         await self._write(check_name(name), action, op_id)
 
     async def undelete(
         self, name: str, *, op_id: OpId | None = None, caller: Caller = ANONYMOUS
     ) -> TagInfo:
-        """Restore a deleted tag with all that it had; requires permission to write it.
+        """Restore a deleted tag with its entries, attributes and tokens. This needs write access.
 
-        Raises NoSuchTag when it is not, or no longer, in quarantine, and Conflict when there is a
-        tag of that name.
+        Raises NoSuchTag if there is no restorable tag, and Conflict if the name is in use.
         """
-        action = Undelete(self._context.wall_time(), self._claim(caller))
+        action = Undelete(self._context.wall_time(), self._make_claim(caller))
         return await self._write(check_name(name), action, op_id)
 
     async def set_attribute(
@@ -347,19 +371,23 @@ class Tags:
         op_id: OpId | None = None,
         caller: Caller = ANONYMOUS,
     ) -> TagInfo:
-        """Set an attribute of a tag; raises NoSuchTag, or Limit when a limit is exceeded."""
+        """Set an attribute of an existing tag.
+
+        Raises NoSuchTag if the tag is missing, and Limit if the value is too long or the tag has
+        too many attributes.
+        """
         check_name(name)
         check_attribute(key, value)
         check_setting(key, value)
-        action = SetAttribute(key, value, self._context.wall_time(), self._claim(caller))
+        action = SetAttribute(key, value, self._context.wall_time(), self._make_claim(caller))
         return await self._write(name, action, op_id)
 
     async def delete_attribute(
         self, name: str, key: str, *, op_id: OpId | None = None, caller: Caller = ANONYMOUS
     ) -> TagInfo:
-        """Remove an attribute; a missing one is no error. Raises NoSuchTag."""
+        """Remove an attribute from a tag, if it is set. Raises NoSuchTag if the tag is missing."""
         check_name(name)
-        action = SetAttribute(key, None, self._context.wall_time(), self._claim(caller))
+        action = SetAttribute(key, None, self._context.wall_time(), self._make_claim(caller))
         return await self._write(name, action, op_id)
 
     async def set_token(
@@ -371,24 +399,26 @@ class Tags:
         op_id: OpId | None = None,
         caller: Caller = ANONYMOUS,
     ) -> TagInfo:
-        """Set one of the two tokens of a tag, or remove it with None. Raises NoSuchTag."""
+        """Set the read or write token of an existing tag, or remove it if `token` is None."""
         check_name(name)
         check_caller(Caller(token))
-        action = SetToken(kind, self._kept(token), self._context.wall_time(), self._claim(caller))
+        action = SetToken(
+            kind, self._make_secret(token), self._context.wall_time(), self._make_claim(caller)
+        )
         return await self._write(name, action, op_id)
 
     async def token(self, name: str, kind: TokenKind, *, caller: Caller = ANONYMOUS) -> str | None:
-        """One of the two tokens of a tag, or None if it is not set.
+        """Return a tag's read or write token, or None if that token is not set.
 
-        Raises Denied for a caller who may not read the tag, or not write it and asks for the write
-        token, and Conflict where only a hash of the token is left.
+        Raises Denied unless the caller may read the tag and, for the write token, also write it.
+        Raises Conflict if the stored token cannot be decrypted.
         """
-        _, head = await self._readable(name, caller, stale_ok=False)
+        _, head = await self._read_as(name, caller, stale_ok=False)
         secret = head.read_token
         if kind is TokenKind.WRITE:
             secret = head.write_token
             if not may_write(head, caller.token):
-                raise _may_not_write(name)
+                raise _make_write_denied(name)
         if secret is None:
             return None
         token = reveal(secret, caller.token, self._context.token_key)
@@ -402,30 +432,30 @@ class Tags:
     async def get(
         self, name: str, *, brief: bool = False, stale_ok: bool = False, caller: Caller = ANONYMOUS
     ) -> Tag:
-        """The whole tag; raises NoSuchTag.
+        """Return a tag's entries and metadata. Raises NoSuchTag if the tag does not exist.
 
-        With `brief` a tag with segments comes without its URLs, and costs no more than a short one.
-        With `stale_ok` any reachable replica will do; the response may be old, or contain a write
-        that was never acknowledged.
+        With `brief`, the entries of a long tag are omitted, which makes the read cheap. With
+        `stale_ok`, any reachable replica may answer, so the result may be outdated or contain a
+        write that was never acknowledged.
         """
-        version, head = await self._readable(name, caller, stale_ok=stale_ok)
+        version, head = await self._read_as(name, caller, stale_ok=stale_ok)
         items = () if brief and segments(head) else head.items
         return Tag(
-            name,
-            version,
-            await self._expand(items),
-            dict(head.attributes),
-            head.modified,
-            head.owner,
-            head.read_token is not None,
-            head.write_token is not None,
-            count(head.items),
+            name=name,
+            version=version,
+            urls=await self._expand(items),
+            attrs=dict(head.attributes),
+            modified=head.modified,
+            owner=head.owner,
+            read_protected=head.read_token is not None,
+            write_protected=head.write_token is not None,
+            entries=count(head.items),
         )
 
     async def history(self, name: str, *, caller: Caller = ANONYMOUS) -> TagHistory:
-        """The last changes of a tag, also of one in quarantine; raises NoSuchTag."""
+        """Return the latest changes of a tag, which may be deleted but still restorable."""
         head = open_content(name, await self._router.read(PREFIX + check_name(name)))
-        head = _readable(name, head, caller)
+        head = _check_readable(name, head, caller)
         return TagHistory(name, head.owner, head.history)
 
     async def exists(self, name: str) -> bool:
@@ -435,10 +465,10 @@ class Tags:
     async def list(
         self, prefix: str = "", *, after: str = "", limit: int = 1000, deleted: bool = False
     ) -> TagPage:
-        """List the tags that begin with `prefix`, in order; with `deleted`, those in quarantine.
+        """Return one page of the names of tags that begin with `prefix`, in ascending order.
 
-        Raises Unavailable when no node responds; partitions that did not respond are named in the
-        page.
+        With `deleted`, list the deleted tags that can still be restored instead. The page reports
+        any partitions that did not respond. Raises Unavailable if no node responds.
         """
         if prefix:
             check_name(prefix)
@@ -455,9 +485,9 @@ class Tags:
         return TagPage(names, following, page.missing)
 
     async def named(self, head: TagHead) -> Sequence[str]:
-        """Ids of all blobs that a head names: those of its entries, then its segments.
+        """Return the IDs of the blobs in a tag's entries, and of the blobs that store the entries.
 
-        Raises StorageError when they cannot be determined.
+        Raises StorageError if some of the entries cannot be read.
         """
         blobs: list[str] = []
         for start in range(0, len(head.items), SEGMENTS_AT_A_TIME):
@@ -467,7 +497,7 @@ class Tags:
         return [*blobs, *segments(head)]
 
     async def attributes(self, name: str) -> Mapping[str, str]:
-        """Attributes of a tag as any replica knows them; none without a readable tag."""
+        """Return a tag's possibly outdated attributes, or {} if it is missing or unreachable."""
         try:
             _, head = await self._head(check_name(name), stale_ok=True)
         except Unavailable:
@@ -475,33 +505,39 @@ class Tags:
         return dict(head.attributes) if head is not None else {}
 
     async def contents(self, name: str) -> tuple[str, Sequence[str]] | None:
-        """A tag's owner and blob ids, without checking tokens; None if there is no such tag."""
+        """Return a tag's owner and blob IDs, or None if it is missing. Tokens are not checked."""
         _, head = await self._head(name, stale_ok=False)
         return (head.owner, await self.named(head)) if head is not None else None
 
     async def read_unconfirmed(self, names: Sequence[str]) -> dict[str, tuple[str, Sequence[str]]]:
-        """Read the owners and blob ids of many tags cheaply, for display; some may be left out."""
+        """Read many tags cheaply, and return the owner and blob IDs of each, for display only.
+
+        The result may include uncommitted writes. Long tags, and tags whose replicas disagree, are
+        omitted, and must be read with `contents`.
+        """
         found: dict[str, tuple[str, Sequence[str]]] = {}
         values = await read_unconfirmed(self._context, [PREFIX + name for name in names])
-        work = 0
+        decoded_bytes = 0
         for register, data in values.items():
             with suppress(BadMessage, Unavailable):
                 head = open_content(register, decode(data, RegisterValue))
                 if head is not None and not head.deleted and not segments(head):
-                    urls = (url for one in head.items if isinstance(one, Entry) for url in one.urls)
+                    entries = (item for item in head.items if isinstance(item, Entry))
+                    urls = (url for entry in entries for url in entry.urls)
                     found[register.removeprefix(PREFIX)] = head.owner, ids_in(urls)
-            if (work := work + len(data)) > GLANCE_STEP_BYTES:
-                work = 0
+            decoded_bytes += len(data)
+            if decoded_bytes > DECODE_STEP_BYTES:
+                decoded_bytes = 0
                 await asyncio.sleep(0)
         return found
 
     async def entries(self, name: str) -> tuple[int, Sequence[Urls]]:
-        """A tag's version and entries, for internal use without tokens; 0 if it is missing."""
+        """Return a tag's version and entries, or (0, ()) if it is missing. No token is checked."""
         version, head = await self._head(check_name(name), stale_ok=False)
         return (0, ()) if head is None else (version, await self._expand(head.items))
 
     async def links(self, name: str) -> Sequence[str]:
-        """The URLs of a tag's entries that have no blob, for internal use without tokens."""
+        """Return the URLs of a tag's entries that are not blobs. No token is checked."""
         _, head = await self._head(name, stale_ok=False)
         urls: list[str] = []
         async for entry in in_steps(await self._expand(head.items) if head is not None else ()):
@@ -511,12 +547,7 @@ class Tags:
     async def _append_unique(
         self, name: str, entries: Sequence[Urls], base: Append, op_id: OpId | None
     ) -> TagInfo:
-        """Read the tag, skip the entries that it has, and append on condition that it is unchanged.
-
-        All attempts are one operation. That is safe since the condition of a failed one, `seen`,
-        never holds again; and when nothing is left to append, the register has to remember that
-        too.
-        """
+        """Append the entries that a tag does not have yet, retrying if it changes concurrently."""
         new: dict[object, Urls] = {}
         for entry in entries:
             new.setdefault(entry_name(entry), entry)
@@ -528,10 +559,12 @@ class Tags:
             current = await self._expand(head.items) if head is not None else ()
             known = dict.fromkeys(map(entry_name, current))
             fresh = [entry for key, entry in reversed(new.items()) if key not in known]
-            action = msgspec.structs.replace(base, items=await self._items(fresh))
+            action = msgspec.structs.replace(base, items=await self._store_items(fresh))
             if base.if_version is None:
                 found = version if head is not None else 0
                 action = msgspec.structs.replace(action, if_version=found, seen=version)
+            # All attempts can share one operation ID, because the condition of a failed attempt
+            # never holds again. Even an empty append is sent, so that a retry is recognized.
             try:
                 return await self._write(name, action, op_id)
             except Conflict:
@@ -541,42 +574,46 @@ class Tags:
         raise Unavailable(f"too many concurrent changes of tag {name}; retry")
 
     async def _compare(self, head: TagHead, version: int, entries: Sequence[Urls]) -> Comparison:
-        """Compare a head with the entries that will replace its own."""
+        """Compute how the new `entries` differ from those that the tag has at `version`."""
         try:
             present = await self._expand(head.items)
             removed, ranges = await subtract(present, entries)
             delta = None
             if len(removed) < len(present) and len(ranges) <= RANGES_MAX:
-                delta = Delta(await self._items(removed), tuple(ranges))
+                delta = Delta(await self._store_items(removed), tuple(ranges))
         except StorageError:  # a tag whose segments are lost can still be replaced
             return Comparison(version, count(head.items))
-        return Comparison(version, len(removed), present == tuple(entries), delta)
+        is_equal = present == tuple(entries)
+        return Comparison(version=version, removed=len(removed), is_equal=is_equal, delta=delta)
 
     async def _write(self, name: str, action: Message, op_id: OpId | None) -> TagInfo:
-        encoded, at = encode(action), int(self._context.wall_time())
-        operation = (
-            Operation(encoded, *op_id, at) if op_id else self._router.make_operation(encoded, at)
-        )
+        encoded = encode(action)
+        at = int(self._context.wall_time())
+        if op_id:
+            session, sequence = op_id
+            operation = Operation(action=encoded, session=session, sequence=sequence, at=at)
+        else:
+            operation = self._router.make_operation(encoded, at)
         response = await self._router.submit(PREFIX + name, operation)
         _raise_refusal(name, response)
         return TagInfo(name, response.version)
 
-    def _claim(self, caller: Caller) -> Claim:
+    def _make_claim(self, caller: Caller) -> Claim:
         check_caller(caller)
-        return Claim(caller.token, self._kept(caller.token), caller.name)
+        return Claim(caller.token, self._make_secret(caller.token), caller.name)
 
-    def _kept(self, token: str | None) -> Secret | None:
+    def _make_secret(self, token: str | None) -> Secret | None:
         if token is None:
             return None
         return keep(token, self._context.entropy(SALT_BYTES), self._context.token_key)
 
-    async def _readable(self, name: str, caller: Caller, *, stale_ok: bool) -> tuple[int, TagHead]:
+    async def _read_as(self, name: str, caller: Caller, *, stale_ok: bool) -> tuple[int, TagHead]:
         read = self._router.read_stale if stale_ok else self._router.read
         value = await read(PREFIX + check_name(name))
         head = open_content(name, value)
         if head is not None and head.deleted:
             raise TagDeleted(name)
-        return value.version, _readable(name, head, caller)
+        return value.version, _check_readable(name, head, caller)
 
     async def _head(self, name: str, *, stale_ok: bool) -> tuple[int, TagHead | None]:
         """Read a tag's version and head; the head is None if the tag is missing or deleted."""
@@ -585,8 +622,8 @@ class Tags:
         head = open_content(name, value)
         return value.version, head if head is not None and not head.deleted else None
 
-    async def _items(self, entries: Sequence[Urls]) -> tuple[Item, ...]:
-        """Turn entries into items of a head; a large batch is stored as segments right away."""
+    async def _store_items(self, entries: Sequence[Urls]) -> tuple[Item, ...]:
+        """Convert entries to the items of a tag, storing them in blobs if they are many or long."""
         characters = sum(len(url) for entry in entries for url in entry)
         if len(entries) <= TAIL_MAX and characters <= TAIL_CHARACTERS_MAX:
             return tuple(Entry(entry) for entry in entries)
@@ -597,12 +634,12 @@ class Tags:
         return tuple(items)
 
     async def _expand(self, items: Sequence[Item]) -> tuple[Urls, ...]:
-        """Return the entries of these items in order, reading their segments."""
+        """Return all entries of `items` in order, reading those that are stored in blobs."""
         wanted = list(dict.fromkeys(item.blob for item in items if isinstance(item, Segment)))
         contents: dict[str, tuple[Urls, ...]] = {}
         for start in range(0, len(wanted), SEGMENTS_AT_A_TIME):
-            some = wanted[start : start + SEGMENTS_AT_A_TIME]
-            for blob, content in (await ask_all(some, self._segment)).items():
+            batch = wanted[start : start + SEGMENTS_AT_A_TIME]
+            for blob, content in (await ask_all(batch, self._read_segment)).items():
                 if isinstance(content, Exception):
                     raise Unavailable(f"segment {blob}: {content}")
                 contents[blob] = content
@@ -611,7 +648,7 @@ class Tags:
             urls += [item.urls] if isinstance(item, Entry) else contents[item.blob]
         return tuple(urls)
 
-    async def _segment(self, blob: str) -> tuple[Urls, ...]:
+    async def _read_segment(self, blob: str) -> tuple[Urls, ...]:
         try:
             data = await self._segments.read(blob, limit_bytes=SEGMENT_BYTES_MAX)
         except StorageError as error:
@@ -620,12 +657,12 @@ class Tags:
 
 
 def ids_in(urls: Iterable[str]) -> list[str]:
-    """Ids of the blobs among URLs."""
+    """Return the blob IDs in `urls`, ignoring URLs that do not refer to a blob."""
     ids = (blob_id(url) for url in urls if url.startswith(BLOB))
     return [blob for blob in ids if is_id(blob)]
 
 
-def _readable(name: str, head: TagHead | None, caller: Caller) -> TagHead:
+def _check_readable(name: str, head: TagHead | None, caller: Caller) -> TagHead:
     if head is None:
         raise NoSuchTag(name)
     if not may_read(head, caller.token):
@@ -633,7 +670,7 @@ def _readable(name: str, head: TagHead | None, caller: Caller) -> TagHead:
     return head
 
 
-def _may_not_write(name: str) -> Denied:
+def _make_write_denied(name: str) -> Denied:
     return Denied(f"missing or wrong write token for tag {name!r}")
 
 
@@ -651,7 +688,7 @@ def _raise_refusal(name: str, response: OperationResponse) -> None:
             if reason.startswith(NO_SUCH_TAG):
                 raise NoSuchTag(name)
             if reason.startswith(DENIED):
-                raise _may_not_write(name)
+                raise _make_write_denied(name)
             if reason.startswith(CONFLICT):
                 raise Conflict(f"tag {name}: {reason}")
             if reason.startswith(UNKNOWN_ACTION):

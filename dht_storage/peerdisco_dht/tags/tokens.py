@@ -1,4 +1,4 @@
-"""Tokens of tags: who may read and who may write, by Disco's matrix. Pure.
+"""Pure rules for the access tokens of tags, which follow Disco's permissions.
 
 | | no write token set | write token set |
 |---|---|---|
@@ -6,14 +6,14 @@
 | read, no read token set | anybody | anybody |
 | read, read token set | holders of the read token | holders of the read or the write token |
 
-So a read token alone does not protect a tag from writers, not even from one who changes that token.
-The empty token is a token, and differs from having none. The token that is given with the write
-that creates a tag becomes both of its tokens.
+So a read token alone does not protect a tag from writers, who may even change that token. The empty
+string is a valid token, and differs from having none. A token that is given when a tag is created
+becomes both its read token and its write token.
 
-A head holds a salted hash of each token, which checks callers, and the token encrypted with a key
-that is in no register, so that callers who may know it can read it back. The hash is a fast one:
-whoever can read a node's disk can read its blobs too, and a slow one would stop the loop of the
-tag's proposer. Choose tokens that cannot be guessed.
+A tag stores a salted hash of each token, to verify callers. It also stores the token encrypted with
+a key that is in no register, so that authorized callers can read it back. The hash is a fast one,
+because a slow one would block the event loop, and whoever can read a node's disk can read its blobs
+anyway. Tokens should therefore be hard to guess.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ OWNER_CHARACTERS_MAX = 255
 
 
 class TokenKind(enum.StrEnum):
-    """Which of a tag's two tokens."""
+    """Selects a tag's read token or its write token."""
 
     READ = "read"
     WRITE = "write"
@@ -46,12 +46,11 @@ class TokenKind(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """The caller of an operation on a tag.
+    """The identity and credentials of whoever requests an operation on a tag.
 
     Attributes:
-        token: Proves the caller's rights; None for none.
-        name: The owner of a new tag, and the author in its history, for display. It is not
-            verified.
+        token: The access token that the caller presents, or None.
+        name: The name to show as a new tag's owner and in its history. It is not verified.
     """
 
     token: str | None = None
@@ -62,12 +61,12 @@ ANONYMOUS = Caller()
 
 
 class Secret(Message, frozen=True, array_like=True):
-    """A token as it is stored.
+    """The stored form of a tag's access token.
 
     Attributes:
-        salt: Random and unique.
-        digest: Verifies the tokens of callers.
-        encrypted: The encrypted token; empty if an older release has set it.
+        salt: Random bytes that are unique to this token.
+        digest: The salted hash, against which callers' tokens are verified.
+        encrypted: The encrypted token, or empty if an older release stored it.
     """
 
     salt: bytes
@@ -76,10 +75,10 @@ class Secret(Message, frozen=True, array_like=True):
 
 
 class Claim(Message, frozen=True, array_like=True):
-    """The caller, as an action presents it to the tag's proposer.
+    """The caller's name and token, as they are sent to the node that commits a write to a tag.
 
     Attributes:
-        secret: The token as it would be stored, in actions that can create a tag.
+        secret: The stored form of `token`, which protects the tag if this write creates it.
     """
 
     token: str | None = None
@@ -91,7 +90,7 @@ NO_CLAIM = Claim()
 
 
 class Protected(Protocol):
-    """What has tokens: the head of a tag."""
+    """An object that is protected by a read token and a write token, such as a tag."""
 
     @property
     def read_token(self) -> Secret | None:
@@ -103,17 +102,18 @@ class Protected(Protocol):
 
 
 def keep(token: str, salt: bytes, key: bytes) -> Secret:
-    """Hash and encrypt a token for storage; without a key it cannot be read back."""
-    encrypted = AESGCM(key).encrypt(salt[:NONCE_BYTES], _bytes(token), None) if key else b""
-    return Secret(salt, _digest(token, salt), encrypted)
+    """Hash and encrypt a token for storage. If `key` is empty, the token is only hashed."""
+    encrypted = AESGCM(key).encrypt(salt[:NONCE_BYTES], _encode_token(token), None) if key else b""
+    return Secret(salt, _hash_token(token, salt), encrypted)
 
 
 def reveal(secret: Secret, given: str | None, key: bytes) -> str | None:
-    """Return the token: `given` if that matches, else decrypted; None if it cannot be decrypted.
+    """Return the plain text of a stored token, or None if it cannot be decrypted with `key`.
 
-    Decryption fails after a new cluster secret, which changes the key.
+    If the caller's own token, `given`, matches the stored hash, no decryption is needed. Decryption
+    fails after the cluster's secret has been replaced, because that changes the key.
     """
-    if _opens(secret, given):
+    if _matches(secret, given):
         return given
     try:
         data = AESGCM(key).decrypt(secret.salt[:NONCE_BYTES], secret.encrypted, None)
@@ -123,7 +123,7 @@ def reveal(secret: Secret, given: str | None, key: bytes) -> str | None:
 
 
 def check_caller(caller: Caller) -> None:
-    """Raises Limit for a token or a name that is too long."""
+    """Raise Limit if the caller's token or name is too long."""
     if caller.token is not None and len(caller.token.encode()) > TOKEN_BYTES_MAX:
         raise Limit(f"tag token too long: at most {TOKEN_BYTES_MAX} bytes are allowed")
     if len(caller.name) > OWNER_CHARACTERS_MAX:
@@ -131,27 +131,27 @@ def check_caller(caller: Caller) -> None:
 
 
 def may_write(tag: Protected, token: str | None) -> bool:
-    """Whether the token allows changing the tag, deleting it, and changing its tokens."""
-    return tag.write_token is None or _opens(tag.write_token, token)
+    """Return True if `token` permits changing or deleting the tag, or changing its tokens."""
+    return tag.write_token is None or _matches(tag.write_token, token)
 
 
 def may_read(tag: Protected, token: str | None) -> bool:
-    """Whether the token allows reading the tag."""
-    if tag.read_token is None or _opens(tag.read_token, token):
+    """Return True if `token` permits reading the tag. The write token permits reading too."""
+    if tag.read_token is None or _matches(tag.read_token, token):
         return True
-    return tag.write_token is not None and _opens(tag.write_token, token)
+    return tag.write_token is not None and _matches(tag.write_token, token)
 
 
-def _opens(secret: Secret, token: str | None) -> bool:
-    return token is not None and hmac.compare_digest(secret.digest, _digest(token, secret.salt))
+def _matches(secret: Secret, token: str | None) -> bool:
+    return token is not None and hmac.compare_digest(secret.digest, _hash_token(token, secret.salt))
 
 
-def _digest(token: str, salt: bytes) -> bytes:
+def _hash_token(token: str, salt: bytes) -> bytes:
     return blake2b(
-        _bytes(token), digest_size=DIGEST_BYTES, salt=salt[:SALT_BYTES], person=b"tag token"
+        _encode_token(token), digest_size=DIGEST_BYTES, salt=salt[:SALT_BYTES], person=b"tag token"
     ).digest()
 
 
-def _bytes(token: str) -> bytes:
-    """Encode a token, which may contain half of a surrogate pair."""
+def _encode_token(token: str) -> bytes:
+    """Encode a token as UTF-8, allowing unpaired surrogates."""
     return token.encode("utf-8", "surrogatepass")

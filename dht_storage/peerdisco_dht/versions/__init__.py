@@ -1,1 +1,1 @@
-"""The earlier versions of tags: how they are recorded, read, restored and released."""
+"""Keeps the earlier versions of tags, so that they can be read and restored until they expire."""

@@ -1,7 +1,7 @@
-"""Moves the versions of a tag from its head into pages, which are blobs, and reads them.
+"""`Pages`: moves a tag's earlier versions from its register into blobs, and reads them back.
 
-A new page absorbs the newest pages that are not much larger than itself. So a log has few pages,
-and each version is rewritten only a logarithmic number of times.
+Each such blob is a *page*. A new page absorbs the newest pages that are not much larger than
+itself. So a tag has few pages, and each version is rewritten only a logarithmic number of times.
 """
 
 from __future__ import annotations
@@ -29,13 +29,16 @@ MERGED_BYTES_MAX = 512 << 10
 
 
 class PageContent(Message, frozen=True, array_like=True):
-    """What the blob of a page contains: versions, newest first."""
+    """The contents of a blob that stores earlier versions of a tag, newest first."""
 
     versions: tuple[KeptVersion, ...]
 
 
 class Pages:
-    """Reads and writes the pages of logs. Reads raise Unavailable."""
+    """Stores the earlier versions of tags in blobs, called pages, and reads them back.
+
+    Reads raise Unavailable if a page cannot be fetched or decoded.
+    """
 
     def __init__(self, router: Router, background: Background, store: SegmentStore) -> None:
         self._router = router
@@ -44,7 +47,7 @@ class Pages:
         self._busy: dict[str, None] = {}
 
     async def read(self, log: VersionLog, page: LogPage) -> list[KeptVersion]:
-        """Return the versions in a page that are still kept, newest first."""
+        """Read one page of a tag's earlier versions, and return those kept, newest first."""
         try:
             data = await self._store.read(page.blob, limit_bytes=SEGMENT_BYTES_MAX)
             content = decode(data, PageContent)
@@ -53,7 +56,7 @@ class Pages:
         return [kept for kept in content.versions if is_kept(log, kept)]
 
     async def versions(self, log: VersionLog | None, since: int = 0) -> list[KeptVersion]:
-        """Return the kept versions whose number is at least `since`, newest first."""
+        """Return a tag's retained earlier versions numbered `since` or higher, newest first."""
         if log is None:
             return []
         versions = list(log.recent)
@@ -64,7 +67,7 @@ class Pages:
         return [kept for kept in versions if kept.event.version >= since]
 
     def observe(self, register: str, head: TagHead) -> None:
-        """Write a page in the background if a tag's new head needs one."""
+        """Start moving a tag's recent versions into a blob if they take up too much of its head."""
         if head.log is None or head.log.recent_bytes <= RECENT_BYTES or register in self._busy:
             return
         with suppress(Unavailable):
@@ -74,7 +77,7 @@ class Pages:
     async def _add_page(self, register: str, log: VersionLog) -> None:
         try:
             versions, merged = await self._merge(log)
-            action = AddPage(await self._write(versions), log.pages, merged)
+            action = AddPage(page=await self._write(versions), pages=log.pages, merged=merged)
             await self._router.submit(register, Operation(encode(action)))
         except StorageError as error:
             logger.info(f"event=version_page_failed register={register} {error=}")
@@ -82,8 +85,10 @@ class Pages:
             del self._busy[register]
 
     async def _merge(self, log: VersionLog) -> tuple[list[KeptVersion], int]:
-        """Return the versions of the next page, and how many pages it absorbs."""
-        versions, size, merged = list(log.recent), log.recent_bytes, 0
+        """Return the versions for a new page, and the number of existing pages that it replaces."""
+        versions = list(log.recent)
+        size = log.recent_bytes
+        merged = 0
         with suppress(Unavailable, TimeoutError):  # an unreadable page stays as it is
             async with asyncio.timeout(READ_S):
                 for page in log.pages:

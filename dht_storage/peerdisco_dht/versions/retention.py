@@ -1,7 +1,8 @@
-"""Tells the garbage collection which blobs the earlier versions of a tag need.
+"""`Retention`: expires the earlier versions of tags, and finds the blobs that the others need.
 
-Versions are released here too, by age and by the space budget. A release is a change of the tag's
-register, and blobs go unmarked only after the register was read without their version.
+Versions are dropped when they are too old or exceed the space budget. Dropping a version is a
+change of the tag's register. Garbage collection stops marking the version's blobs only after it has
+read the register again, and found the version gone.
 """
 
 from __future__ import annotations
@@ -29,10 +30,11 @@ logger = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class KeptBlobs:
-    """The blobs that a log needs.
+    """The blobs that garbage collection must keep for the earlier versions of a tag.
 
     Attributes:
-        vital: Those of `blobs` that get at least the layout's number of copies.
+        blobs: The IDs of all these blobs.
+        vital: The IDs that need at least the default number of copies, whatever the tag requests.
     """
 
     blobs: list[str] = field(default_factory=list)
@@ -40,10 +42,10 @@ class KeptBlobs:
 
 
 class Retention:
-    """Releases versions, and finds the blobs of the others. Methods raise StorageError.
+    """Drops old versions of tags during garbage collection, and lists the blobs still needed.
 
     Args:
-        is_low: Whether any node is low on space.
+        is_low: Returns True if any node is low on disk space, which reduces the space budget.
     """
 
     def __init__(
@@ -65,25 +67,30 @@ class Retention:
         """The last generation that asked whether a node is low on space, and the answer."""
 
     async def release(self, register: str, head: TagHead, generation: int) -> TagHead:
-        """Release the versions that are too old or too large, and return the resulting head."""
-        if head.log is not None and (before := await self._expired_before(head.log)):
-            head = await self._submit(register, Expire(before, generation)) or head
-        if head.log is not None and (before := await self._over_budget_before(head, generation)):
-            logger.info(f"event=versions_over_budget register={register} {before=}")
-            head = await self._submit(register, Release(before)) or head
+        """Drop a tag's versions that are too old or too large, and return the updated tag."""
+        if head.log is not None:
+            before = await self._find_expiry_limit(head.log)
+            if before:
+                head = await self._submit(register, Expire(before, generation)) or head
+        if head.log is not None:
+            before = await self._find_budget_limit(head, generation)
+            if before:
+                logger.info(f"event=versions_over_budget register={register} {before=}")
+                head = await self._submit(register, Release(before)) or head
         return head
 
     async def kept_blobs(self, head: TagHead) -> KeptBlobs:
-        """Return the blobs that the earlier versions of a tag need besides its current ones."""
+        """Return the blobs that a tag's earlier versions need in addition to its current blobs."""
         if head.log is None:
             return KeptBlobs()
         pages = [page.blob for page in head.log.pages]
-        found = KeptBlobs(list(pages), list(pages))
-        replicas = wanted = replicas_of(head.attributes)
+        found = KeptBlobs(blobs=list(pages), vital=list(pages))
+        replicas = replicas_of(head.attributes)
+        wanted = replicas
         async for kept in in_steps(await self._pages.versions(head.log)):
             if kept.deleted is not None:
                 wanted = replicas_of(kept.deleted.attributes)
-            removed = _removed(kept)
+            removed = _make_removed_head(kept)
             blobs = await self._tags.named(removed)
             found.blobs += blobs
             # A new tag that asks for one copy must not take copies from its predecessor.
@@ -91,9 +98,14 @@ class Retention:
         return found
 
     async def objection(self) -> str:
-        """Return why a release that knows no versions must not collect garbage; empty if it may."""
+        """Return the reason why releases before 0.6.0 must not collect garbage, or "" if they may.
+
+        Those releases would delete the blobs that only earlier versions of tags still need.
+        """
         try:
-            name = await self._find_kept(deleted=False) or await self._find_kept(deleted=True)
+            name = await self._find_tag_with_versions(
+                deleted=False
+            ) or await self._find_tag_with_versions(deleted=True)
         except StorageError as error:
             return f"cannot tell whether tags keep earlier versions: {error}"
         if not name:
@@ -103,8 +115,8 @@ class Retention:
             "the garbage collection on an upgraded node"
         )
 
-    async def _find_kept(self, *, deleted: bool) -> str:
-        """Return the name of a tag whose earlier versions may need blobs of their own."""
+    async def _find_tag_with_versions(self, *, deleted: bool) -> str:
+        """Return any tag whose earlier versions need extra blobs, or "" if there is none."""
         after: str | None = ""
         while after is not None:
             page = await self._tags.list(after=after, deleted=deleted)
@@ -132,8 +144,8 @@ class Retention:
         await self._router.submit(register, Operation(encode(action)))
         return open_content(register, await self._router.read(register))
 
-    async def _expired_before(self, log: VersionLog) -> int:
-        """Return the number below which all versions have expired; 0 if the oldest has not."""
+    async def _find_expiry_limit(self, log: VersionLog) -> int:
+        """Return the version number below which all versions have expired, or 0 if none has."""
         cutoff = self._context.wall_time() - self._context.config.quarantine_s
         before = 0
         versions: Sequence[KeptVersion] = log.recent
@@ -148,20 +160,26 @@ class Retention:
             before = kept.event.version + 1
         return before
 
-    async def _over_budget_before(self, head: TagHead, generation: int) -> int:
-        """Return the number below which replaced versions exceed the budget; 0 if all fit."""
+    async def _find_budget_limit(self, head: TagHead, generation: int) -> int:
+        """Return the version number below which versions must go to meet the space budget.
+
+        Returns 0 if all of the tag's earlier versions fit.
+        """
         versions = await self._pages.versions(head.log)
-        replaced = [kept for kept in versions if kept.deleted is None and _removed(kept).items]
+        replaced = [
+            kept for kept in versions if kept.deleted is None and _make_removed_head(kept).items
+        ]
         if not replaced:
             return 0
         current = await self._tags.named(head)
-        # A blob is charged to the newest version that needs it, unless it stays in any case.
+        # A blob is charged to the newest version that needs it. Blobs of the current version and of
+        # deleted tags stay in any case, and are charged to nobody, which is written as 0.
         charged_to = dict.fromkeys(current, 0)
         for kept in versions:
             if kept.deleted is not None:
-                charged_to |= dict.fromkeys(await self._tags.named(_removed(kept)), 0)
+                charged_to |= dict.fromkeys(await self._tags.named(_make_removed_head(kept)), 0)
         for kept in replaced:
-            async for blob in in_steps(await self._tags.named(_removed(kept))):
+            async for blob in in_steps(await self._tags.named(_make_removed_head(kept))):
                 charged_to.setdefault(blob, kept.event.version)
         sizes = await self._usage.sizes(list(charged_to))
         costs = {kept.event.version: 0 for kept in replaced}
@@ -169,15 +187,15 @@ class Retention:
             if version:
                 costs[version] += sizes.get(blob, 0)
         current_bytes = sum(sizes.get(blob, 0) for blob in dict.fromkeys(current))
-        left = await self._budget(max(current_bytes, *costs.values()), generation)
+        left = await self._compute_budget(max(current_bytes, *costs.values()), generation)
         for version, cost in costs.items():
             left -= cost
             if left < 0:
                 return version + 1
         return 0
 
-    async def _budget(self, tag_bytes: int, generation: int) -> float:
-        """Return how many bytes the replaced versions of a tag of this size may use."""
+    async def _compute_budget(self, tag_bytes: int, generation: int) -> float:
+        """Return how many bytes the earlier versions of a tag of `tag_bytes` bytes may use."""
         config = self._context.config
         if self._was_low[0] != generation:
             self._was_low = generation, await self._is_low()
@@ -185,6 +203,6 @@ class Retention:
         return max(allowance, config.versions_factor * tag_bytes)
 
 
-def _removed(kept: KeptVersion) -> TagHead:
-    """Return a head with the items that a version has besides those of the next version."""
+def _make_removed_head(kept: KeptVersion) -> TagHead:
+    """Return a temporary tag with the entries of version `kept` that the next version lacks."""
     return TagHead(kept.delta.items if kept.delta is not None else ())

@@ -1,8 +1,8 @@
-"""How the actions on a tag change its log of earlier versions: pure.
+"""Pure rules for how the actions on a tag change its log of earlier versions.
 
-`VersionedKind` lets `TagKind` decide an action, and adds the version that the action supersedes to
-the head's log. Both are one change of one register, so there is no moment at which the garbage
-collection could find a removed entry in neither place.
+`VersionedKind` lets `TagKind` decide an action, and then adds the superseded version to the head's
+log. Both happen in one change of one register, so garbage collection always finds a removed entry
+either in the tag or in its log.
 """
 
 from __future__ import annotations
@@ -50,12 +50,14 @@ RECORD_BYTES = 128
 
 
 class Revert(Message, frozen=True, array_like=True, tag="revert"):
-    """Give a tag, even a deleted one, the entries of an earlier version.
+    """An action that restores the entries of an earlier version of a tag, even a deleted tag.
 
     Attributes:
-        target: The number of the restored version.
-        comparison: How `items` differ from the tag. The register must still have that version.
-        origin: The deleted tag to which the restored version belonged, if any.
+        items: The entries to restore.
+        target: The number of the version that is restored.
+        comparison: How `items` differ from the current entries. The action is refused if the tag
+            has changed since this comparison.
+        origin: The deleted tag of the same name that the restored version belonged to, if any.
     """
 
     items: tuple[Item, ...]
@@ -67,16 +69,18 @@ class Revert(Message, frozen=True, array_like=True, tag="revert"):
 
 
 class DropVersions(Message, frozen=True, array_like=True, tag="drop-versions"):
-    """Release all earlier versions at once."""
+    """An action that discards all earlier versions of a tag."""
 
     claim: Claim
 
 
 class AddPage(Message, frozen=True, array_like=True, tag="page"):
-    """Replace versions in the head, and the `merged` newest pages, by a page that contains them.
+    """An action that replaces earlier versions in a tag's register with a blob that holds them.
 
     Attributes:
-        pages: The pages that the log must still have.
+        page: The reference to the new blob.
+        pages: The tag's existing pages. The action has no effect if they have changed.
+        merged: How many of the newest existing pages the new page also contains and replaces.
     """
 
     page: LogPage
@@ -85,9 +89,9 @@ class AddPage(Message, frozen=True, array_like=True, tag="page"):
 
 
 class Expire(Message, frozen=True, array_like=True, tag="expire"):
-    """A garbage collection finds that the versions below `before` have been kept long enough.
+    """An action by which garbage collection reports that the versions below `before` are too old.
 
-    They are released when a later generation agrees, so one jump of a clock releases nothing.
+    They are dropped only when a later run agrees, so one jump of a clock cannot drop anything.
     """
 
     before: int
@@ -95,23 +99,23 @@ class Expire(Message, frozen=True, array_like=True, tag="expire"):
 
 
 class Release(Message, frozen=True, array_like=True, tag="release"):
-    """Release the replaced versions below `before`, because they exceed the space budget."""
+    """An action that drops a tag's versions below `before`, to meet the space budget."""
 
     before: int
 
 
 class _Request(Message, frozen=True, array_like=True):
-    """An action as a field: the codec would analyse a bare union again for every message."""
+    """Wraps an action for decoding, because the codec would analyze a bare union on every call."""
 
     action: Action | Revert | DropVersions | AddPage | Expire | Release
 
 
 class VersionedKind(TagKind):
-    """The `Kind` of the registers of tags, with their earlier versions.
+    """Applies actions to a tag's register, and records the versions that they supersede.
 
     Args:
-        starts_logs: Whether a tag without a log gets one. An existing log is always continued,
-            because each of its versions is described relative to the next.
+        starts_logs: Returns True if a tag that has no earlier versions should begin keeping them.
+            A tag that has some always continues, because each is stored relative to the next.
     """
 
     def __init__(self, starts_logs: Callable[[], bool]) -> None:
@@ -138,16 +142,17 @@ class VersionedKind(TagKind):
             return decision
         if content.log is not None and content.log.recent_bytes > RECENT_BYTES_MAX:
             return Refuse(f"{LIMIT}: cannot store its earlier versions yet; retry, or drop them")
-        log = _extend(content, version, changed, request)
+        log = _extend_log(content, version, changed, request)
         if isinstance(request, Append | Replace) and request.is_internal:
             return Change(replace(changed, log=_prune(replace(log, first=version + 1))))
         return Change(replace(changed, log=log))
 
 
 def latest_versions(head: TagHead, version: int, until: float) -> list[KeptVersion]:
-    """Return the versions that have the head's own entries, newest first.
+    """Return the versions whose entries are the tag's current entries, newest first.
 
-    These are the current version, or a deletion and the version before it.
+    For a live tag, this is the current version. For a deleted tag, it is the deletion and the
+    version before it. `until` is recorded as the time at which they were superseded.
     """
     unrecorded = Event(version, head.modified, head.owner, "replace")
     events = head.history[: 2 if head.deleted else 1] or (unrecorded,)
@@ -155,12 +160,12 @@ def latest_versions(head: TagHead, version: int, until: float) -> list[KeptVersi
 
 
 def is_kept(log: VersionLog, kept: KeptVersion) -> bool:
-    """Return whether a version is still kept. Pages also contain released versions."""
+    """Return True if a version is still retained. A page may contain versions that are not."""
     return kept.event.version >= (log.first if kept.deleted is None else log.first_deleted)
 
 
 def estimate_bytes(versions: Sequence[KeptVersion]) -> int:
-    """Estimate the encoded size of versions."""
+    """Estimate how many bytes the given versions of a tag take when they are encoded."""
     size = RECORD_BYTES * len(versions)
     for kept in versions:
         if kept.deleted is not None:
@@ -175,26 +180,29 @@ def _item_bytes(item: Item) -> int:
     return FIELD_BYTES + sum(map(len, item.urls)) if isinstance(item, Entry) else RECORD_BYTES
 
 
-def _extend(head: TagHead, version: int, changed: TagHead, request: Action | Revert) -> VersionLog:
-    """Return the log of `head` with the versions that `changed` supersedes."""
+def _extend_log(
+    head: TagHead, version: int, changed: TagHead, request: Action | Revert
+) -> VersionLog:
+    """Return the tag's log of earlier versions, extended for a change from `head` to `changed`."""
     delta: Delta | None
     if head.deleted and isinstance(request, Append | Replace):
+        # A new tag takes the name. The deleted tag's tokens must go on protecting its entries.
         deleted = DeletedTag(head.owner, head.attributes, head.read_token, head.write_token)
         latest = latest_versions(head, version, head.modified)
         added = [replace(kept, deleted=deleted) for kept in latest]
         delta = Delta(head.items)
     else:
         added = latest_versions(head, version, changed.modified)
-        delta = _delta(head, version, request)
+        delta = _make_delta(head, version, request)
     added[-1] = replace(added[-1], delta=delta)
     oldest = added[-1].event.version
-    log = head.log or VersionLog(oldest, oldest)
+    log = head.log or VersionLog(first=oldest, first_deleted=oldest)
     size = log.recent_bytes + estimate_bytes(added)
     return replace(log, recent=(*added, *log.recent), recent_bytes=size)
 
 
-def _delta(head: TagHead, version: int, request: Action | Revert) -> Delta | None:
-    """Describe the head's entries relative to those after the request; None if they are equal."""
+def _make_delta(head: TagHead, version: int, request: Action | Revert) -> Delta | None:
+    """Return the delta that undoes `request`, or None if it does not change the tag's entries."""
     if isinstance(request, Append) and request.items:
         return Delta(ranges=((count(request.items), None),))
     if not isinstance(request, Replace | Revert) or request.items == head.items:
@@ -206,7 +214,8 @@ def _delta(head: TagHead, version: int, request: Action | Revert) -> Delta | Non
 
 
 def _revert(head: TagHead | None, version: int, request: Revert) -> Decision:
-    comparison, origin = request.comparison, request.origin
+    comparison = request.comparison
+    origin = request.origin
     if head is None or version != comparison.version:
         return Refuse(f"{CONFLICT}: the tag has changed meanwhile", permanent=True)
     token = request.claim.token
@@ -221,13 +230,13 @@ def _revert(head: TagHead | None, version: int, request: Revert) -> Decision:
             write_token=head.write_token or origin.write_token,
         )
     event = Event(
-        version + 1,
-        request.at,
-        request.claim.name,
-        "revert",
-        count(request.items),
-        str(request.target),
-        comparison.removed,
+        version=version + 1,
+        at=request.at,
+        by=request.claim.name,
+        what="revert",
+        entries=count(request.items),
+        detail=str(request.target),
+        removed=comparison.removed,
     )
     history = (event, *head.history[: HISTORY_MAX - 1])
     restored = replace(head, items=request.items, deleted=False, over_in=0)
@@ -277,6 +286,7 @@ def _expire(log: VersionLog, request: Expire) -> VersionLog:
     if request.generation <= log.due_in:
         return log
     if request.generation <= log.due_in + GENERATIONS_APART_MAX:
+        # Drop only the versions that both garbage collections have found expired.
         agreed = min(log.due_before, request.before)
         log = replace(
             log, first=max(log.first, agreed), first_deleted=max(log.first_deleted, agreed)
@@ -285,7 +295,7 @@ def _expire(log: VersionLog, request: Expire) -> VersionLog:
 
 
 def _prune(log: VersionLog) -> VersionLog | None:
-    """Remove released versions, and pages that contain no others; None if nothing is left."""
+    """Remove the versions and pages that are no longer retained. Return None if none remain."""
     recent = tuple(kept for kept in log.recent if is_kept(log, kept))
     pages = tuple(
         page

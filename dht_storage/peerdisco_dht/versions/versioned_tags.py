@@ -1,4 +1,4 @@
-"""The interface to the earlier versions of tags: list, read, restore and drop them."""
+"""`VersionedTags`: the interface for listing, reading, restoring and dropping earlier versions."""
 
 from __future__ import annotations
 
@@ -53,11 +53,11 @@ Admit = Callable[[Sequence[Urls]], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True)
 class VersionListing:
-    """A part of a tag's history.
+    """One page of a tag's history.
 
     Attributes:
-        versions: Newest first: the change that created each, and whether it can be read.
-        next: Continue with `before=next`; 0 at the end.
+        versions: An (event, is_readable) pair for each version, newest first.
+        next: The value of `before` for the next page, or 0 if this is the last page.
     """
 
     owner: str
@@ -66,7 +66,7 @@ class VersionListing:
 
 
 class VersionedTags(Tags):
-    """The tags of the cluster with their earlier versions. These methods accept deleted tags."""
+    """Extends `Tags` with access to earlier versions, including those of deleted tags."""
 
     def __init__(
         self,
@@ -82,11 +82,11 @@ class VersionedTags(Tags):
     async def versions(
         self, name: str, *, before: int = 0, caller: Caller = ANONYMOUS
     ) -> VersionListing:
-        """List the latest changes, or with `before` the kept versions below that number.
+        """List a tag's latest changes, or with `before`, its retained versions below that number.
 
-        The versions of a deleted tag of the same name are listed only for callers with its token.
+        The versions of a deleted tag of the same name are listed only if the caller has its token.
         """
-        version, head = await self._open(name)
+        version, head = await self._read_head(name)
         _check_reader(name, head, caller)
         if not before:
             return _list_latest(head, version)
@@ -102,21 +102,21 @@ class VersionedTags(Tags):
         return VersionListing(head.owner, listed, 0)
 
     async def get_version(self, name: str, version: int, *, caller: Caller = ANONYMOUS) -> Tag:
-        """Return the tag with the entries that it had in a version; raises NoSuchVersion."""
-        current, head = await self._open(name)
-        path = await self._path(name, head, current, version, caller)
+        """Return a tag as it was at `version`. Raises NoSuchVersion if that version is not kept."""
+        current, head = await self._read_head(name)
+        path = await self._load_path(name, head, current, version, caller)
         entries = await self._rewind(head, path)
-        tag = _origin(path) or head
+        tag = _find_origin(path) or head
         return Tag(
-            name,
-            version,
-            entries,
-            dict(tag.attributes),
-            path[-1].event.at,
-            tag.owner,
-            tag.read_token is not None,
-            tag.write_token is not None,
-            len(entries),
+            name=name,
+            version=version,
+            urls=entries,
+            attrs=dict(tag.attributes),
+            modified=path[-1].event.at,
+            owner=tag.owner,
+            read_protected=tag.read_token is not None,
+            write_protected=tag.write_token is not None,
+            entries=len(entries),
         )
 
     async def revert(
@@ -129,10 +129,14 @@ class VersionedTags(Tags):
         caller: Caller = ANONYMOUS,
         admit: Admit | None = None,
     ) -> TagInfo:
-        """Restore the entries of a version as a new change; by default undo their last change.
+        """Restore the entries that a tag had at `version`, as a new change.
 
-        Raises NoSuchVersion. Raises Conflict if the newest change is not `if_version`, or if the
-        change that is to be undone is no longer the last one. The same `op_id` reverts only once.
+        Without `version`, undo the last change to the entries. `admit` is called with the restored
+        entries, and may raise OverQuota to reject them.
+
+        Raises:
+            NoSuchVersion: The version is not kept.
+            Conflict: The tag's version is not `if_version`, or the tag has changed concurrently.
         """
         try:
             if version is not None and if_version is None:
@@ -147,7 +151,13 @@ class VersionedTags(Tags):
             # from memory, and otherwise refuses this action, since no tag has version 0.
             if op_id is not None:
                 with suppress(Conflict):
-                    probe = Revert((), 0.0, self._claim(caller), 0, Comparison(0))
+                    probe = Revert(
+                        items=(),
+                        at=0.0,
+                        claim=self._make_claim(caller),
+                        target=0,
+                        comparison=Comparison(version=0),
+                    )
                     return await self._write(name, probe, op_id)
             raise
         return await self._write(name, action, op_id)
@@ -155,8 +165,8 @@ class VersionedTags(Tags):
     async def drop_versions(
         self, name: str, *, op_id: OpId | None = None, caller: Caller = ANONYMOUS
     ) -> TagInfo:
-        """Release all earlier versions, including those of deleted tags of the same name."""
-        return await self._write(check_name(name), DropVersions(self._claim(caller)), op_id)
+        """Discard all earlier versions of a tag, including those of deleted tags of that name."""
+        return await self._write(check_name(name), DropVersions(self._make_claim(caller)), op_id)
 
     async def _plan_revert(
         self,
@@ -166,7 +176,7 @@ class VersionedTags(Tags):
         caller: Caller,
         admit: Admit | None,
     ) -> Revert:
-        current, head = await self._open(name)
+        current, head = await self._read_head(name)
         _check_reader(name, head, caller)
         if if_version not in (None, current):
             raise Conflict(
@@ -174,20 +184,27 @@ class VersionedTags(Tags):
                 "was reverted; check its history and try again"
             )
         if version is None:
-            version = await self._before_last_change(name, head, current)
-        path = await self._path(name, head, current, version, caller)
+            version = await self._find_default_target(name, head, current)
+        path = await self._load_path(name, head, current, version, caller)
         entries = await self._rewind(head, path)
         if admit is not None:
             await admit(entries)
         # The version may be released before the revert commits, so its blobs need pins.
         await self._pinner.pin_urls(entries, TAG_OWNER)
         comparison = await self._compare(head, current, entries)
-        items = await self._items(entries)
-        claim = self._claim(caller)
-        return Revert(items, self._context.wall_time(), claim, version, comparison, _origin(path))
+        items = await self._store_items(entries)
+        claim = self._make_claim(caller)
+        return Revert(
+            items=items,
+            at=self._context.wall_time(),
+            claim=claim,
+            target=version,
+            comparison=comparison,
+            origin=_find_origin(path),
+        )
 
-    async def _before_last_change(self, name: str, head: TagHead, current: int) -> int:
-        """Return the version that a revert restores by default."""
+    async def _find_default_target(self, name: str, head: TagHead, current: int) -> int:
+        """Return the number of the version just before the last change to the tag's entries."""
         if head.deleted:
             return current - 1
         change = latest_versions(head, current, 0.0)[0].event
@@ -210,27 +227,30 @@ class VersionedTags(Tags):
                 f"tag {name!r} has no version from before its first write, so there is nothing to "
                 f"restore; `peerdisco ddfs rm {name}` deletes it"
             )
-        raise self._not_kept(name, change.version - 1)
+        raise self._make_not_kept_error(name, change.version - 1)
 
-    async def _open(self, name: str) -> tuple[int, TagHead]:
+    async def _read_head(self, name: str) -> tuple[int, TagHead]:
         value = await self._router.read(PREFIX + check_name(name))
         head = open_content(name, value)
         if head is None:
             raise NoSuchTag(name)
         return value.version, head
 
-    async def _path(
+    async def _load_path(
         self, name: str, head: TagHead, current: int, version: int, caller: Caller
     ) -> list[KeptVersion]:
-        """Return the versions from the current one back to `version`, which the caller may read."""
+        """Return a tag's versions from the current one back to `version`, newest first.
+
+        Raises Denied if the caller may not read `version`, and NoSuchVersion if it is not kept.
+        """
         latest = latest_versions(head, current, 0.0)
         path = [kept for kept in latest if kept.event.version >= version]
         path += await self._pages.versions(head.log, since=version)
-        _check_reader(name, _origin(path) or head, caller)
+        _check_reader(name, _find_origin(path) or head, caller)
         if not 0 < version <= current:
             raise NoSuchVersion(f"tag {name!r} has no version {version}; its newest is {current}")
         if path[-1].event.version != version:
-            raise self._not_kept(name, version)
+            raise self._make_not_kept_error(name, version)
         if path[-1].event.what == "delete":
             raise NoSuchVersion(
                 f"version {version} of tag {name!r} is its deletion; version {version - 1} has the "
@@ -239,22 +259,25 @@ class VersionedTags(Tags):
         return path
 
     async def _rewind(self, head: TagHead, path: Sequence[KeptVersion]) -> tuple[Urls, ...]:
-        """Return the entries of the last version of a path, starting at the nearest whole list."""
-        whole, deltas = head.items, []
+        """Reconstruct the entries of the oldest version in `path`, by undoing the later changes."""
+        whole = head.items
+        deltas = []
         for kept in path:
             if kept.delta is None:
                 continue
             if kept.delta.ranges:
                 deltas.append(kept.delta)
             else:
-                whole, deltas = kept.delta.items, []
+                # This version is stored in full, so the newer changes need not be undone.
+                whole = kept.delta.items
+                deltas = []
         rewinder = Rewinder(await self._expand(whole))
         for delta in deltas:
             rewinder.undo(await self._expand(delta.items), delta.ranges)
             await asyncio.sleep(0)
         return rewinder.entries
 
-    def _not_kept(self, name: str, version: int) -> NoSuchVersion:
+    def _make_not_kept_error(self, name: str, version: int) -> NoSuchVersion:
         reason = self._context.why_unversioned(name) or (
             "it has expired, was dropped, exceeded the space budget, or dates from a release "
             "before 0.6.0"
@@ -274,8 +297,8 @@ def _list_latest(head: TagHead, version: int) -> VersionListing:
     return VersionListing(head.owner, listed, events[-1].version if has_more else 0)
 
 
-def _origin(path: Sequence[KeptVersion]) -> DeletedTag | None:
-    """Return the deleted tag to which the last version of a path belonged, if any."""
+def _find_origin(path: Sequence[KeptVersion]) -> DeletedTag | None:
+    """Return the deleted tag that the oldest version in `path` belonged to, or None."""
     return next((kept.deleted for kept in reversed(path) if kept.deleted is not None), None)
 
 

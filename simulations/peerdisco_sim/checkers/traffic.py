@@ -56,7 +56,7 @@ class TrafficChecker:
         for method in ("_remove", "_forget", "suspect"):
             taps.before(blob_store, method, lambda blob, *_: self.copying.lost(name, blob))
         taps.around_async(sender, "send_small", lambda peer, keep: self._copies(name, peer, keep))
-        for way in ("_let_pull", "_push"):
+        for way in ("_request_pull", "_push"):
             taps.around_async(
                 sender, way, lambda peer, offer, *_, **__: self._copies(name, peer, offer)
             )

@@ -75,7 +75,7 @@ def _count_repair(arena: Arena) -> Mapping[str, dict[str, int]]:
                 sent[name] += offer.size
                 received[arena.name_of(peer)] += offer.size
 
-        for way in ("_let_pull", "_push"):
+        for way in ("_request_pull", "_push"):
             before(node.storage._repair._sender, way, pushes)
 
     arena.observe(observe)
